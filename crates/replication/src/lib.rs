@@ -32,7 +32,8 @@
 //! **Invariant:** a replica never drops an entry that it knows to be committed. It stops
 //! instead, and says why.
 //! **Invariant:** the commit index never goes back, and counts the primary's own disk.
-//! **Invariant:** a member that has promised an epoch confirms nothing of an older one.
+//! **Invariant:** a member that has promised an epoch confirms nothing of an older one. For
+//! one that has lost its disk the caller sees to that, with [`promotion::recall`].
 //!
 //! `docs/uncommitted-tail.md` says why entries reach the engine only once they are committed,
 //! `docs/promotion.md` who may become the primary, `docs/hashing.md` which hash is used and what it

@@ -51,6 +51,8 @@ pub enum Mutant {
     EmptyDisksCount,
     /// A member that is getting its entries again speaks for all that it had.
     HalfFilledDisksCount,
+    /// A member with a new disk takes the word of whomever it reaches for what it has promised.
+    PromisesGoWithTheDisk,
     /// A strong reader is told that this node leads by an answer to somebody who asked before.
     OldAnswersCount,
     /// One member less than a majority says that this node still leads.

@@ -141,6 +141,19 @@ impl Candidacy {
     }
 }
 
+/// The epoch that a member has to promise before it follows or leads, if it starts with a log that is being
+/// filled; none while it cannot know. `epochs` are the highest that its `others` have seen, one from each that
+/// has answered.
+///
+/// Such a member has lost its promises with its entries, and would make a quorum for a primary whose time it
+/// has ended. A candidate promises first, so every epoch that was asked for is known to somebody; while the
+/// count goes on maybe to nobody else, which is why a majority's answer is not enough.
+#[must_use]
+pub fn recall(others: usize, epochs: &[Epoch]) -> Option<Epoch> {
+    let has_all = epochs.len() == others || mutants::is(Mutant::PromisesGoWithTheDisk);
+    has_all.then(|| epochs.iter().copied().max().unwrap_or_default())
+}
+
 /// Whether a log that ends at `position` may hold what one that ends at `own` lacks.
 fn is_ahead(position: Position, own: Position) -> bool {
     if mutants::is(Mutant::LongerLogWins) {

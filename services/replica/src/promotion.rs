@@ -2,8 +2,9 @@
 //!
 //! What may be promoted is decided by [`replication::promotion`]; here are the questions to the
 //! others and the orderly hand-over from a primary that is well; in [`vacancy`], what happens when
-//! there is none.
+//! there is none; in [`recall`], what a member does that has lost its promises.
 
+mod recall;
 mod vacancy;
 
 use std::sync::Arc;
@@ -46,6 +47,11 @@ pub(crate) enum PromotionError {
          would be lost (all, while the group is empty or a member gets its data anew). Start the others, then repeat"
     )]
     NoMajority { answered: usize, members: usize },
+    #[error(
+        "this node's data is new or was damaged, and all members have to tell it which primary is the last; \
+         it waits for `{unheard}`. Start them, with an empty data directory if theirs is lost"
+    )]
+    Forgotten { unheard: String },
     #[error("the primary did not hand over in time: {0}; repeat when this node is caught up")]
     NotHandedOver(String),
     #[error("other members are being promoted at the same time; see /v1/replication, then repeat")]
@@ -85,6 +91,7 @@ pub(crate) struct Promotion {
     calls: watch::Sender<Option<Arc<str>>>,
     /// How often this node became the primary.
     promotions: Counter,
+    unheard: recall::Unheard,
 }
 
 impl Promotion {
@@ -96,7 +103,8 @@ impl Promotion {
     ) -> Self {
         let (clock, promotions) = (context.clock.clone(), metrics.promotions.clone());
         let (calls, _) = watch::channel(None);
-        Self { members, inbox, view, clock, turn: Arc::default(), calls, promotions }
+        let unheard = recall::unheard(&members, view.borrow().is_filling);
+        Self { members, inbox, view, clock, turn: Arc::default(), calls, promotions, unheard }
     }
 
     /// The names of members that say that they lead now.
@@ -118,6 +126,7 @@ impl Promotion {
         if let Some(epoch) = self.leads() {
             return Ok(epoch);
         }
+        self.recall().await?;
         let standings = self.look().await;
         let leader = standings.iter().filter(|standing| standing.leads);
         if let Some(leader) = leader.max_by_key(|standing| standing.epoch) {

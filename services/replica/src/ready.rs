@@ -59,6 +59,7 @@ fn replicating(replica: &ReplicaHandle) -> Result<(), String> {
     if let Some(doubt) = &view.doubt {
         return Err(doubt.to_string());
     }
+    replica.shared.promotion.remembers().map_err(|error| error.to_string())?;
     match &view.side {
         Side::Primary { fenced_by: Some(by), .. } => {
             Err(format!("fenced: a newer primary with epoch {by} has taken over"))

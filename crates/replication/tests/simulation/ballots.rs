@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use replication::promotion::{Candidacy, Verdict, Word};
+use replication::promotion::{Candidacy, Verdict, Word, recall};
 use replication::{Epoch, MemberId};
 
 use crate::cluster::{Bug, Cluster};
@@ -74,6 +74,7 @@ impl Cluster {
             67 if self.rng.chance(1, 3) => self.power_cut(),
             67 => self.overthrow(node),
             299 if self.rng.chance(1, 8) => self.lose_disk(node),
+            290..299 => self.forget_successor(node),
             68..80 => self.start(node),
             // Each change of primary ends every connection.
             80..100 => self.connect(node),
@@ -135,6 +136,37 @@ impl Cluster {
         self.start(node);
     }
 
+    /// While a former primary does not know of its successor, a third member loses its disk, and the cut
+    /// moves: it meets only the former one. Chance alone hardly ever has these in a row.
+    fn forget_successor(&mut self, node: usize) {
+        let is_former = |other: &usize| *other != self.primary && self.is_primary(*other);
+        let Some(former) = (0..self.nodes.len()).find(is_former) else { return };
+        if self.is_primary(node) {
+            return;
+        }
+        self.lose_disk(node);
+        self.nodes[former].trouble = Trouble::None;
+        self.nodes[self.primary].trouble = Trouble::CutOff;
+    }
+
+    /// Whether a node knows what it has promised, if need be from those that it reaches.
+    pub(crate) fn recalls(&mut self, node: usize) -> bool {
+        if !self.nodes[node].has_forgotten {
+            return true;
+        }
+        let answers = |other: &usize| {
+            *other != node && self.reach(node, *other) && self.nodes[*other].core.is_some()
+        };
+        let others = (0..self.nodes.len()).filter(answers);
+        let epochs: Vec<_> = others.map(|other| self.nodes[other].epoch_seen()).collect();
+        let Some(epoch) = recall(self.nodes.len() - 1, &epochs) else { return false };
+        let Some(Core::Replica(replica)) = &mut self.nodes[node].core else { return false };
+        let _ = replica.promise(epoch);
+        self.nodes[node].has_forgotten = false;
+        self.settle(node);
+        true
+    }
+
     /// Everybody is gone at once, and comes back.
     fn power_cut(&mut self) {
         for node in 0..self.nodes.len() {
@@ -166,6 +198,9 @@ impl Cluster {
 
     fn campaign(&mut self, node: usize) {
         if self.nodes[node].core.is_none() || self.nodes[node].trouble == Trouble::Paused {
+            return;
+        }
+        if !self.recalls(node) {
             return;
         }
         let heard = self.ballots.heard.get(&node).copied().unwrap_or_default();

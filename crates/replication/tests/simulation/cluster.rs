@@ -450,7 +450,8 @@ impl Cluster {
     pub(crate) fn connect(&mut self, node: usize) {
         let other = self.rng.index(self.nodes.len());
         let to = self.believed(other);
-        if node == to || self.connections.contains_key(&node) || !self.reach(node, to) {
+        let is_connected = node == to || self.connections.contains_key(&node);
+        if is_connected || !self.reach(node, to) || !self.recalls(node) {
             return;
         }
         let open = |primary: &&mut Primary| primary.is_open();
@@ -538,6 +539,8 @@ impl Cluster {
             return;
         }
         self.nodes[node].is_slow = self.rng.chance(1, 3);
+        self.nodes[node].has_forgotten =
+            self.choice == Choice::Members && self.nodes[node].is_filling;
         if self.choice == Choice::Operator && node == self.primary {
             let nonce = u128::from(self.rng.next_u64());
             let mut recovered = self.nodes[node].recovered();

@@ -46,6 +46,7 @@ planted_bugs! { Mutant with plant;
     m18_truncates_committed: TruncatesCommitted by fails(rules::what_is_committed_is_not_dropped_for_anybody);
     m19_empty_disks_count: EmptyDisksCount by fails(rules::a_new_disk_has_no_say_in_what_was_confirmed);
     m27_half_filled_disks_count: HalfFilledDisksCount by chosen();
+    m30_promises_go_with_the_disk: PromisesGoWithTheDisk by chosen();
     m28_contact_is_freshness: ContactIsFreshness by chosen();
     m25_old_answers_count: OldAnswersCount by chosen();
     m26_leads_alone: LeadsAlone by chosen();

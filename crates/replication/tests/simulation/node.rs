@@ -100,6 +100,8 @@ pub(crate) struct Node {
     disk_epoch: Epoch,
     /// Its disk was lost, and does not have everything again.
     pub(crate) is_filling: bool,
+    /// It was so at its start, and the others have not told it yet what it may have promised.
+    pub(crate) has_forgotten: bool,
     pub(crate) pending: VecDeque<(IoToken, Op)>,
     pub(crate) fault: Option<Fault>,
     /// How often it crashed.
@@ -123,6 +125,7 @@ impl Node {
             disk_base: Index::ZERO,
             disk_epoch: Epoch(0),
             is_filling: true,
+            has_forgotten: false,
             pending: VecDeque::new(),
             fault: None,
             crashes: 0,

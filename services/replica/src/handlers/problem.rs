@@ -125,7 +125,9 @@ impl From<PromotionError> for Problem {
             | PromotionError::Leads(_)
             | PromotionError::NoSuccessor(_) => Code::Conflict,
             PromotionError::UnknownMember(_) => Code::MemberNotFound,
-            PromotionError::NoMajority { .. } | PromotionError::Stopped => Code::Unavailable,
+            PromotionError::NoMajority { .. }
+            | PromotionError::Forgotten { .. }
+            | PromotionError::Stopped => Code::Unavailable,
         };
         let problem = Self::from_error(code, &error);
         match error {

@@ -18,6 +18,7 @@ use crate::config::Member;
 use crate::driver::{Connection, Input};
 use crate::engine::generations::Generations;
 use crate::log::Log;
+use crate::promotion::Promotion;
 use crate::replica::{ReplicaHandle, Shared};
 use crate::view::{Side, View};
 
@@ -37,8 +38,7 @@ pub(crate) struct Follower {
     inbox: mpsc::Sender<Input>,
     view: watch::Receiver<Arc<View>>,
     ways: Ways,
-    /// The names of members that say that they lead now.
-    calls: watch::Receiver<Option<Arc<str>>>,
+    promotion: Promotion,
     /// A primary that says nothing for this long is gone.
     silence_max: Duration,
 }
@@ -68,7 +68,7 @@ impl Follower {
             inbox: inbox.clone(),
             view: view.clone(),
             ways,
-            calls: promotion.calls(),
+            promotion: promotion.clone(),
             silence_max: config.replication.silence_max(),
         }
     }
@@ -77,7 +77,7 @@ impl Follower {
     /// first.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let (mut turn, mut backoff, mut number) = (0, BACKOFF_MIN, 0);
-        let mut calls = self.calls.clone();
+        let mut calls = self.promotion.calls();
         while !self.others.is_empty() {
             let member = &self.others[turn % self.others.len()];
             number += 1;
@@ -161,6 +161,9 @@ impl Follower {
     }
 
     async fn connection(&self, number: u64, member: &Member) -> End {
+        if let Err(error) = self.promotion.recall().await {
+            return End::Failed(error.into());
+        }
         let (outbound, body) = mpsc::channel(REPORTS_MAX);
         let body = match connect::open(&member.peer_url, body, &self.ways).await {
             Ok(body) => body,

@@ -115,7 +115,9 @@ impl Members {
                 StartError::new(format!("replication.members: `{}`: {error}", member.peer_url))
             };
             let url: Url = member.peer_url.parse().map_err(|error| failed(format!("{error}")))?;
-            let config = Config { trust: Arc::clone(&ways.trust), ..Config::default() };
+            let mut config = Config { trust: Arc::clone(&ways.trust), ..Config::default() };
+            // No breaker: nobody can answer for a member, and one that is back may be needed at once.
+            (config.breaker.consecutive_failures, config.breaker.min_volume) = (u32::MAX, u32::MAX);
             let client = Client::new(config, [url]).map_err(|error| failed(error.to_string()))?;
             others.push((member, client));
         }
@@ -131,6 +133,11 @@ impl Members {
     /// How many others there are.
     pub(crate) const fn others(&self) -> usize {
         self.others.len()
+    }
+
+    /// Each of the others.
+    pub(crate) fn all(&self) -> impl Iterator<Item = MemberId> {
+        (0..self.others.len()).map(|id| MemberId(id as u32))
     }
 
     pub(crate) fn has(&self, node: &str) -> bool {
@@ -164,7 +171,7 @@ impl Members {
     /// none. Everybody is asked to the end, also if nobody listens any more.
     pub(crate) fn ask_all(&self, question: Question) -> mpsc::Receiver<(MemberId, Told)> {
         let (answers, receiver) = mpsc::channel(self.others.len().max(1));
-        for member in (0..self.others.len()).map(|id| MemberId(id as u32)) {
+        for member in self.all() {
             let (members, answers) = (self.clone(), answers.clone());
             self.tasks.spawn(async move {
                 match members.ask(member, question, question.patience()).await {

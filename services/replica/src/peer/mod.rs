@@ -78,6 +78,8 @@ pub(crate) enum PeerError {
     Doubtful,
     #[error("what it gave is not of this node's history")]
     Foreign,
+    #[error("this node may follow nobody yet")]
+    Forgotten(#[from] crate::promotion::PromotionError),
     #[error("the owner has stopped")]
     Stopped,
 }

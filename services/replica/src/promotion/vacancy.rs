@@ -37,9 +37,9 @@ impl Promotion {
             return Prospect::Led;
         }
         match self.may_win(&standings) {
-            Ok(()) => Prospect::Open,
+            Ok(()) if self.recall().await.is_ok() => Prospect::Open,
             Err(PromotionError::Behind { member, .. }) => Prospect::Behind(member),
-            Err(_) => Prospect::Unknown,
+            Ok(()) | Err(_) => Prospect::Unknown,
         }
     }
 
@@ -53,6 +53,7 @@ impl Promotion {
     /// Makes this node the primary of a group that has none.
     pub(crate) async fn succeed(&self, until: Instant) -> Result<Epoch, PromotionError> {
         let _turn = self.turn.lock().await;
+        self.recall().await?;
         match self.leads() {
             Some(epoch) => Ok(epoch),
             None => self.run(Epoch::default(), until).await,

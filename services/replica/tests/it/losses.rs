@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use replica::{Config, Failover};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -141,6 +142,8 @@ async fn a_disk_that_is_being_filled_makes_nobody_the_primary() {
     cluster.converged().await;
     cluster.kill(away).await;
     put(&cluster, "precious").await;
+    cluster.detour(away, old, Link::Cut).await;
+    cluster.run(away).await;
     cluster.kill(filled).await;
     std::fs::remove_dir_all(cluster.dir(filled)).unwrap();
     // Ten megabytes take ten seconds.
@@ -149,7 +152,7 @@ async fn a_disk_that_is_being_filled_makes_nobody_the_primary() {
     let has = async || cluster.status(filled).await["durable_index"].as_u64().unwrap();
     until("it has some", async || 1 < has().await).await;
     cluster.kill(old).await;
-    cluster.run(away).await;
+    cluster.set_detours(away, Link::Open);
     for node in [filled, away] {
         let promote = http().post(cluster.url(node, "/v1/replication/promote"));
         let refused = send(promote.header("x-deadline-ms", "2000")).await;
@@ -161,6 +164,44 @@ async fn a_disk_that_is_being_filled_makes_nobody_the_primary() {
     let strong = send(http().get(cluster.url(filled, "/v1/kv/precious?consistency=strong"))).await;
     assert_eq!(strong.status, StatusCode::OK, "{strong:?}");
     cluster.converged().await;
+}
+
+/// A member helps to end an epoch, loses its disk, and then meets only the primary of that epoch.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_disk_makes_no_quorum_for_a_primary_that_it_has_deposed() {
+    let (old, next, wiped) = (0, 1, 2);
+    let manual = |config: &mut Config| config.replication.failover = Failover::Manual;
+    let mut cluster = Cluster::prepare(3, manual).await;
+    for other in [next, wiped] {
+        cluster.detour(old, other, Link::Open).await;
+    }
+    cluster.launch().await;
+    promote(&cluster, old).await;
+    assert_eq!(cluster.put(old, "a", "first").await.status, StatusCode::OK);
+    cluster.converged().await;
+    cluster.set_detours(old, Link::Cut);
+    cluster.link(old, Link::Cut);
+    promote(&cluster, next).await;
+    assert_eq!(cluster.put(next, "a", "second").await.status, StatusCode::OK);
+
+    cluster.kill(wiped).await;
+    std::fs::remove_dir_all(cluster.dir(wiped)).unwrap();
+    cluster.detour(wiped, next, Link::Cut).await;
+    cluster.detour(wiped, old, Link::Open).await;
+    cluster.run(wiped).await;
+    let put = http().put(cluster.url(old, "/v1/kv/b")).header("x-deadline-ms", "2000");
+    let put = send(put.body("doomed")).await;
+    assert_eq!(put.status, StatusCode::GATEWAY_TIMEOUT, "{put:?}");
+    until("saying whom it waits for", async || {
+        let ready = send(http().get(cluster.url(wiped, "/readyz?verbose"))).await;
+        ready.text().contains("waits for `replica-2`.")
+    })
+    .await;
+
+    cluster.set_detours(wiped, Link::Open);
+    cluster.ready(wiped).await;
+    let strong = send(http().get(cluster.url(wiped, "/v1/kv/a?consistency=strong"))).await;
+    assert_eq!(strong.text(), "second");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
