@@ -74,7 +74,7 @@ impl Cluster {
             67 if self.rng.chance(1, 3) => self.power_cut(),
             67 => self.overthrow(node),
             299 if self.rng.chance(1, 8) => self.lose_disk(node),
-            290..299 => self.forget_successor(node),
+            298 if self.rng.chance(1, 16) => self.forget_successor(),
             68..80 => self.start(node),
             // Each change of primary ends every connection.
             80..100 => self.connect(node),
@@ -136,17 +136,31 @@ impl Cluster {
         self.start(node);
     }
 
-    /// While a former primary does not know of its successor, a third member loses its disk, and the cut
-    /// moves: it meets only the former one. Chance alone hardly ever has these in a row.
-    fn forget_successor(&mut self, node: usize) {
-        let is_former = |other: &usize| *other != self.primary && self.is_primary(*other);
-        let Some(former) = (0..self.nodes.len()).find(is_former) else { return };
-        if self.is_primary(node) {
-            return;
-        }
-        self.lose_disk(node);
+    /// The primary is cut off and gets a successor. Then a third member loses its disk, and the cut moves:
+    /// it meets only the former primary. Chance alone hardly ever has these in a row.
+    fn forget_successor(&mut self) {
+        let count = self.nodes.len();
+        self.calm(10);
+        let [former, successor, third] = [0, 1, 2].map(|after| (self.primary + after) % count);
+        self.nodes[former].trouble = Trouble::CutOff;
+        self.campaign(successor);
+        self.serve(8);
+        self.lose_disk(third);
         self.nodes[former].trouble = Trouble::None;
-        self.nodes[self.primary].trouble = Trouble::CutOff;
+        self.nodes[successor].trouble = Trouble::CutOff;
+        self.serve(16);
+    }
+
+    /// Clients write and read, and nothing goes wrong that is not wrong already.
+    fn serve(&mut self, rounds: usize) {
+        for round in 0..rounds {
+            for _ in 0..self.ballots.letters.len() {
+                self.carry_letter();
+            }
+            self.write(round % self.nodes.len());
+            self.ask(round % self.nodes.len());
+            self.work();
+        }
     }
 
     /// Whether a node knows what it has promised, if need be from those that it reaches.

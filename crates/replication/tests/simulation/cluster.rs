@@ -175,22 +175,27 @@ impl Cluster {
         self.calm(400);
     }
 
-    fn calm(&mut self, rounds: usize) {
+    pub(crate) fn calm(&mut self, rounds: usize) {
         for round in 0..rounds {
             if self.choice == Choice::Members {
                 self.heal_ballots(round);
             }
-            for node in 0..self.nodes.len() {
-                self.start(node);
-                self.connect(node);
-                self.pump(node);
-                (0..4).for_each(|_| self.deliver(node));
-                self.nodes[node].is_slow = false;
-                (0..2).for_each(|_| self.sync(node));
-                self.apply(node);
-            }
-            self.time_passes();
+            self.work();
         }
+    }
+
+    /// Every node does what it can.
+    pub(crate) fn work(&mut self) {
+        for node in 0..self.nodes.len() {
+            self.start(node);
+            self.connect(node);
+            self.pump(node);
+            (0..4).for_each(|_| self.deliver(node));
+            self.nodes[node].is_slow = false;
+            (0..2).for_each(|_| self.sync(node));
+            self.apply(node);
+        }
+        self.time_passes();
     }
 
     pub(crate) fn is_primary(&self, node: usize) -> bool {
@@ -216,7 +221,7 @@ impl Cluster {
         Ticket(self.ticket)
     }
 
-    fn write(&mut self, node: usize) {
+    pub(crate) fn write(&mut self, node: usize) {
         let node = self.believed(node);
         let key = Space::User.key(&[self.rng.index(8) as u8]);
         let change = match self.rng.chance(1, 4) {

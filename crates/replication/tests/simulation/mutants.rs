@@ -35,7 +35,7 @@ planted_bugs! { Mutant with plant;
     m07_old_writes_count: OldWritesCount by chosen();
     m08_commit_beyond_disk: CommitBeyondDisk by chosen();
     m09_quorum_without_primary: QuorumWithoutPrimary by chosen();
-    m10_commits_old_epochs: CommitsOldEpochs by chosen();
+    m10_commits_old_epochs: CommitsOldEpochs by fails(rules::copies_of_an_older_epochs_write_confirm_nothing);
     m11_old_copies_count: OldCopiesCount by fails(rules::copies_of_an_older_epochs_write_confirm_nothing);
     m12_epoch_goes_on: EpochGoesOn by named();
     m13_opens_early: OpensEarly by named();

@@ -255,11 +255,9 @@ impl Node {
         self.epoch = self.disk_epoch;
     }
 
-    /// The process dies, and its disk is replaced by an empty one. What it had promised is known by then: see
-    /// `docs/promotion.md`.
+    /// The process dies, and its disk is replaced by an empty one.
     pub(crate) fn lose_disk(&mut self) {
-        let (epoch, crashes) = (self.disk_epoch, self.crashes + 1);
-        *self = Self { epoch, disk_epoch: epoch, crashes, ..Self::new() };
+        *self = Self { crashes: self.crashes + 1, ..Self::new() };
     }
 
     /// Drops log that the engine covers. In the simulation at once durable.

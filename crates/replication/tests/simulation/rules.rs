@@ -52,7 +52,8 @@ pub(crate) fn copies_of_an_older_epochs_write_confirm_nothing() {
         let confirmed = Confirmed { received: Index(last), durable: Index(last) };
         assert!(primary.report(MemberId(0), session, confirmed, Index::ZERO));
         let is_answer = |effect: &Effect| matches!(effect, Effect::Acked { .. });
-        primary.take_effects().iter().any(is_answer)
+        (primary.take_effects().iter().any(is_answer), primary.commit())
     };
-    assert!(!confirms(1) && confirms(2));
+    assert_eq!(confirms(1), (false, Index::ZERO));
+    assert_eq!(confirms(2), (true, Index(2)));
 }
