@@ -107,6 +107,8 @@ try {
       await phone.goto(`${base}/ui${path}`);
       const [inner, outer] = await phone.evaluate(() => [document.documentElement.scrollWidth, innerWidth]);
       assert.ok(inner <= outer, `/ui${path} is ${inner} wide`);
+      const heights = await phone.locator("svg text").evaluateAll((all) => all.map((text) => text.getBoundingClientRect().height));
+      assert.ok(10 <= Math.min(...heights), `/ui${path} has letters of ${Math.min(...heights)} pixels`);
       await shot(phone, `phone${path.replaceAll("/", "-")}`);
     }
   });
