@@ -22,13 +22,14 @@ use replication::Position;
 use replication::command::{Record, Space};
 use replication::digest::{Digest, Sum};
 
-use super::{Applied, Batch, Engine, EngineError, Net, Records, Snapshot, Step, Trace, journal};
+use super::{
+    Applied, Batch, Engine, EngineError, Net, Records, Snapshot, Step, Trace, journal, memtables,
+};
 
 const META: &[u8] = b"m";
 const DIGEST_PART: u8 = b'd';
 const EXPIRY: u8 = b'x';
 
-const MEMTABLE_BYTES: u64 = 16 * 1024 * 1024;
 /// What is remembered of keys that were written lately.
 const TRACES_BYTES: usize = 4 * 1024 * 1024;
 /// What the engine's own journal may take on disk.
@@ -121,11 +122,17 @@ impl Opened {
             }
             opened => opened?,
         };
-        let options = || KeyspaceCreateOptions::default().max_memtable_size(MEMTABLE_BYTES);
+        let options = || KeyspaceCreateOptions::default().max_memtable_size(memtables::BYTES);
         let keyspace = database.keyspace("state", options)?;
         let written = read_meta(&database.snapshot(), &keyspace)?;
         let nothing = || Written { applied: Applied::nothing(group), digest: Digest::default() };
         Ok((Self { database, keyspace }, written.unwrap_or_else(nothing)))
+    }
+
+    /// An empty batch, once there is room for it.
+    fn batch(&self) -> Result<OwnedWriteBatch, EngineError> {
+        memtables::make_room(&self.database, &self.keyspace)?;
+        Ok(self.database.batch())
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, EngineError> {
@@ -195,7 +202,7 @@ impl Store {
         let mut tables = opened.keyspace.start_ingestion()?;
         let mut digest = self.written().digest;
         for records in chunks {
-            let mut expiries = opened.database.batch();
+            let mut expiries = opened.batch()?;
             for (key, record) in &records {
                 digest.replace(key, None, Some(record));
                 tables.write(&**key, encode_record(record))?;
@@ -215,7 +222,7 @@ impl Store {
     fn write(&self, batch: &Batch<'_>, written: &Written) -> Result<(), EngineError> {
         let opened = self.writer()?;
         let keyspace = &opened.keyspace;
-        let mut writes = opened.database.batch();
+        let mut writes = opened.batch()?;
         for (key, Net { old, new }) in &batch.changes {
             if let Some(at) = old.and_then(|old| old.expires_at_ms) {
                 writes.remove(keyspace, &*expiry_key(at, key));
@@ -330,7 +337,7 @@ impl Engine for Store {
     fn load(&self, records: Vec<(Bytes, Record)>) -> Result<(), EngineError> {
         let opened = self.writer()?;
         let mut digest = self.written().digest;
-        let mut writes = opened.database.batch();
+        let mut writes = opened.batch()?;
         for (key, record) in &records {
             digest.replace(key, None, Some(record));
             self.put(&mut writes, &opened.keyspace, (key, record));
@@ -442,4 +449,58 @@ fn expiry_key(at_ms: u64, key: &[u8]) -> Bytes {
     expiry.put_u64(at_ms);
     expiry.put_slice(key);
     expiry.freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use fjall::AbstractTree as _;
+    use replication::Epoch;
+    use replication::command::{Change, Command};
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// One batch with one value.
+    fn put(store: &Store, bytes: usize) -> Result<(), EngineError> {
+        let (key, value) = (Space::User.key(b"k"), Bytes::from(vec![0; bytes]));
+        let change = Change::Put { key, value, content_type: None, expires_at_ms: None };
+        let entry = store.applied().head.extend(Epoch(1), Bytes::new());
+        let mutations = Command::Write { changes: vec![change] }.mutations(entry.position);
+        store.apply(&[Arc::new(Step { head: entry.head(), mutations, check: None })]).map(drop)
+    }
+
+    fn fill_memtables(store: &Store, count: u64) {
+        (0..count * memtables::BYTES).step_by(MIB).for_each(|_| put(store, MIB).unwrap());
+    }
+
+    #[test]
+    fn many_small_batches_while_the_worker_is_busy_neither_swell_the_memtable_nor_block_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        let keyspace = &store.writer().unwrap().keyspace;
+        let busy = keyspace.tree.get_flush_lock();
+        fill_memtables(&store, 3);
+        // More than the worker's queue has places.
+        (0..1500).for_each(|_| put(&store, 1).unwrap());
+        let bytes = keyspace.tree.active_memtable().size();
+        drop(busy);
+        assert!(bytes < memtables::BYTES, "the memtable has {bytes} bytes");
+        fill_memtables(&store, 2);
+        assert!(0 < keyspace.table_count());
+    }
+
+    #[test]
+    fn the_writer_does_not_wait_for_a_worker_that_has_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        let keyspace = &store.writer().unwrap().keyspace;
+        let busy = keyspace.tree.get_flush_lock();
+        fill_memtables(&store, 4);
+        let applied = store.applied();
+        std::fs::remove_dir(keyspace.path().join("tables")).unwrap();
+        drop(busy);
+        assert!(put(&store, 1).is_err());
+        assert_eq!(store.applied(), applied);
+    }
 }

@@ -12,6 +12,7 @@ pub(crate) mod generations;
 mod journal;
 #[cfg(test)]
 pub(crate) mod memory;
+mod memtables;
 #[cfg(test)]
 mod model;
 

@@ -7,6 +7,8 @@ use std::path::Path;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable as _};
 use redb::{Durability, ReadableDatabase as _, TableDefinition};
 
+use crate::memtables;
+
 /// Both get the same memory: what `engine/fjall.rs` gives its engine.
 const MEMORY_BYTES: usize = 32 << 20;
 
@@ -39,8 +41,7 @@ impl Engine for Fjall {
             .worker_threads(1)
             .open()
             .unwrap();
-        let options =
-            || KeyspaceCreateOptions::default().max_memtable_size(MEMORY_BYTES as u64 / 2);
+        let options = || KeyspaceCreateOptions::default().max_memtable_size(memtables::BYTES);
         let keyspace = database.keyspace("state", options).unwrap();
         Self(database, keyspace)
     }
@@ -50,6 +51,7 @@ impl Engine for Fjall {
     }
 
     fn write(&self, batch: &Batch) {
+        memtables::make_room(&self.0, &self.1).unwrap();
         let mut writes = self.0.batch();
         for (key, value) in batch {
             match value {

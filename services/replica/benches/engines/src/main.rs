@@ -5,6 +5,8 @@
 #![allow(clippy::disallowed_methods, reason = "whoever measures reads the clock")]
 
 mod engines;
+#[path = "../../../src/engine/memtables.rs"]
+mod memtables;
 mod workload;
 
 use std::path::{Path, PathBuf};
