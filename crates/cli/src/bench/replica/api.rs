@@ -143,6 +143,28 @@ pub(super) async fn fill(target: &Target, keys: usize, bytes: usize) -> anyhow::
     Ok(())
 }
 
+/// Puts random ones of so many keys again, a few in each request, for `time`. Returns how many.
+pub(super) async fn overwrite(
+    target: &Target,
+    keys: usize,
+    bytes: usize,
+    time: Duration,
+) -> anyhow::Result<usize> {
+    const STEP: usize = 10;
+    let end = Instant::now() + time;
+    let written = try_join_all((0..FILLERS).map(async |filler| {
+        let mut connection = Connection::open(target).await?;
+        let (mut random, mut written) = (StdRng::seed_from_u64(filler as u64), 0);
+        while Instant::now() < end {
+            let numbers = rand::seq::index::sample(&mut random, keys, STEP);
+            until_taken(&mut connection, &batch(numbers, "quorum", bytes)).await?;
+            written += STEP;
+        }
+        anyhow::Ok(written)
+    }));
+    Ok(written.await?.into_iter().sum())
+}
+
 /// Sends it again while the node says that it has too much to do, as clients are told to.
 async fn until_taken(connection: &mut Connection, request: &Request<Bytes>) -> anyhow::Result<()> {
     let began = Instant::now();

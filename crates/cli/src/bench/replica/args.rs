@@ -66,6 +66,11 @@ impl ReplicaArgs {
         if self.extent.short { 3 } else { 20 }
     }
 
+    /// How long very many keys are written again.
+    pub(super) fn overwrite_time(&self) -> Duration {
+        Duration::from_secs(if self.extent.short { 5 } else { 90 })
+    }
+
     /// How many keys memory, disk space and restart are measured with.
     pub(super) fn keys(&self) -> usize {
         if self.extent.short { 500_000 } else { 10_000_000 }

@@ -102,8 +102,10 @@ fn failover(one: &Failover, bars: &mut Vec<Bar>) {
 }
 
 fn capacity(one: &Capacity, bars: &mut Vec<Bar>) {
-    let what = format!("{} keys: restart", one.keys);
-    bars.push(below(what, RESTART_SECONDS, one.restart_seconds, "s"));
+    for (how, footprint) in [("loaded", &one.loaded), ("overwritten", &one.overwritten)] {
+        let what = format!("{} keys {how}: restart", one.keys);
+        bars.push(below(what, RESTART_SECONDS, footprint.restart_seconds, "s"));
+    }
 }
 
 #[cfg(test)]

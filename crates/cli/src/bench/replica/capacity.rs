@@ -23,15 +23,26 @@ const POLL: Duration = Duration::from_millis(5);
 pub(super) struct Capacity {
     pub(super) keys: usize,
     pub(super) fill_seconds: f64,
+    /// Once all were written in their order, which spares the engine most of its work.
+    #[serde(flatten)]
+    pub(super) loaded: Footprint,
+    pub(super) overwrites_per_second: f64,
+    /// In the midst of writing them again in no order.
+    pub(super) overwritten: Footprint,
+}
+
+/// What a node takes at the moment that it is killed, and to come back.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Footprint {
     pub(super) memory: Memory,
     pub(super) disk_bytes: u64,
-    /// From the start of the process, which was killed, to the first key it reads.
+    /// From the start of the process to the first key it reads.
     pub(super) restart_seconds: f64,
     pub(super) memory_after_restart: Memory,
 }
 
 pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::Result<Capacity> {
-    let keys = args.keys();
+    let (keys, time) = (args.keys(), args.overwrite_time());
     note!("loading {keys} keys");
     let mut cluster = source.start_alone().await?;
     let target = cluster.members[0].target.clone();
@@ -39,7 +50,18 @@ pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::
     api::fill(&target, keys, VALUE_BYTES).await?;
     let fill_seconds = began.elapsed().as_secs_f64();
     sleep(SETTLE).await;
-    let memory = memory(&cluster)?;
+    let loaded = restart(&mut cluster, keys).await?;
+    note!("overwriting them for {time:?}");
+    let began = Instant::now();
+    let written = api::overwrite(&target, keys, VALUE_BYTES, time).await?;
+    let overwrites_per_second = written as f64 / began.elapsed().as_secs_f64();
+    let overwritten = restart(&mut cluster, keys).await?;
+    cluster.stop().await?;
+    Ok(Capacity { keys, fill_seconds, loaded, overwrites_per_second, overwritten })
+}
+
+async fn restart(cluster: &mut Cluster, keys: usize) -> anyhow::Result<Footprint> {
+    let (memory, target) = (memory(cluster)?, cluster.members[0].target.clone());
     let process = cluster.members[0].process.as_mut().context("it was not started here")?;
     let disk_bytes = host::disk_bytes(process.directory());
     process.kill().await?;
@@ -51,9 +73,8 @@ pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::
         sleep(POLL).await;
     }
     let restart_seconds = began.elapsed().as_secs_f64();
-    let memory_after_restart = self::memory(&cluster)?;
-    cluster.stop().await?;
-    Ok(Capacity { keys, fill_seconds, memory, disk_bytes, restart_seconds, memory_after_restart })
+    let memory_after_restart = self::memory(cluster)?;
+    Ok(Footprint { memory, disk_bytes, restart_seconds, memory_after_restart })
 }
 
 fn memory(cluster: &Cluster) -> anyhow::Result<Memory> {
@@ -70,22 +91,27 @@ pub(super) fn print(one: &Capacity) {
     let mib = |bytes: u64| format!("{:.0}", bytes as f64 / f64::from(1 << 20));
     let mut table = Table::new([
         "KEYS",
-        "LOADED IN S",
+        "KEYS/S",
         "RESIDENT MIB",
         "OF THAT HEAP",
         "DISK MIB",
         "RESTART S",
         "RESIDENT THEN",
     ]);
-    table.row([
-        one.keys.to_string(),
-        format!("{:.1}", one.fill_seconds),
-        mib(one.memory.resident_bytes),
-        mib(one.memory.anonymous_bytes),
-        mib(one.disk_bytes),
-        format!("{:.2}", one.restart_seconds),
-        mib(one.memory_after_restart.resident_bytes),
-    ]);
-    (0..=6).for_each(|column| table.right(column));
+    for (how, rate, footprint) in [
+        ("loaded", one.keys as f64 / one.fill_seconds, &one.loaded),
+        ("overwritten", one.overwrites_per_second, &one.overwritten),
+    ] {
+        table.row([
+            format!("{} {how}", one.keys),
+            format!("{rate:.0}"),
+            mib(footprint.memory.resident_bytes),
+            mib(footprint.memory.anonymous_bytes),
+            mib(footprint.disk_bytes),
+            format!("{:.2}", footprint.restart_seconds),
+            mib(footprint.memory_after_restart.resident_bytes),
+        ]);
+    }
+    (1..=6).for_each(|column| table.right(column));
     table.print();
 }
