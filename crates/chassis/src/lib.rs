@@ -15,6 +15,7 @@
 #[cfg(test)]
 mod any;
 
+mod burst;
 pub mod config;
 mod context;
 mod listen;
@@ -43,6 +44,7 @@ pub mod sse;
 pub mod testing;
 
 pub use auth::Caller;
+pub use burst::join_burst;
 pub use config::{Base, ServiceConfig, milliseconds, seconds};
 pub use context::{Context, Members, PeerGate, Service, StartError};
 pub use field::field;

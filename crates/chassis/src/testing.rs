@@ -77,6 +77,9 @@ where
     F: FnOnce(Context<C>) -> Fut,
     Fut: Future<Output = Result<Service, StartError>>,
 {
+    if C::WRITES_IN_BURSTS {
+        crate::burst::pretend_busy();
+    }
     config.validate().map_err(StartError::new)?;
     let sockets = Sockets::bind(listen, peer_listen).await?;
     let server = server::start(config, sockets, clock, Registry::default(), start).await?;

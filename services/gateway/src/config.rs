@@ -215,7 +215,7 @@ impl Default for RetryBudget {
 impl ServiceConfig for Config {
     const SERVICE: &'static str = "gateway";
     const RULES: &'static [Rule] = crate::handlers::RULES;
-    const SHARED_QUEUE_INTERVAL: Option<u32> = Some(2);
+    const WRITES_IN_BURSTS: bool = true;
 
     fn base(&self) -> &Base {
         &self.base

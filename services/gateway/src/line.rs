@@ -9,7 +9,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use chassis::quietly;
+use chassis::{join_burst, quietly};
 use http::{Request, Response};
 use http_body::{Body as _, Frame};
 use hyper::body::Incoming;
@@ -59,6 +59,7 @@ impl Line {
         // Only the connection brings an answer, so nobody has to be woken for it: it is looked at after each
         // of the connection's polls, whatever else this task has done before.
         let mut answer = pin!(unconstrained(self.sender.try_send_request(request)));
+        join_burst().await;
         let connection = &mut self.connection;
         std::future::poll_fn(move |cx| {
             drive(connection, cx);

@@ -46,10 +46,9 @@ pub trait ServiceConfig:
     /// A line for the log once it serves, for those who wait for one.
     const READY: &'static str = "";
 
-    /// A worker thread has room for 256 tasks of its own. Others wait in a shared queue, at which it looks
-    /// after so many polls. Where each request is a task or two, some would wait many times as long as the
-    /// rest; elsewhere the runtime's own choice is the cheaper one.
-    const SHARED_QUEUE_INTERVAL: Option<u32> = None;
+    /// Under load, requests that are ready together are all read before any is written for. It pays where
+    /// sockets take most of the time: see [`crate::join_burst`].
+    const WRITES_IN_BURSTS: bool = false;
 
     /// The settings that all services share.
     fn base(&self) -> &Base;

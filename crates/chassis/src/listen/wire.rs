@@ -6,6 +6,7 @@
 //! - A head that arrives too slowly is answered too, where hyper would only hang up.
 //! - A connection that ends while its peer is still sending lingers: closing it at once would
 //!   reset it, and the reset may overtake the answer.
+//! - Answers go out in [bursts](crate::burst).
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -20,6 +21,7 @@ use tokio::time::{Sleep, sleep};
 use super::progress::{Progress, Stage};
 use super::refusal::Refusals;
 use super::tls::Socket;
+use crate::burst::Turn;
 
 /// What an HTTP/2 client says first.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -37,6 +39,7 @@ pub(super) struct Wire {
     refusals: Arc<Refusals>,
     /// Bytes so far, all of them equal to the HTTP/2 preface; `None` once the protocol is known.
     preface: Option<usize>,
+    turn: Turn,
     /// What is left of a document that goes out in place of hyper's answer.
     refusal: Bytes,
     lingering: Option<Lingering>,
@@ -50,8 +53,15 @@ struct Lingering {
 
 impl Wire {
     pub(super) fn new(socket: Socket, progress: Arc<Progress>, refusals: Arc<Refusals>) -> Self {
-        let refusal = Bytes::new();
-        Self { socket, progress, refusals, preface: Some(0), refusal, lingering: None }
+        Self {
+            socket,
+            progress,
+            refusals,
+            preface: Some(0),
+            turn: Turn::default(),
+            refusal: Bytes::new(),
+            lingering: None,
+        }
     }
 
     /// Looks whether `bytes` decide between the protocols.
@@ -96,6 +106,13 @@ impl Wire {
         self.refusal = refusal;
         self.progress.linger();
         true
+    }
+
+    /// Only the end of an HTTP/1 answer waits: when a body fails, hyper drops what it has not written. And
+    /// HTTP/2 writes frame by frame, so that all streams together would get one frame a turn.
+    fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
+        let may_wait = self.progress.stage() == Stage::Answered;
+        if may_wait { self.turn.poll(cx) } else { Poll::Ready(()) }
     }
 
     fn poll_refusal(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -156,6 +173,7 @@ impl AsyncWrite for Wire {
         if self.replace(bytes) {
             return Poll::Ready(Ok(bytes.len()));
         }
+        ready!(self.poll_turn(cx));
         let written = ready!(Pin::new(&mut self.socket).poll_write(cx, bytes))?;
         self.progress.wrote();
         Poll::Ready(Ok(written))
@@ -173,6 +191,7 @@ impl AsyncWrite for Wire {
         if slices.first().is_some_and(|head| self.replace(head)) {
             return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
         }
+        ready!(self.poll_turn(cx));
         let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, slices))?;
         self.progress.wrote();
         Poll::Ready(Ok(written))

@@ -15,6 +15,7 @@ use super::healthcheck;
 use super::notify::notify;
 use super::signals::Signals;
 use crate::VERSION;
+use crate::burst;
 use crate::clock::Clock;
 use crate::config::{self, Base, Loaded, LogFormat, ServiceConfig};
 use crate::context::{Context, Service, StartError};
@@ -176,8 +177,8 @@ fn telemetry_settings<C: ServiceConfig>(config: &C) -> Settings {
 fn runtime<C: ServiceConfig>(threads: usize) -> std::io::Result<Runtime> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut builder = Builder::new_multi_thread();
-    if let Some(polls) = C::SHARED_QUEUE_INTERVAL {
-        builder.global_queue_interval(polls);
+    if C::WRITES_IN_BURSTS {
+        burst::configure(&mut builder);
     }
     builder
         .worker_threads(if threads == 0 { cores } else { threads })
