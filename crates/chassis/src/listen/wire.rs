@@ -38,7 +38,7 @@ pub(super) struct Wire {
     progress: Arc<Progress>,
     refusals: Arc<Refusals>,
     /// Bytes so far, all of them equal to the HTTP/2 preface; `None` once the protocol is known.
-    preface: Option<usize>,
+    preface: Option<u8>,
     turn: Turn,
     /// What is left of a document that goes out in place of hyper's answer.
     refusal: Bytes,
@@ -67,12 +67,12 @@ impl Wire {
     /// Looks whether `bytes` decide between the protocols.
     fn decide(&mut self, bytes: &[u8]) {
         let Some(seen) = &mut self.preface else { return };
-        let expected = &HTTP2_PREFACE[*seen..];
+        let expected = &HTTP2_PREFACE[usize::from(*seen)..];
         let len = bytes.len().min(expected.len());
-        *seen += len;
+        *seen += len as u8;
         if bytes[..len] != expected[..len] {
             self.preface = None;
-        } else if *seen == HTTP2_PREFACE.len() {
+        } else if len == expected.len() {
             self.preface = None;
             self.progress.set_free();
         }
