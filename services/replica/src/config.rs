@@ -39,8 +39,8 @@ pub struct Replication {
     /// majority of the members, when somebody asks for it; `lease`: the same, and they ask by themselves
     /// when the primary's lease in the coordinator is over.
     pub failover: Failover,
-    /// Where that lease is kept: URLs of a coordinator or an etcd, such as `http://127.0.0.1:2379`, tried
-    /// in turn. Empty: those of `coordinator.endpoints`. User and password are those of `[coordinator]`.
+    /// Where that lease is kept: URLs of a coordinator or an etcd, such as `http://127.0.0.1:2379`.
+    /// Empty: those of `coordinator.endpoints`. User and password are those of `[coordinator]`.
     pub coordinator: Vec<String>,
     /// How long the lease outlives a primary that is paused or cut off. One whose process has ended is
     /// replaced at once.

@@ -59,8 +59,8 @@ impl Etcd {
         }
         let config = Config {
             timeout: TIMEOUT,
-            // Followers answer as well as the leader; long watches say nothing about latency.
-            strategy: Strategy::RoundRobin,
+            // Not in turns: a node whose machine is gone would get a part of whatever takes several calls.
+            strategy: Strategy::LeastLatency,
             // The next node may lead when this one does not.
             retry: resilience::retry::Policy { retries_max: 3, ..Default::default() },
             breaker: resilience::breaker::Config {

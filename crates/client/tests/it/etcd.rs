@@ -10,7 +10,10 @@ use client::etcd::{
     Compare, DeleteRequest, Etcd, EventKind, LeaseId, PutRequest, RangeRequest, TxnOp, TxnRequest,
     TxnResult, WatchRequest,
 };
+use resilience::deadline::{Deadline, for_caller};
+use resilience::{Clock as _, SystemClock};
 
+use crate::peer::{Peer, Step, answer_with, ok};
 use server::{Kind, Server};
 
 /// Runs `question` against each server that can be started here.
@@ -161,9 +164,23 @@ async fn a_node_that_is_away_is_passed_over() {
     }
     let no_leader =
         r#"{"error":"etcdserver: no leader","code":14,"message":"etcdserver: no leader"}"#;
-    let peer = crate::peer::Peer::start([crate::peer::answer_with(503, "", no_leader)]).await;
+    let peer = Peer::start([answer_with(503, "", no_leader)]).await;
     let etcd = Etcd::new([peer.url(), server.url()]).unwrap();
     for _ in 0..4 {
         assert_eq!(etcd.get(b"k").await.unwrap().unwrap().value, "9");
     }
+}
+
+/// To take a lease is three calls: if nodes took turns, one of them would always be lost.
+#[tokio::test]
+async fn a_node_that_was_silent_is_left_alone() {
+    let well = async || Peer::start([ok("{}")]).await;
+    let nodes = [Peer::start([Step::Hang]).await, well().await, well().await];
+    let etcd = Etcd::new(nodes.iter().map(Peer::url)).unwrap();
+    let mut failed = 0;
+    for _ in 0..12 {
+        let deadline = Deadline::after(SystemClock.now(), Duration::from_secs(1));
+        failed += usize::from(for_caller(deadline, etcd.get(b"a")).await.is_err());
+    }
+    assert!(failed <= 1, "{failed} calls failed, {} at the silent node", nodes[0].seen().len());
 }
