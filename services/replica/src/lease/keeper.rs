@@ -261,7 +261,7 @@ impl Keeper {
         match self.promotion.prospect().await {
             Prospect::Open => self.run_for(&seen, is_free).await?,
             Prospect::Behind(member) => self.yield_to(&member).await,
-            Prospect::Led | Prospect::Unknown => (),
+            Prospect::Led | Prospect::Unknown(_) => (),
         }
         Ok((!is_free).then_some(seen))
     }

@@ -17,30 +17,43 @@ const RESUME_AFTER: Duration = Duration::from_millis(700);
 const STRAGGLERS: Duration = Duration::from_millis(100);
 
 /// What the others say about this node's becoming the primary.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum Prospect {
-    /// There is a primary, for a majority at least.
+    /// There is a primary, for a majority at least, or one is about to begin.
     Led,
     /// There is none, and nobody has more than this node.
     Open,
     /// This member has more.
     Behind(String),
     /// Too few answer.
-    Unknown,
+    Unknown(PromotionError),
 }
 
 impl Promotion {
     /// Looks whether this node should become the primary. Whoever is paused does not hold it up.
     pub(crate) async fn prospect(&self) -> Prospect {
-        let standings = self.look_for(STRAGGLERS).await;
-        if self.is_led(&standings) {
+        let epoch = self.view.borrow().epoch;
+        let mut standings = self.look_for(STRAGGLERS).await;
+        if self.needs_stragglers(&standings) {
+            standings = self.look().await;
+        }
+        // Whoever was promised a newer epoch meanwhile is about to lead in it.
+        if self.is_led(&standings) || self.view.borrow().epoch != epoch {
             return Prospect::Led;
         }
         match self.may_win(&standings) {
-            Ok(()) if self.recall().await.is_ok() => Prospect::Open,
+            Ok(()) => self.recall().await.map_or_else(Prospect::Unknown, |()| Prospect::Open),
             Err(PromotionError::Behind { member, .. }) => Prospect::Behind(member),
-            Ok(()) | Err(_) => Prospect::Unknown,
+            Err(why) => Prospect::Unknown(why),
         }
+    }
+
+    /// Whether a majority has answered and is not enough, as in a new group.
+    fn needs_stragglers(&self, standings: &[Standing]) -> bool {
+        let others = self.members.others();
+        (others.div_ceil(2)..others).contains(&standings.len())
+            && !self.is_led(standings)
+            && matches!(self.may_win(standings), Err(PromotionError::NoMajority { .. }))
     }
 
     /// Whether the group has a primary. It may be one that this node alone does not reach.
@@ -111,18 +124,15 @@ impl Promotion {
     pub(crate) async fn find_primary(&self) {
         /// How long one attempt may take.
         const ATTEMPT: Duration = Duration::from_secs(5);
+        let prospect = self.prospect().await;
         let until = self.clock.now() + ATTEMPT;
-        let standings = self.look().await;
-        if self.is_led(&standings) {
+        let promoted = match prospect {
             // The connection to it is on its way.
-            return;
-        }
-        let promoted = match self.may_win(&standings) {
-            Ok(()) => self.promote(until).await.map(|_| ()),
-            Err(PromotionError::Behind { member, .. }) => {
-                self.step_aside(Some(&member), until).await.map(|_| ())
-            }
-            Err(error) => Err(error),
+            Prospect::Led => return,
+            // Not `promote`, which would take over from one that was faster.
+            Prospect::Open => self.succeed(until).await.map(|_| ()),
+            Prospect::Behind(member) => self.step_aside(Some(&member), until).await.map(|_| ()),
+            Prospect::Unknown(why) => Err(why),
         };
         if let Err(error) = promoted {
             tracing::info!(%error, "the group has no primary yet");

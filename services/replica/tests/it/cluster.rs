@@ -249,6 +249,14 @@ impl Cluster {
         self.nodes[node].take().expect("it runs").abort().await;
     }
 
+    /// As if its machine were gone: while what is returned lives, a peer that connects is not refused, and waits.
+    pub(crate) async fn vanish(&mut self, node: usize) -> TcpListener {
+        let void = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        self.kill(node).await;
+        self.peer[node].point_to(Some(&void.local_addr().expect("it is bound").to_string()));
+        void
+    }
+
     /// Both ways to a node.
     pub(crate) fn link(&self, node: usize, link: Link) {
         self.peer[node].set(link);

@@ -227,3 +227,42 @@ async fn a_planned_change_hands_the_lease_over_and_fails_no_write() {
     }
     cluster.converged().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_succeeds_a_silent_primary_without_a_coordinator_is_not_deposed_by_the_other() {
+    let (mut cluster, api) = start().await;
+    let old = primary(&cluster, &api).await;
+    assert_eq!(cluster.put(old, "before", "1").await.status, StatusCode::OK);
+    let (one, other) = ((old + 1) % 3, (old + 2) % 3);
+    api.set_away(true);
+    let _void = cluster.vanish(old).await;
+    until("led again", async || cluster.put(one, "after", "2").await.status == StatusCode::OK)
+        .await;
+    let epoch = cluster.status(one).await["epoch"].as_u64().unwrap();
+
+    api.set_away(false);
+    api.end_lease();
+    // A member looks at the lease again only when it has given up its own attempt.
+    for node in [one, other] {
+        until("told of the new lease", async || {
+            let holder = &cluster.status(node).await["lease"]["holder"];
+            *holder == name(one) || *holder == name(other)
+        })
+        .await;
+    }
+    assert_eq!(cluster.status(one).await["epoch"], epoch);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_group_gets_a_primary_though_each_member_is_far_from_another() {
+    let (mut cluster, api) = prepare().await;
+    for node in 0..3 {
+        cluster.detour(node, (node + 1) % 3, Link::Slow(1)).await;
+        cluster.run(node).await;
+    }
+    until("led", async || match api.holder() {
+        Some(holder) => cluster.status(number(&holder)).await["role"] == "primary",
+        None => false,
+    })
+    .await;
+}
