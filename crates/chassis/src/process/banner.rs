@@ -1,9 +1,10 @@
 //! What a person sees first.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 
 use crate::VERSION;
-use crate::config::{LogFormat, ServiceConfig};
+use crate::config::{Base, LogFormat, ServiceConfig};
 use crate::context::Context;
 use crate::server::Server;
 
@@ -44,12 +45,17 @@ fn banner<C: ServiceConfig>(server: &Server<C>, tracing: &str) -> String {
     let address = listen.to_string();
     let address = if scheme == "https" { format!("https://{address}") } else { address };
     line("try", &format!("curl {}", example(C::SERVICE, &address)));
-    if base.insecure && !listen.ip().is_loopback() {
-        text.push_str(
-            "  WARNING  anyone who reaches this address may read and change everything\n",
-        );
+    for address in unguarded(base, context.config.auth().is_on(), !server.public_only()) {
+        line("WARNING", &format!("anyone who reaches {address} may read and change everything"));
     }
     text
+}
+
+/// The listeners that other machines reach, and where nobody is asked who they are.
+fn unguarded(base: &Base, has_tokens: bool, has_peers: bool) -> Vec<SocketAddr> {
+    let public = (!has_tokens).then_some(base.listen);
+    let peer = (has_peers && !base.peer_tls.is_on()).then_some(base.peer_listen);
+    public.into_iter().chain(peer).filter(|address| !address.ip().is_loopback()).collect()
 }
 
 fn example(service: &str, listen: &str) -> String {
@@ -60,5 +66,24 @@ fn example(service: &str, listen: &str) -> String {
             format!("{listen}/v1/rpc -d '{{\"id\":\"1\",\"method\":\"echo\",\"data\":\"hello\"}}'")
         }
         _ => format!("{listen}/readyz?verbose"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_is_of_those_listeners_that_are_open() {
+        let mut base = Base { insecure: true, ..Base::new("broker", 7070, 7071) };
+        assert_eq!(unguarded(&base, false, true), []);
+        base.peer_listen = "0.0.0.0:7071".parse().unwrap();
+        assert_eq!(unguarded(&base, false, true), [base.peer_listen]);
+        base.listen = "0.0.0.0:7070".parse().unwrap();
+        assert_eq!(unguarded(&base, false, true), [base.listen, base.peer_listen]);
+        assert_eq!(unguarded(&base, true, true), [base.peer_listen]);
+        assert_eq!(unguarded(&base, true, false), []);
+        base.peer_tls.certificate_file = "node.pem".into();
+        assert_eq!(unguarded(&base, true, true), []);
     }
 }
