@@ -1,18 +1,18 @@
 //! The nodes, what is on its way between them, and what may happen next.
 
+mod links;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use replication::ack::Confirmed;
 use replication::command::{Change, Command, Space};
-use replication::handshake::{Hello, Join, Local, Plan, Step};
-use replication::wire::{FromPrimary, FromReplica, Stamp};
+use replication::wire::{FromPrimary, FromReplica};
 use replication::{AckLevel, Effect, Epoch, Head, Index, MemberId, Primary, Ticket};
 use sim::Rng;
 
 use crate::ballots::{Ballots, Trouble};
 use crate::clocks::{Clock, Time};
-use crate::node::{Core, Engine, GROUP, Node, Op};
+use crate::node::{Core, Engine, Node, Op};
 use crate::reads::Reader;
 
 /// Who says who the primary is.
@@ -322,19 +322,6 @@ impl Cluster {
         }
     }
 
-    fn report(&mut self, node: usize) {
-        let early = self.bug == Some(Bug::EarlyReport);
-        let applied = self.nodes[node].engine.applied.index();
-        let Some(Core::Replica(replica)) = &self.nodes[node].core else { return };
-        let Some(mut confirmed) = replica.confirmed() else { return };
-        if early {
-            confirmed.durable = confirmed.received;
-        }
-        if let Some(connection) = self.connections.get_mut(&node) {
-            connection.to_primary.push_back(FromReplica::report(confirmed, applied));
-        }
-    }
-
     fn sync(&mut self, node: usize) {
         if self.nodes[node].is_slow && self.rng.chance(15, 16) {
             return;
@@ -360,82 +347,6 @@ impl Cluster {
         }
     }
 
-    /// The primary sends a replica what it can read of its log, durable or not, or a heartbeat.
-    fn pump(&mut self, node: usize) {
-        let to = self.connections.get(&node).map_or(self.primary, |connection| connection.to);
-        let Some(primary) = self.leading(to) else { return };
-        let (epoch, commit, last) = (primary.epoch(), primary.commit(), primary.head().index());
-        let round = primary.question();
-        let now_ms = self.time.now_ms;
-        let stamp = Stamp { last, now_ms: self.clocks[to].shows(now_ms) };
-        let most = 1 + self.rng.index(4);
-        let Some(connection) = self.connections.get_mut(&node) else { return };
-        let log = &self.nodes[to];
-        if log.trouble == Trouble::Paused {
-            return;
-        }
-        if connection.next <= log.base {
-            return self.disconnect(node);
-        }
-        if connection.asked < round {
-            connection.asked = round;
-            connection.to_replica.push_back((now_ms, FromPrimary::Question { epoch, round }));
-        }
-        let entries: Vec<_> = (connection.next.0..)
-            .map_while(|index| log.entry(Index(index)).cloned())
-            .take(most)
-            .collect();
-        let message = match entries.last() {
-            None => FromPrimary::Heartbeat { epoch, commit, stamp },
-            Some(last) => {
-                connection.next = last.position.index.next();
-                FromPrimary::Entries { epoch, entries, commit, stamp }
-            }
-        };
-        connection.to_replica.push_back((now_ms, message));
-    }
-
-    /// Some of what is on its way between a replica and its primary.
-    fn deliver(&mut self, node: usize) {
-        for _ in 0..1 + self.rng.index(6) {
-            self.deliver_one(node);
-        }
-    }
-
-    fn deliver_one(&mut self, node: usize) {
-        let Some(to) = self.connections.get(&node).map(|connection| connection.to) else { return };
-        if !self.reach(node, to) {
-            return;
-        }
-        let Some(connection) = self.connections.get_mut(&node) else { return };
-        let session = connection.session;
-        if self.rng.chance(1, 2) {
-            let Some((sent_ms, message)) = connection.to_replica.pop_front() else { return };
-            self.clocks[node].hears(&message, (sent_ms, self.time.now_ms));
-            if let Some(Core::Replica(replica)) = &mut self.nodes[node].core {
-                replica.handle(message);
-                self.settle(node);
-            }
-        } else if let Some(message) = connection.to_primary.pop_front() {
-            self.take_report((node, to), session, message);
-        }
-    }
-
-    fn take_report(&mut self, (from, to): (usize, usize), session: u64, message: FromReplica) {
-        let Some(primary) = self.leading(to) else { return };
-        let member = MemberId(from as u32);
-        match message {
-            FromReplica::Report { received, durable, applied } => {
-                let confirmed = Confirmed { received, durable };
-                let truth = primary.report(member, session, confirmed, applied);
-                assert!(truth, "an honest replica is believed");
-            }
-            FromReplica::Follows { round } => primary.followed(member, session, round),
-            FromReplica::Hello(_) | FromReplica::Compared { .. } | FromReplica::Follow(_) => (),
-        }
-        self.settle(to);
-    }
-
     fn apply(&mut self, node: usize) {
         let eager = self.bug == Some(Bug::EagerEngine);
         let node = &mut self.nodes[node];
@@ -450,86 +361,6 @@ impl Cluster {
             }
             node.engine.apply(&entry);
         }
-    }
-
-    pub(crate) fn connect(&mut self, node: usize) {
-        let other = self.rng.index(self.nodes.len());
-        let to = self.believed(other);
-        let is_connected = node == to || self.connections.contains_key(&node);
-        if is_connected || !self.reach(node, to) || !self.recalls(node) {
-            return;
-        }
-        let open = |primary: &&mut Primary| primary.is_open();
-        let Some(primary) = self.leading(to).filter(open) else { return };
-        let (epoch, head) = (primary.epoch(), primary.head());
-        let base = self.nodes[node].knows_from();
-        let Some(Core::Replica(replica)) = &mut self.nodes[node].core else { return };
-        if replica.halted().is_some() {
-            return;
-        }
-        replica.knows_from(base);
-        let hello = replica.hello();
-        if self.choice == Choice::Members && epoch < hello.epoch {
-            return self.demote(to);
-        }
-        let log = &self.nodes[to];
-        let birth = log.birth();
-        let local = Local { group: GROUP.to_owned(), epoch, birth, head, base: log.knows_from() };
-        let mut connection = Connection { to, ..Connection::default() };
-        match self.handshake((node, to), &hello, &local) {
-            Err(refusal) => {
-                connection.to_replica.push_back((self.time.now_ms, FromPrimary::Refused(refusal)));
-            }
-            Ok(plan) => {
-                let at = match plan {
-                    Plan::Log => hello.head,
-                    Plan::TruncateTo(common) => log.head_at(common).expect("it was compared"),
-                    Plan::Snapshot => {
-                        connection.snapshot = Some(log.engine.clone());
-                        log.engine.applied
-                    }
-                };
-                connection.next = at.index().next();
-                let welcome = FromPrimary::Welcome { epoch, plan, at };
-                connection.to_replica.push_back((self.time.now_ms, welcome));
-                let member = MemberId(node as u32);
-                connection.session =
-                    self.leading(to).map_or(0, |primary| primary.connected(member));
-            }
-        }
-        self.connections.insert(node, connection);
-    }
-
-    fn handshake(
-        &self,
-        (node, to): (usize, usize),
-        hello: &Hello,
-        local: &Local,
-    ) -> Result<Plan, replication::handshake::Refusal> {
-        let (mut join, mut step) = Join::start(hello, local)?;
-        loop {
-            match step {
-                Step::Done(plan) => return Ok(plan),
-                Step::Compare(index) => {
-                    let hash = |node: &Node| node.head_at(index).map(|head| head.hash);
-                    step = join.compared(hash(&self.nodes[to]), hash(&self.nodes[node]));
-                }
-            }
-        }
-    }
-
-    fn disconnect(&mut self, node: usize) {
-        if let Some(connection) = self.connections.remove(&node)
-            && let Some(primary) = self.leading(connection.to)
-        {
-            primary.disconnected(MemberId(node as u32), connection.session);
-        }
-    }
-
-    /// Ends every connection of this node, whichever side it is.
-    pub(crate) fn leave_all(&mut self, node: usize) {
-        self.disconnect(node);
-        self.connections.retain(|_, connection| connection.to != node);
     }
 
     pub(crate) fn crash(&mut self, node: usize) {
