@@ -45,3 +45,12 @@ traced_services() {
     curl -fsS -m 5 "$1/api/v3/traces/$2" 2>/dev/null | jq -r '[.result.resourceSpans[]
         | .resource.attributes[] | select(.key == "service.name") | .value.stringValue] | unique | join(" ")' 2>/dev/null
 }
+
+# eventually SECONDS COMMAND...: repeats it, quietly, until it succeeds; fails when the time is over.
+eventually() {
+    local until=$((SECONDS + $1))
+    until "${@:2}" >/dev/null 2>&1; do
+        [ "$SECONDS" -lt "$until" ] || return 1
+        sleep 0.2
+    done
+}

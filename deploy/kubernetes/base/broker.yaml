@@ -31,7 +31,6 @@ spec:
   replicas: 3
   # One after the other they would wait for a majority that cannot come.
   podManagementPolicy: Parallel
-  minReadySeconds: 5
   selector:
     matchLabels: { app.kubernetes.io/name: broker }
   template:
@@ -39,6 +38,8 @@ spec:
       labels: { app.kubernetes.io/name: broker }
     spec:
       automountServiceAccountToken: false
+      # A Service named `quartet-…` would bring variables that look like settings, and unknown settings are refused.
+      enableServiceLinks: false
       # More than the drain takes.
       terminationGracePeriodSeconds: 30
       securityContext:
@@ -65,9 +66,12 @@ spec:
           env:
             - name: QUARTET_NODE
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: POD_NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: QUARTET_LISTEN, value: "0.0.0.0:7070" }
             - { name: QUARTET_PEER_LISTEN, value: "0.0.0.0:7071" }
-            - { name: QUARTET_ADVERTISE, value: "$(QUARTET_NODE).broker:7070" }
+            # A name that other namespaces find, too.
+            - { name: QUARTET_ADVERTISE, value: "$(QUARTET_NODE).broker.$(POD_NAMESPACE).svc:7070" }
           ports:
             - { name: http, containerPort: 7070 }
             - { name: peers, containerPort: 7071 }
@@ -78,6 +82,8 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: { path: /readyz, port: http }
+            # For 30 s the cluster's DNS may lead to the pod before this one. No other member must be stopped meanwhile.
+            initialDelaySeconds: 40
             periodSeconds: 2
           resources:
             requests: { cpu: 250m, memory: 256Mi }

@@ -31,6 +31,8 @@ spec:
       labels: { app.kubernetes.io/name: gateway }
     spec:
       automountServiceAccountToken: false
+      # A Service named `quartet-…` would bring variables that look like settings, and unknown settings are refused.
+      enableServiceLinks: false
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
