@@ -5,6 +5,7 @@
 //! there is none; in [`recall`], what a member does that has lost its promises.
 
 mod recall;
+mod running;
 mod vacancy;
 
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use crate::peer::members::{Asked, Members, Question, Told};
 use crate::status::{from_wire, position};
 use crate::view::{Side, View};
 
+use running::Running;
 pub(crate) use vacancy::Prospect;
 
 /// Epochs tried in one promotion: each loss tells a newer one.
@@ -74,6 +76,8 @@ struct Standing {
     last: Position,
     is_filling: bool,
     leads: bool,
+    /// It is asking for promises.
+    runs: bool,
     /// The log reaches it from a primary.
     follows: bool,
 }
@@ -87,6 +91,7 @@ pub(crate) struct Promotion {
     clock: Clock,
     /// One candidacy of this node at a time.
     turn: Arc<Mutex<()>>,
+    running: Running,
     /// The member that said last that it leads.
     calls: watch::Sender<Option<Arc<str>>>,
     /// How often this node became the primary.
@@ -104,7 +109,8 @@ impl Promotion {
         let (clock, promotions) = (context.clock.clone(), metrics.promotions.clone());
         let (calls, _) = watch::channel(None);
         let unheard = recall::unheard(&members, view.borrow().is_filling);
-        Self { members, inbox, view, clock, turn: Arc::default(), calls, promotions, unheard }
+        let (turn, running) = Default::default();
+        Self { members, inbox, view, clock, turn, running, calls, promotions, unheard }
     }
 
     /// The names of members that say that they lead now.
@@ -218,9 +224,10 @@ impl Promotion {
             let Ok(Some((member, told))) = timeout(patience, answers.recv()).await else {
                 return standings;
             };
-            if let Told::Standing { epoch, last, leads, follows, filling: is_filling } = told {
+            if let Told::Standing { epoch, last, leads, follows, runs, filling: is_filling } = told
+            {
                 let (epoch, last) = (Epoch(epoch), from_wire(last));
-                standings.push(Standing { member, epoch, last, is_filling, leads, follows });
+                standings.push(Standing { member, epoch, last, is_filling, leads, runs, follows });
             }
         }
     }
@@ -271,6 +278,7 @@ impl Promotion {
 
     /// Asks for promises until a majority has given them for one epoch.
     async fn run(&self, newest: Epoch, until: Instant) -> Result<Epoch, PromotionError> {
+        let _run = self.running.begin(self.clock.now());
         let mut newest = newest.max(self.view.borrow().epoch);
         for _ in 0..ATTEMPTS {
             let epoch = newest.next();
@@ -374,11 +382,13 @@ impl Promotion {
         let until = |wait_ms| self.clock.now() + Duration::from_millis(wait_ms);
         match asked.question {
             Question::Standing => {
+                // First: one that wins in between is then seen to lead.
+                let runs = self.running.has_precedence(self.clock.now());
                 let view = self.view.borrow();
                 let leads = matches!(view.side, Side::Primary { .. });
                 let follows = matches!(view.side, Side::Replica { connected: true, .. });
                 let (last, filling) = (position(view.visible), view.is_filling);
-                Told::Standing { epoch: view.epoch.0, last, leads, follows, filling }
+                Told::Standing { epoch: view.epoch.0, last, leads, follows, runs, filling }
             }
             Question::Promise { epoch } => match self.promise(Epoch(epoch)).await {
                 Ok(Ok(Word { last, is_filling })) => {

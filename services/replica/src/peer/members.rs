@@ -73,6 +73,9 @@ pub(crate) enum Told {
         leads: bool,
         #[serde(default)]
         follows: bool,
+        /// It is asking for promises.
+        #[serde(default)]
+        runs: bool,
         /// It lacks entries that it may have confirmed.
         #[serde(default)]
         filling: bool,

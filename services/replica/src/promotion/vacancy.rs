@@ -32,6 +32,9 @@ pub(crate) enum Prospect {
 impl Promotion {
     /// Looks whether this node should become the primary. Whoever is paused does not hold it up.
     pub(crate) async fn prospect(&self) -> Prospect {
+        if self.running.has_precedence(self.clock.now()) {
+            return Prospect::Led;
+        }
         let epoch = self.view.borrow().epoch;
         let mut standings = self.look_for(STRAGGLERS).await;
         if self.needs_stragglers(&standings) {
@@ -56,11 +59,11 @@ impl Promotion {
             && matches!(self.may_win(standings), Err(PromotionError::NoMajority { .. }))
     }
 
-    /// Whether the group has a primary. It may be one that this node alone does not reach.
+    /// Whether the group has a primary, or is getting one. It may be one that this node alone does not reach.
     fn is_led(&self, standings: &[Standing]) -> bool {
         let follow = standings.iter().filter(|standing| standing.follows).count();
         let majority = self.members.others().div_ceil(2) + 1;
-        standings.iter().any(|standing| standing.leads) || majority <= follow + 1
+        standings.iter().any(|standing| standing.leads || standing.runs) || majority <= follow + 1
     }
 
     /// Makes this node the primary of a group that has none.

@@ -30,6 +30,8 @@ pub(crate) enum Link {
     Cut,
     /// So many kibibytes a second, each way of each connection.
     Slow(u32),
+    /// The node hears at once, and what it says comes so much later: as if its disk were busy.
+    Late(Duration),
 }
 
 /// A known address in front of a node whose own is only known once it runs.
@@ -81,29 +83,38 @@ async fn carry(from: TcpStream, target: SocketAddr, mut mode: watch::Receiver<Li
     let Ok(to) = TcpStream::connect(target).await else { return };
     let ((from_read, from_write), (to_read, to_write)) = (from.into_split(), to.into_split());
     tokio::select! {
-        () = pump(from_read, to_write, mode.clone(), &[Link::Paused, Link::Deaf]) => (),
-        () = pump(to_read, from_write, mode.clone(), &[Link::Paused]) => (),
+        () = pump(from_read, to_write, mode.clone(), Way::ToNode) => (),
+        () = pump(to_read, from_write, mode.clone(), Way::FromNode) => (),
         _ = mode.wait_for(|mode| *mode == Link::Cut) => (),
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Way {
+    ToNode,
+    FromNode,
 }
 
 async fn pump(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
     mut mode: watch::Receiver<Link>,
-    waits: &[Link],
+    way: Way,
 ) {
+    let waits = |link: Link| link == Link::Paused || (link, way) == (Link::Deaf, Way::ToNode);
     let mut buffer = vec![0; 64 * 1024];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
-        let slow = match mode.wait_for(|mode| !waits.contains(mode)).await.as_deref() {
-            Ok(Link::Slow(kibibytes)) => Some(*kibibytes),
+        let delay = match mode.wait_for(|mode| !waits(*mode)).await.as_deref() {
+            Ok(Link::Slow(kibibytes)) => {
+                Some(Duration::from_secs(count as u64) / (1024 * kibibytes))
+            }
+            Ok(Link::Late(delay)) if way == Way::FromNode => Some(*delay),
             // What was held back does not arrive after all.
             Ok(Link::Cut) => return,
             _ => None,
         };
-        if let Some(kibibytes) = slow {
-            let seconds = count as f64 / 1024.0 / f64::from(kibibytes);
-            tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
         }
         if to.write_all(&buffer[..count]).await.is_err() {
             return;

@@ -266,3 +266,23 @@ async fn a_new_group_gets_a_primary_though_each_member_is_far_from_another() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nobody_runs_against_a_member_that_waits_for_their_promises() {
+    let (mut cluster, api) = prepare().await;
+    for from in 0..3 {
+        for to in [(from + 1) % 3, (from + 2) % 3] {
+            cluster.detour(from, to, Link::Open).await;
+        }
+    }
+    cluster.launch().await;
+    let old = primary(&cluster, &api).await;
+    let put = send(http().put(cluster.url(old, "/v1/kv/a?ack=all")).body("1")).await;
+    assert_eq!(put.status, StatusCode::OK, "{put:?}");
+    let next = (old + 1) % 3;
+    cluster.set_detours(next, Link::Late(Duration::from_millis(700)));
+    let promoted = send(http().post(cluster.url(next, "/v1/replication/promote"))).await;
+    assert_eq!(promoted.status, StatusCode::OK, "{}", promoted.text());
+    until("handed over", async || api.holder() == Some(name(next))).await;
+    assert_eq!(primary(&cluster, &api).await, next);
+}
