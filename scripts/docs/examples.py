@@ -1,0 +1,84 @@
+"""Runs the `console` examples of the README and the manual and compares their output."""
+
+from __future__ import annotations
+
+import argparse
+import difflib
+import json
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from compare import ELLIPSIS, matches
+from pages import Example, Page, parse
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent.parent
+UNSHARE = ["unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+PARALLEL_PAGES = 3
+
+
+def check(page: Page, update: bool) -> list[str]:
+    """Runs a page and returns its failures. With `update`, records output that differs."""
+    command = [*UNSHARE, sys.executable, "-B", str(HERE / "session.py"), str(page.path)]
+    session = subprocess.run(command, capture_output=True, text=True, check=False)
+    if session.returncode != 0:
+        return [f"{page.path}: cannot run the examples in new namespaces: {session.stderr}"]
+    results = json.loads(session.stdout)
+    failures: list[str] = []
+    outdated: list[tuple[Example, list[str]]] = []
+    for example, result in zip(page.examples, results, strict=False):
+        actual = [line.rstrip() for line in result["output"].rstrip().splitlines()]
+        shows_output = any(line.strip() not in ("", ELLIPSIS) for line in example.expected)
+        # A command may fail only if the page shows the error that it prints.
+        if result["status"] != 0 and not shows_output and not (update and actual):
+            failures.append(describe(page, example, [f"exit status {result['status']}", *actual]))
+        elif example.hidden:
+            if result["status"] != 0:
+                failures.append(describe(page, example, actual))
+        elif not matches(example.expected, actual, page.varying):
+            if update and not any(ELLIPSIS in line for line in example.expected):
+                outdated.append((example, actual))
+            else:
+                diff = difflib.unified_diff(example.expected, actual, "page", "actual", lineterm="")
+                failures.append(describe(page, example, list(diff)))
+    if len(results) < len(page.examples):
+        failures.append(describe(page, page.examples[len(results)], ["the command did not finish"]))
+    if outdated:
+        record(page, outdated)
+    return failures
+
+
+def describe(page: Page, example: Example, details: list[str]) -> str:
+    return "\n".join([f"{page.path}:{example.line}: $ {example.command}", *details])
+
+
+def record(page: Page, outdated: list[tuple[Example, list[str]]]) -> None:
+    for example, actual in reversed(outdated):
+        page.lines[example.output_start : example.output_start + len(example.expected)] = actual
+    page.path.write_text("\n".join(page.lines) + "\n", encoding="utf-8")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="scripts/test-docs", description=__doc__)
+    parser.add_argument("--update", action="store_true", help="write the real output into the pages")
+    parser.add_argument("pages", nargs="*", type=Path, help="pages to run (default: all)")
+    arguments = parser.parse_args()
+    paths = arguments.pages or [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    pages = [page for page in map(parse, paths) if page.examples]
+    if not pages:
+        print("error: the pages contain no console examples", file=sys.stderr)
+        return 1
+    with ThreadPoolExecutor(PARALLEL_PAGES) as pool:
+        reports = list(pool.map(lambda page: check(page, arguments.update), pages))
+    failures = [failure for report in reports for failure in report]
+    for failure in failures:
+        print(failure, end="\n\n", file=sys.stderr)
+    total = sum(len(page.examples) for page in pages)
+    print(f"{total} examples in {len(pages)} pages, {len(failures)} failed")
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
