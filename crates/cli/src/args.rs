@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use crate::bench::BenchCommand;
 use crate::cluster::banner::JAEGER_UI;
 use crate::cluster::{Cluster, Node, Service};
+use crate::commands::bench::BenchArgs;
 use crate::commands::broker::BrokerCommand;
 use crate::commands::coordinator::CoordinatorCommand;
 use crate::commands::election::ElectionCommand;
@@ -28,14 +28,23 @@ use crate::output::Output;
 #[derive(Debug, Parser)]
 #[command(name = "quartet", version, propagate_version = true)]
 pub(crate) struct Args {
+    #[command(flatten)]
+    pub(crate) global: GlobalArgs,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// Flags that every command accepts, including those of `quartet-bench`.
+#[derive(Debug, clap::Args)]
+pub struct GlobalArgs {
     /// Tables for people, JSON for programs.
     #[arg(long, short, global = true, value_enum, default_value = "table", value_name = "FORMAT")]
-    pub(crate) output: Output,
+    pub output: Output,
 
     /// The service to talk to, in place of the local one: http://host:7070, or through a gateway
     /// http://host:8080/broker.
     #[arg(long, global = true, value_name = "URL")]
-    pub(crate) endpoint: Option<String>,
+    pub endpoint: Option<String>,
 
     /// Who you are, where services ask: a token of `quartet token new`.
     #[arg(
@@ -45,19 +54,16 @@ pub(crate) struct Args {
         hide_env_values = true,
         value_name = "TOKEN"
     )]
-    pub(crate) token: Option<String>,
+    pub token: Option<String>,
 
     /// File with certificates of further authorities that services on https may have theirs from, in PEM.
     #[arg(long, global = true, env = "QUARTET_CA_FILE", value_name = "FILE")]
-    pub(crate) ca_file: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
 
     /// Add this to every standard port, so that several local clusters fit on one machine.
     #[arg(long, global = true, default_value = "0", value_name = "N",
           value_parser = clap::value_parser!(u16).range(..=i64::from(Cluster::MAX_PORT_OFFSET)))]
-    pub(crate) port_offset: u16,
-
-    #[command(subcommand)]
-    pub(crate) command: Command,
+    pub port_offset: u16,
 }
 
 #[derive(Debug, Subcommand)]
@@ -132,8 +138,7 @@ pub(crate) enum Command {
     /// Show where a trace can be seen, and the trace itself if Jaeger answers.
     Trace(TraceArgs),
     /// Measure: throughput, latency and CPU time, next to what others use for the same.
-    #[command(subcommand)]
-    Bench(BenchCommand),
+    Bench(BenchArgs),
     /// Print a completion script for a shell: quartet completion bash >> ~/.bashrc.
     Completion { shell: clap_complete::Shell },
     /// Print the manual page: quartet man | man -l -

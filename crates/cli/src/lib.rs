@@ -13,25 +13,30 @@
 //! with what the services and workers compute.
 
 mod args;
-mod output;
+pub mod output;
 
 mod http;
+mod program;
 
-mod cluster;
+pub mod cluster;
 mod commands;
 
 mod demo;
-
-mod bench;
 
 use std::process::ExitCode;
 
 use clap::Parser;
 
-/// Parses the command line, carries it out, and reports what went wrong with all its causes.
+pub use args::GlobalArgs;
+
+/// Parses the command line and executes the command.
 #[must_use]
 pub fn run() -> ExitCode {
-    let args = args::Args::parse();
+    block_on(commands::run(args::Args::parse()))
+}
+
+/// Runs a command on a new Tokio runtime. An error is printed with all its causes.
+pub fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -39,7 +44,7 @@ pub fn run() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(commands::run(args)) {
+    match runtime.block_on(command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             crate::output::note!("error: {error:#}");

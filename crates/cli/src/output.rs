@@ -7,19 +7,21 @@ use comfy_table::presets;
 use serde::Serialize;
 
 /// `println!` that ends quietly when nobody reads any more, as in `quartet status | head -1`.
+#[macro_export]
 macro_rules! say {
     ($($text:tt)*) => { $crate::output::line(format_args!($($text)*)) };
 }
-pub(crate) use say;
+pub use say;
 
 /// `eprintln!` that ends nothing where standard error takes no more: see `telemetry::note`.
+#[macro_export]
 macro_rules! note {
     ($($text:tt)*) => { $crate::output::aside(format_args!($($text)*)) };
 }
-pub(crate) use note;
+pub use note;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Output {
+pub enum Output {
     /// For people.
     Table,
     /// For programs: one JSON document.
@@ -28,19 +30,19 @@ pub(crate) enum Output {
 
 impl Output {
     /// Prints one document.
-    pub(crate) fn json<T: Serialize>(self, value: &T) -> anyhow::Result<()> {
+    pub fn json<T: Serialize>(self, value: &T) -> anyhow::Result<()> {
         say!("{}", serde_json::to_string_pretty(value)?);
         Ok(())
     }
 }
 
 /// See [`say!`].
-pub(crate) fn line(text: fmt::Arguments<'_>) {
+pub fn line(text: fmt::Arguments<'_>) {
     bytes(format!("{text}\n").as_bytes());
 }
 
 /// See [`note!`].
-pub(crate) fn aside(text: fmt::Arguments<'_>) {
+pub fn aside(text: fmt::Arguments<'_>) {
     let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
@@ -53,10 +55,10 @@ pub(crate) fn bytes(bytes: &[u8]) {
 }
 
 /// Columns without borders: easy to read, and `awk` takes it too.
-pub(crate) struct Table(comfy_table::Table);
+pub struct Table(comfy_table::Table);
 
 impl Table {
-    pub(crate) fn new<const N: usize>(header: [&str; N]) -> Self {
+    pub fn new<const N: usize>(header: [&str; N]) -> Self {
         let mut table = comfy_table::Table::new();
         table.load_preset(presets::NOTHING).set_header(header);
         for column in table.column_iter_mut() {
@@ -65,16 +67,16 @@ impl Table {
         Self(table)
     }
 
-    pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
+    pub fn row<const N: usize>(&mut self, cells: [String; N]) {
         self.0.add_row(cells);
     }
 
-    pub(crate) fn print(&self) {
+    pub fn print(&self) {
         say!("{}", self.text());
     }
 
     /// Right-aligns a column: numbers.
-    pub(crate) fn right(&mut self, column: usize) {
+    pub fn right(&mut self, column: usize) {
         if let Some(column) = self.0.column_mut(column) {
             column.set_cell_alignment(comfy_table::CellAlignment::Right);
         }

@@ -7,7 +7,7 @@ use super::up::Plan;
 use super::{Cluster, Node, Service};
 
 /// Writes `DIR/config/<name>.toml`. What it does not name keeps its default.
-pub(crate) fn write_file(cluster: &Cluster, node: Node, plan: &Plan) -> anyhow::Result<()> {
+pub fn write_file(cluster: &Cluster, node: Node, plan: &Plan) -> anyhow::Result<()> {
     write(&cluster.config_file(node), &text(cluster, node, plan))
 }
 

@@ -7,21 +7,23 @@
 //! only while the command line behind it names this cluster's configuration file.
 
 pub(crate) mod banner;
-pub(crate) mod config;
+pub mod config;
 pub(crate) mod down;
-pub(crate) mod ports;
+pub mod ports;
 pub(crate) mod process;
 pub(crate) mod ready;
 pub(crate) mod status;
-pub(crate) mod up;
+pub mod up;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
+use crate::program;
+
 /// The four services, in the order in which they are started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub(crate) enum Service {
+pub enum Service {
     Coordinator,
     Broker,
     Replica,
@@ -54,21 +56,21 @@ impl Service {
 
 /// One process of the cluster. Numbers begin with 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Node {
-    pub(crate) service: Service,
-    pub(crate) number: u16,
+pub struct Node {
+    pub service: Service,
+    pub number: u16,
 }
 
 impl Node {
     /// There are standard ports for so many.
     pub(crate) const MAX_PER_SERVICE: u16 = 3;
 
-    pub(crate) fn name(self) -> String {
+    pub fn name(self) -> String {
         format!("{}-{}", self.service.name(), self.number)
     }
 
     /// Every node that a cluster can have, in starting order.
-    pub(crate) fn all() -> impl Iterator<Item = Self> {
+    pub fn all() -> impl Iterator<Item = Self> {
         Service::ALL.into_iter().flat_map(|service| {
             (1..=Self::MAX_PER_SERVICE).map(move |number| Self { service, number })
         })
@@ -77,12 +79,12 @@ impl Node {
 
 /// Where a cluster lives.
 #[derive(Clone, Debug)]
-pub(crate) struct Cluster {
+pub struct Cluster {
     /// Absolute.
-    pub(crate) data: PathBuf,
+    pub data: PathBuf,
     /// Added to every port, so that several clusters fit on one machine.
     pub(crate) port_offset: u16,
-    /// The directory with the service binaries: that of `quartet` itself.
+    /// The directory that is searched for the services before `PATH`.
     pub(crate) binaries: PathBuf,
 }
 
@@ -90,35 +92,35 @@ impl Cluster {
     /// The largest offset with which every port stays below 65536.
     pub(crate) const MAX_PORT_OFFSET: u16 = 33_000;
 
-    pub(crate) fn new(data: &Path, port_offset: u16) -> anyhow::Result<Self> {
+    pub fn new(data: &Path, port_offset: u16) -> anyhow::Result<Self> {
         let data = std::path::absolute(data)
             .with_context(|| format!("cannot make {} an absolute path", data.display()))?;
-        let own = std::env::current_exe().context("cannot find out where `quartet` itself is")?;
-        let binaries = own.parent().map(Path::to_path_buf).unwrap_or_default();
-        Ok(Self { data, port_offset, binaries })
+        Ok(Self { data, port_offset, binaries: program::own_directory()? })
     }
 
-    pub(crate) fn port(&self, node: Node) -> u16 {
+    pub fn port(&self, node: Node) -> u16 {
         node.service.ports()[usize::from(node.number) - 1] + self.port_offset
     }
 
-    pub(crate) fn peer_port(&self, node: Node) -> u16 {
+    pub fn peer_port(&self, node: Node) -> u16 {
         self.port(node) + 1
     }
 
-    pub(crate) fn url(&self, node: Node) -> String {
+    pub fn url(&self, node: Node) -> String {
         format!("http://127.0.0.1:{}", self.port(node))
     }
 
-    pub(crate) fn binary(&self, service: Service) -> PathBuf {
-        self.binaries.join(format!("quartet-{}", service.name()))
+    /// The service's executable. If it is not installed, the returned path does not exist.
+    pub fn binary(&self, service: Service) -> PathBuf {
+        let name = format!("quartet-{}", service.name());
+        program::find(&self.binaries, &name).unwrap_or_else(|| self.binaries.join(name))
     }
 
-    pub(crate) fn config_file(&self, node: Node) -> PathBuf {
+    pub fn config_file(&self, node: Node) -> PathBuf {
         self.data.join("config").join(node.name() + ".toml")
     }
 
-    pub(crate) fn log_file(&self, node: Node) -> PathBuf {
+    pub fn log_file(&self, node: Node) -> PathBuf {
         self.data.join("log").join(node.name() + ".log")
     }
 
@@ -131,7 +133,7 @@ impl Cluster {
         self.data.join("run").join(node.name() + ".sh")
     }
 
-    pub(crate) fn data_dir(&self, node: Node) -> PathBuf {
+    pub fn data_dir(&self, node: Node) -> PathBuf {
         self.data.join(node.name())
     }
 }

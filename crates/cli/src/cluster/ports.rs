@@ -9,7 +9,7 @@ use anyhow::bail;
 use super::{Cluster, Node};
 
 /// Fails with a text that names the holder and the way out, if one of the nodes' ports is taken.
-pub(crate) fn check_free(cluster: &Cluster, nodes: &[Node]) -> anyhow::Result<()> {
+pub fn check_free(cluster: &Cluster, nodes: &[Node]) -> anyhow::Result<()> {
     let mut taken = Vec::new();
     for &node in nodes {
         for port in [cluster.port(node), cluster.peer_port(node)] {

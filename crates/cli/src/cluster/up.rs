@@ -18,15 +18,15 @@ use crate::output::Output;
 
 /// What to run, checked.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
-    pub(crate) nodes: Vec<Node>,
+pub struct Plan {
+    pub nodes: Vec<Node>,
     /// `OTEL_EXPORTER_OTLP_ENDPOINT`, for the configuration files: a process that is started by hand traces, too.
     pub(crate) otlp: Option<String>,
 }
 
 impl Plan {
     /// One node of each service, or three of each that can be several in this version.
-    pub(crate) fn new(nodes: u16, replicas: Option<u16>, only: &[Service]) -> anyhow::Result<Self> {
+    pub fn new(nodes: u16, replicas: Option<u16>, only: &[Service]) -> anyhow::Result<Self> {
         if nodes != 1 && nodes != 3 {
             bail!("--nodes {nodes}: a local cluster has 1 or 3 nodes");
         }

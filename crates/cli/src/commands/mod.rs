@@ -1,5 +1,6 @@
 //! A file per noun of the command line.
 
+pub(crate) mod bench;
 pub(crate) mod broker;
 pub(crate) mod coordinator;
 pub(crate) mod doctor;
@@ -30,8 +31,7 @@ use clap::CommandFactory;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::args::{Args, Command, UpArgs};
-use crate::bench;
+use crate::args::{Args, Command, GlobalArgs, UpArgs};
 use crate::cluster::{Cluster, Node, Service, down, status, up};
 use crate::demo;
 use crate::http::{Http, Request};
@@ -39,7 +39,8 @@ use crate::output::{self, Output, say};
 
 /// Carries out one command line.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let Args { output, endpoint, token, ca_file, port_offset, command } = args;
+    let Args { global, command } = args;
+    let GlobalArgs { output, endpoint, token, ca_file, port_offset } = global;
     let session =
         || Session::new(output, endpoint, (token.as_deref(), ca_file.as_deref()), port_offset);
     match command {
@@ -70,7 +71,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Upstreams => gateway::upstreams(&session()?).await,
         Command::Token(command) => token::run(command, output),
         Command::Trace(args) => trace::run(&session()?, &args).await,
-        Command::Bench(command) => bench::run(command, port_offset, output).await,
+        Command::Bench(args) => bench::run(args, port_offset, output),
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Args::command(), "quartet", &mut script);
