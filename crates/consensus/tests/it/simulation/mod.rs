@@ -7,8 +7,8 @@
 mod clients;
 mod faults;
 mod healing;
-mod plan;
-mod world;
+pub(crate) mod plan;
+pub(crate) mod world;
 
 use plan::Plan;
 use sim::Rng;

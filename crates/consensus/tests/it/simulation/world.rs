@@ -221,7 +221,7 @@ impl World {
         }
     }
 
-    fn deliver(&mut self, delivery: Delivery<Wire>) -> Check {
+    pub(crate) fn deliver(&mut self, delivery: Delivery<Wire>) -> Check {
         let Delivery { from, to, message } = delivery;
         let node = &mut self.nodes[to];
         if self.now < node.paused_until {
