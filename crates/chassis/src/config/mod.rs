@@ -32,6 +32,7 @@ pub(crate) use load::{Loaded, Sources, load};
 pub(crate) use show::show;
 
 use crate::auth::Rule;
+use crate::context::StartError;
 
 /// A service's settings.
 pub trait ServiceConfig:
@@ -68,6 +69,13 @@ pub trait ServiceConfig:
 
     /// What types cannot say. The error names the key and what to write instead.
     fn validate(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Validates the files that the service's own settings refer to, without side effects.
+    ///
+    /// `check-config` calls this. It must fail exactly when startup would fail on those files.
+    fn check_files(&self) -> Result<(), StartError> {
         Ok(())
     }
 }

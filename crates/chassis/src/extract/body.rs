@@ -70,7 +70,7 @@ pub fn unreadable(error: &(dyn Error + 'static)) -> Problem {
         Some(BodyError::TooLarge { max }) => too_large(*max),
         Some(error @ BodyError::Stalled { .. }) => Problem::new(Code::RequestTimeout, error),
         Some(BodyError::Broken(_)) | None => {
-            Problem::new(Code::InvalidRequest, "the body ended early; send it again in full")
+            Problem::new(Code::InvalidRequest, "the request body is incomplete; retry the request")
         }
     }
 }
@@ -90,6 +90,8 @@ fn body_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a BodyError> {
 /// The answer to a body beyond the limit.
 pub(crate) fn too_large(max: MaxBody) -> Problem {
     let MaxBody(max) = max;
-    let detail = format!("the body is larger than {max} bytes; split it into smaller requests");
+    let detail = format!(
+        "the request body exceeds the limit of {max} bytes; split it into smaller requests"
+    );
     Problem::new(Code::TooLarge, detail).with("max_bytes", max)
 }

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use super::decode::{decode_fragment, decode_json, strip_bom};
 use super::read;
 use crate::problem::Problem;
 
@@ -26,7 +27,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
         check_content_type(request.headers())?;
         let body = read(request).await?;
         check_object(&body)?;
-        decode(&body).map(Self)
+        decode_json(&body).map(Self)
     }
 }
 
@@ -44,14 +45,17 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for OneOrMany<T> {
         check_content_type(request.headers())?;
         let body = read(request).await?;
         if check_object(&body).is_ok() {
-            return decode(&body).map(Self::One);
+            return decode_json(&body).map(Self::One);
         }
-        let items: Vec<Box<RawValue>> = decode(&body)?;
-        let item = |item: &RawValue| {
-            check_object(item.get().as_bytes())?;
-            decode(item.get().as_bytes())
+        let items: Vec<Box<RawValue>> = decode_json(&body)?;
+        let item = |(index, item): (usize, &Box<RawValue>)| {
+            let item = item.get().as_bytes();
+            check_object(item).and_then(|()| decode_fragment(item)).map_err(|problem| {
+                let detail = &problem.details().detail;
+                Problem::new(problem.code(), format!("array element {index}: {detail}"))
+            })
         };
-        items.iter().map(|raw| item(raw)).collect::<Result<_, _>>().map(Self::Many)
+        items.iter().enumerate().map(item).collect::<Result<_, _>>().map(Self::Many)
     }
 }
 
@@ -89,18 +93,18 @@ impl<T: DeserializeOwned + Default, S: Send + Sync> axum::extract::OptionalFromR
     async fn from_request(mut request: Request, _state: &S) -> Result<Option<Self>, Problem> {
         let headers = std::mem::take(request.headers_mut());
         let body = read(request).await?;
-        if body.iter().all(u8::is_ascii_whitespace) {
+        if strip_bom(&body).iter().all(u8::is_ascii_whitespace) {
             return Ok(None);
         }
         check_content_type(&headers)?;
         check_object(&body)?;
-        decode(&body).map(Self).map(Some)
+        decode_json(&body).map(Self).map(Some)
     }
 }
 
 /// JSON by its name, or no name, or the one that `curl -d` gives to everything. The last is what a
 /// web page may send across origins without asking, so it is refused from browsers.
-fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
+pub(super) fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
     let Some(value) = headers.get(header::CONTENT_TYPE) else { return Ok(()) };
     let essence = value.to_str().ok().and_then(|text| text.split(';').next()).unwrap_or_default();
     let essence = essence.trim();
@@ -112,39 +116,19 @@ fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
     if accepted {
         return Ok(());
     }
-    let detail = "send the body as JSON with the header `content-type: application/json`";
+    let detail = "unsupported content type; send JSON with `content-type: application/json`";
     Err(Problem::new(Code::UnsupportedMediaType, detail))
 }
 
 /// Every request of ours is an object. Serde would take an array as its fields, in order.
 fn check_object(body: &[u8]) -> Result<(), Problem> {
-    match body.iter().find(|byte| !byte.is_ascii_whitespace()) {
+    match strip_bom(body).iter().find(|byte| !byte.is_ascii_whitespace()) {
         Some(b'[') => {
-            let detail = "the body is a JSON array; send an object with named fields";
+            let detail = "expected a JSON object with named fields, but got an array";
             Err(Problem::new(Code::InvalidJson, detail))
         }
         _ => Ok(()),
     }
-}
-
-fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    if body.is_empty() {
-        return Err(Problem::new(Code::InvalidJson, "the body is empty; send a JSON document"));
-    }
-    serde_json::from_slice(body).map_err(|error| {
-        let cause = error.to_string();
-        // Serde calls an object by the name that it has in the code.
-        let cause = match cause.split_once("expected struct ") {
-            Some((met, name)) => {
-                let place = name.split_once(' ').map_or("", |(_, place)| place);
-                format!("{met}expected an object {place}")
-            }
-            None => cause,
-        };
-        // It quotes what it met. What it met may be long.
-        let cause: String = cause.chars().take(200).collect();
-        Problem::new(Code::InvalidJson, format!("the body does not fit: {cause}"))
-    })
 }
 
 #[cfg(test)]
@@ -174,20 +158,7 @@ mod tests {
     #[test]
     fn fields_have_names() {
         assert!(check_object(b" [1, 2]").is_err());
+        assert!(check_object(b"\xEF\xBB\xBF[1, 2]").is_err());
         assert!(check_object(b" {}").is_ok());
-    }
-
-    #[test]
-    fn a_decoding_error_names_the_place_and_stays_short() {
-        let error = decode::<Vec<u8>>(b"[1,\n2,]").unwrap_err();
-        assert!(error.details().detail.contains("line 2"), "{error}");
-        #[derive(Debug, serde::Deserialize)]
-        struct Named {}
-        let error = decode::<Named>(b"7").unwrap_err();
-        let expected = "invalid type: integer `7`, expected an object at line 1 column 1";
-        assert!(error.details().detail.ends_with(expected), "{error}");
-        let long = format!("{:?}", "x".repeat(10_000));
-        let error = decode::<u8>(long.as_bytes()).unwrap_err();
-        assert!(error.details().detail.len() < 300);
     }
 }

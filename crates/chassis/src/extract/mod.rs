@@ -4,11 +4,15 @@
 //! a line of its own.
 
 mod body;
+mod decode;
 mod json;
+mod merge_patch;
 mod params;
 
 pub use body::{Body, Whole, unreadable};
+pub use decode::{decode_json, strip_bom};
 pub use json::{Json, JsonBytes, OneOrMany};
+pub use merge_patch::MergePatch;
 pub use params::{Path, Query};
 
 pub(crate) use body::{read, too_large};

@@ -33,7 +33,7 @@ pub(super) fn check<C: ServiceConfig>(config: &C) -> Result<(), StartError> {
             opened => opened?,
         }
     }
-    Ok(())
+    config.check_files()
 }
 
 fn is_absent(error: &(dyn Error + 'static)) -> bool {
