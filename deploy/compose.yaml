@@ -1,8 +1,9 @@
-# Three of each service, a gateway, Jaeger, Prometheus and Grafana: docker compose -f deploy/compose.yaml up --build
-# Any one container may go: everything goes on. With images of scripts/images, and without a registry:
+# Three coordinators, three brokers, three replica nodes, a gateway, Jaeger, Prometheus and Grafana:
+#   docker compose -f deploy/compose.yaml up --build
+# Each three-node cluster tolerates the loss of one container. To use images from scripts/images, without a registry:
 #   docker compose -f deploy/compose.yaml up -d --no-build gateway broker-1 broker-2 broker-3 replica-1 replica-2 replica-3
-# Stays within what Compose 1.29 understands. Ports are published on loopback only, as nobody is asked for a token:
-# crates/chassis/docs/security.md says how that changes.
+# This file is compatible with Compose 1.29. Authentication is off, so ports are published on loopback only.
+# See docs/operations/containers.md and docs/operations/security.md.
 
 version: "3.8"
 
@@ -19,7 +20,7 @@ x-service: &service
     retries: 30
 
 x-environment: &environment
-  # Inside the network of this file; the outside reaches only what `ports` publishes.
+  # Allows unauthenticated listeners on the Compose network. Only the entries in `ports` are published.
   QUARTET_INSECURE: "true"
   OTEL_EXPORTER_OTLP_ENDPOINT: http://jaeger:4318
 
@@ -141,7 +142,7 @@ services:
   grafana:
     image: ${GRAFANA_IMAGE:-grafana/grafana:12.3.0}
     restart: unless-stopped
-    # Whoever reaches the port may look; only loopback does.
+    # Anonymous read-only access; the port is published on loopback only.
     environment: { GF_AUTH_ANONYMOUS_ENABLED: "true", GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/quartet/dashboards/quartet.json }
     ports: ["127.0.0.1:3000:3000"]
     volumes: ["./grafana/provisioning:/etc/grafana/provisioning:ro", "./grafana/dashboards:/etc/quartet/dashboards:ro", "grafana:/var/lib/grafana"]

@@ -1,6 +1,7 @@
-# One service as an image: docker build -f deploy/docker/Dockerfile --build-arg BIN=quartet-broker -t quartet-broker .
-# The build stage is the same for every BIN, so four images cost one compilation. `scripts/images --compile` does it
-# where there is no registry, on bases of its own.
+# Builds the image of one service:
+#   docker build -f deploy/docker/Dockerfile --build-arg BIN=quartet-broker -t quartet-broker .
+# The build stage does not depend on BIN, so the four images share one compilation.
+# Without a registry, `scripts/images --compile` runs this file on locally built base images.
 
 ARG BUILD_BASE=rust:1.95-slim-bookworm
 ARG RUNTIME_BASE=gcr.io/distroless/cc-debian12:nonroot
@@ -13,7 +14,7 @@ RUN cargo build --locked --profile dist --bins && mkdir /data
 FROM ${RUNTIME_BASE}
 ARG BIN
 COPY --from=build /source/target/dist/${BIN} /app
-# A named volume takes its owner from here.
+# A new named volume inherits the owner of this directory.
 COPY --from=build --chown=65532:65532 /data /data
 ENV QUARTET_DATA_DIR=/data
 VOLUME /data

@@ -1,6 +1,7 @@
-# Scrapes every service that is registered in the coordinator, and the coordinators themselves. Replace the names `coordinator-…`
-# by where yours are; with tokens (crates/chassis/docs/security.md) take the comments away: the role `read` is enough.
-# Keep `type`: without it the discovery of Prometheus 2.42 sends the token with no scheme, and is refused.
+# Scrapes the coordinators and every Quartet service that is registered with them.
+# Replace `coordinator-1` to `coordinator-3` with your hosts. If the services require tokens, uncomment the
+# `authorization` lines and use a token with the `read` role (docs/operations/security.md).
+# Keep `type: Bearer`: without it, service discovery in Prometheus 2.42 sends the token without a scheme and is rejected.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -9,7 +10,7 @@ rule_files: [rules.yml]
 
 scrape_configs:
   - job_name: quartet
-    # Each coordinator knows all of them. Who is named by several is read once.
+    # Every coordinator returns all targets. Prometheus scrapes duplicate targets once.
     http_sd_configs:
       - url: http://coordinator-1:2379/v1/targets
         refresh_interval: 15s
@@ -20,7 +21,7 @@ scrape_configs:
       - url: http://coordinator-3:2379/v1/targets
         refresh_interval: 15s
         # authorization: { type: Bearer, credentials_file: /etc/prometheus/quartet.token }
-    # Others may register there too, and need not have metrics.
+    # Other applications can register with the coordinator too, and may not expose metrics.
     relabel_configs:
       - { source_labels: [service], regex: broker|replica|gateway, action: keep }
     # authorization: { type: Bearer, credentials_file: /etc/prometheus/quartet.token }

@@ -2,14 +2,14 @@ rule_files: [rules.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: a dead node, which is no target any more as soon as its registration ends
+  - name: dead node alerts after its registration expires
     interval: 15s
     input_series:
       - series: up{job="quartet",service="broker",node="broker-1",instance="10.0.0.1:7070"}
         values: 1x4 0x1 stale
       - series: up{job="quartet",service="broker",node="broker-2",instance="10.0.0.2:7070"}
         values: 1x400
-      # Back at another address.
+      # Restarted with a new address.
       - series: up{job="quartet",service="broker",node="broker-3",instance="10.0.0.3:7070"}
         values: 1x4 stale
       - series: up{job="quartet",service="broker",node="broker-3",instance="10.0.0.4:7070"}
@@ -21,13 +21,13 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: quartet, service: broker, node: broker-1, instance: "10.0.0.1:7070" }
             exp_annotations:
-              summary: broker at 10.0.0.1:7070 does not answer
+              summary: broker at 10.0.0.1:7070 is down
               description: >-
-                One node of three may be away without harm; a second one stops writes. Its log says why it ended. If it was removed on
-                purpose, silence this: it ends by itself an hour after the node.
+                A three-node cluster tolerates one failed node; a second failure stops writes. Check the node's log. If you removed
+                the node on purpose, silence this alert. For registered services it resolves an hour after the last scrape.
       - { eval_time: 1h5m, alertname: QuartetNodeDown }
 
-  - name: a coordinator that does not answer, and is a target for ever
+  - name: unreachable coordinator keeps alerting as a static target
     interval: 15s
     input_series:
       - series: up{job="coordinator",service="coordinator",instance="coordinator-1:2379"}
@@ -40,12 +40,12 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: coordinator, service: coordinator, instance: "coordinator-1:2379" }
             exp_annotations:
-              summary: coordinator at coordinator-1:2379 does not answer
+              summary: coordinator at coordinator-1:2379 is down
               description: >-
-                One node of three may be away without harm; a second one stops writes. Its log says why it ended. If it was removed on
-                purpose, silence this: it ends by itself an hour after the node.
+                A three-node cluster tolerates one failed node; a second failure stops writes. Check the node's log. If you removed
+                the node on purpose, silence this alert. For registered services it resolves an hour after the last scrape.
 
-  - name: gateways of which one replaces the other, until none is left
+  - name: gateways alert only when none is left
     interval: 15s
     input_series:
       - series: up{job="quartet",service="gateway",node="gateway-a",instance="10.0.0.1:8080"}
@@ -59,12 +59,12 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: quartet, service: gateway, node: gateway-b, instance: "10.0.0.2:8080" }
             exp_annotations:
-              summary: gateway at 10.0.0.2:8080 does not answer
+              summary: gateway at 10.0.0.2:8080 is down
               description: >-
-                One node of three may be away without harm; a second one stops writes. Its log says why it ended. If it was removed on
-                purpose, silence this: it ends by itself an hour after the node.
+                A three-node cluster tolerates one failed node; a second failure stops writes. Check the node's log. If you removed
+                the node on purpose, silence this alert. For registered services it resolves an hour after the last scrape.
 
-  - name: one answer of ten is an error
+  - name: error ratio of 10% alerts
     interval: 1m
     input_series:
       - series: http_server_request_duration_seconds_count{service="replica",http_route="/v1/kv/{*key}",http_response_status_code="200"}
@@ -85,10 +85,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, service: replica }
             exp_annotations:
-              summary: 10% of the answers of the replica are errors
-              description: "Every answer has a trace_id: `quartet trace ID` shows where it went."
+              summary: 10% of replica responses are 5xx errors
+              description: "Take the x-trace-id header of a failed response and run `quartet trace ID` to find the failing hop."
 
-  - name: coordinators that cannot find a leader, and one that has some
+  - name: missing leader alerts once no coordinator reports one
     interval: 15s
     input_series:
       - series: etcd_server_has_leader{service="coordinator",instance="a"}
@@ -102,10 +102,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, service: coordinator }
             exp_annotations:
-              summary: The coordinators have no leader
-              description: "A majority of them has to reach each other: `quartet status`, then GET /readyz?verbose on each."
+              summary: The coordinator cluster has no leader
+              description: "A majority of the members must be running and connected. Check GET /readyz?verbose on each member."
 
-  - name: a group that changes its leader every minute
+  - name: one leader change per minute alerts
     interval: 1m
     input_series:
       - series: raft_leader_changes_total{service="broker",instance="a"}
@@ -119,10 +119,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, service: broker, instance: a }
             exp_annotations:
-              summary: broker at a changes leaders again and again
-              description: "Look for a slow disk (raft_persist_seconds) or a network that drops packets."
+              summary: broker at a sees frequent leader changes
+              description: "Check for a slow disk (raft_persist_seconds) or packet loss between the nodes."
 
-  - name: a disk that takes between 100 and 200 ms, and one that takes less than 10
+  - name: disk latency above 100 ms alerts and below 10 ms does not
     interval: 1m
     input_series:
       - series: raft_persist_seconds_bucket{service="broker",instance="a",le="0.1"}
@@ -142,10 +142,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, service: broker, instance: a }
             exp_annotations:
-              summary: The disk of a takes 199ms to store a batch
-              description: Every acknowledged write waits for it. Something else writes to the same disk, or it is failing.
+              summary: p99 WAL write latency on a is 199ms
+              description: Every acknowledged write waits for the disk. Check for other writers on the same disk and for disk errors.
 
-  - name: a coordinator with nine tenths of its quota used, and one with a half
+  - name: quota usage of 90% alerts and 50% does not
     interval: 1m
     input_series:
       - series: etcd_mvcc_db_total_size_in_use_in_bytes{service="coordinator",instance="a"}
@@ -164,9 +164,9 @@ tests:
           - exp_labels: { severity: ticket, service: coordinator, instance: a }
             exp_annotations:
               summary: The coordinator has used 90% of its quota
-              description: "At 100 % it refuses writes. Delete keys and compact (POST /v1/compact), or raise quota_bytes."
+              description: "At 100% the coordinator rejects writes. Delete keys and compact (POST /v1/compact), or raise quota_bytes."
 
-  - name: a store that does not keep up with its log
+  - name: sustained apply backlog alerts
     interval: 1m
     input_series:
       - series: replica_unapplied_entries{service="replica",instance="a"}
@@ -180,10 +180,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: The store of a is 200000 entries behind its log
-              description: Reads that want the newest state wait for it. Its disk is too slow for what is written.
+              summary: a has 200000 log entries that are not applied yet
+              description: The storage engine cannot keep up with the write rate, which delays reads of the latest state. Check the disk.
 
-  - name: a former primary that had writes which nobody else had
+  - name: discarded writes on a former primary alert
     interval: 1m
     input_series:
       - series: replica_discarded_entries{service="replica",instance="a"}
@@ -195,10 +195,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, service: replica, instance: a }
             exp_annotations:
-              summary: a keeps 7 writes that no other replica had when the primary changed
-              description: "They were written with ack=async or semi. Look at them: GET /v1/replication/discarded."
+              summary: a holds 7 writes that were discarded in a failover
+              description: "These writes had not reached a quorum, as can happen with ack=async or semi. List them with GET /v1/replication/discarded."
 
-  - name: half of the answers within 100 ms, the others within 200
+  - name: p99 latency is computed from histogram buckets
     interval: 1m
     input_series:
       - series: http_server_request_duration_seconds_bucket{service="gateway",instance="a",le="0.1"}

@@ -1,4 +1,5 @@
-# What is worth being woken for, and what is worth a look in the morning. Tested by rules.test.yml: scripts/check-prometheus.
+# Recording and alerting rules. Severity `page` needs immediate action; `ticket` can wait for working hours.
+# scripts/check-prometheus tests them with rules.test.yml.
 groups:
   - name: quartet-recorded
     rules:
@@ -14,8 +15,8 @@ groups:
   - name: quartet
     rules:
       - alert: QuartetNodeDown
-        # The registration of a dead node ends within seconds, and its `up` with it: so whoever was there within the hour counts.
-        # Gateways come and go on purpose: it is enough that one is left.
+        # A dead node's registration expires within seconds and its `up` series disappears, so the rule covers every
+        # node seen in the last hour. Gateways are interchangeable, so they alert only when none is left.
         expr: >
           up{job="coordinator"} == 0
           or present_over_time(up{job="quartet",service!="gateway"}[1h]) unless on (service, node) up{job="quartet"} == 1
@@ -23,41 +24,41 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.service }} at {{ $labels.instance }} does not answer"
+          summary: "{{ $labels.service }} at {{ $labels.instance }} is down"
           description: >-
-            One node of three may be away without harm; a second one stops writes. Its log says why it ended. If it was removed on
-            purpose, silence this: it ends by itself an hour after the node.
+            A three-node cluster tolerates one failed node; a second failure stops writes. Check the node's log. If you removed
+            the node on purpose, silence this alert. For registered services it resolves an hour after the last scrape.
 
       - alert: QuartetNoLeader
         expr: max by (service) (etcd_server_has_leader) == 0
         for: 30s
         labels: { severity: page }
         annotations:
-          summary: The coordinators have no leader
-          description: "A majority of them has to reach each other: `quartet status`, then GET /readyz?verbose on each."
+          summary: The coordinator cluster has no leader
+          description: "A majority of the members must be running and connected. Check GET /readyz?verbose on each member."
 
       - alert: QuartetErrors
         expr: quartet:errors:ratio5m > 0.05
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the answers of the {{ $labels.service }} are errors"
-          description: "Every answer has a trace_id: `quartet trace ID` shows where it went."
+          summary: "{{ $value | humanizePercentage }} of {{ $labels.service }} responses are 5xx errors"
+          description: "Take the x-trace-id header of a failed response and run `quartet trace ID` to find the failing hop."
 
       - alert: QuartetLeaderChangesOften
         expr: increase(raft_leader_changes_total[15m]) > 5
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.service }} at {{ $labels.instance }} changes leaders again and again"
-          description: "Look for a slow disk (raft_persist_seconds) or a network that drops packets."
+          summary: "{{ $labels.service }} at {{ $labels.instance }} sees frequent leader changes"
+          description: "Check for a slow disk (raft_persist_seconds) or packet loss between the nodes."
 
       - alert: QuartetSlowDisk
         expr: histogram_quantile(0.99, sum by (service, instance, le) (rate(raft_persist_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to store a batch"
-          description: Every acknowledged write waits for it. Something else writes to the same disk, or it is failing.
+          summary: "p99 WAL write latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: Every acknowledged write waits for the disk. Check for other writers on the same disk and for disk errors.
 
       - alert: QuartetCoordinatorFull
         expr: etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes > 0.8
@@ -65,19 +66,19 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The coordinator has used {{ $value | humanizePercentage }} of its quota"
-          description: "At 100 % it refuses writes. Delete keys and compact (POST /v1/compact), or raise quota_bytes."
+          description: "At 100% the coordinator rejects writes. Delete keys and compact (POST /v1/compact), or raise quota_bytes."
 
       - alert: QuartetReplicaBehind
         expr: max by (instance) (replica_unapplied_entries) > 100000
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "The store of {{ $labels.instance }} is {{ $value }} entries behind its log"
-          description: Reads that want the newest state wait for it. Its disk is too slow for what is written.
+          summary: "{{ $labels.instance }} has {{ $value }} log entries that are not applied yet"
+          description: The storage engine cannot keep up with the write rate, which delays reads of the latest state. Check the disk.
 
       - alert: QuartetDiscardedWrites
         expr: replica_discarded_entries > 0
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} keeps {{ $value }} writes that no other replica had when the primary changed"
-          description: "They were written with ack=async or semi. Look at them: GET /v1/replication/discarded."
+          summary: "{{ $labels.instance }} holds {{ $value }} writes that were discarded in a failover"
+          description: "These writes had not reached a quorum, as can happen with ack=async or semi. List them with GET /v1/replication/discarded."

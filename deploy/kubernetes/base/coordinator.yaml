@@ -1,4 +1,4 @@
-# Members find each other by their names before they are ready.
+# Headless Service. It publishes pods that are not ready, because members must resolve each other to become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -29,7 +29,7 @@ metadata:
 spec:
   serviceName: coordinator
   replicas: 3
-  # One after the other they would wait for a majority that cannot come.
+  # With ordered startup, the first pod would wait for a quorum forever and block the others.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app.kubernetes.io/name: coordinator }
@@ -38,9 +38,9 @@ spec:
       labels: { app.kubernetes.io/name: coordinator }
     spec:
       automountServiceAccountToken: false
-      # A Service named `quartet-…` would bring variables that look like settings, and unknown settings are refused.
+      # A Service named `quartet-*` would inject QUARTET_* variables that look like settings.
       enableServiceLinks: false
-      # More than the drain takes.
+      # Must exceed drain.delay_ms plus drain.timeout_seconds.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -70,19 +70,20 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: QUARTET_LISTEN, value: "0.0.0.0:2379" }
             - { name: QUARTET_PEER_LISTEN, value: "0.0.0.0:2380" }
-            # A name that other namespaces find, too.
+            # Qualified with the namespace, so that clients in other namespaces can resolve it.
             - { name: QUARTET_ADVERTISE, value: "$(QUARTET_NODE).coordinator.$(POD_NAMESPACE).svc:2379" }
           ports:
             - { name: http, containerPort: 2379 }
             - { name: peers, containerPort: 2380 }
-          # This process only: a lost majority is no reason to restart it.
+          # Checks only the process, so that losing the quorum does not restart pods.
           livenessProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 10
             failureThreshold: 6
           readinessProbe:
             httpGet: { path: /readyz, port: http }
-            # For 30 s the cluster's DNS may lead to the pod before this one. No other member must be stopped meanwhile.
+            # Cluster DNS may return the previous pod's address for 30 s. The delay keeps rolling updates and
+            # node drains from stopping another member during that time.
             initialDelaySeconds: 40
             periodSeconds: 2
           resources:

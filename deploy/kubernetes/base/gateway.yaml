@@ -31,7 +31,7 @@ spec:
       labels: { app.kubernetes.io/name: gateway }
     spec:
       automountServiceAccountToken: false
-      # A Service named `quartet-…` would bring variables that look like settings, and unknown settings are refused.
+      # A Service named `quartet-*` would inject QUARTET_* variables that look like settings.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 30
       securityContext:
@@ -57,7 +57,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - { name: QUARTET_LISTEN, value: "0.0.0.0:8080" }
             - { name: QUARTET_ADVERTISE, value: "$(POD_IP):8080" }
-            # Balancers learn of the end of a pod a moment after it.
+            # Keep serving after SIGTERM until load balancers have removed the pod.
             - { name: QUARTET_DRAIN__DELAY_MS, value: "5000" }
           ports:
             - { name: http, containerPort: 8080 }
@@ -76,7 +76,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           volumeMounts:
-            # What it knows of the availability of services; it begins anew without it.
+            # Availability history and cached routes. The gateway starts normally without them.
             - { name: data, mountPath: /data }
             - { name: config, mountPath: /etc/quartet/config.toml, subPath: config.toml }
             - { name: tokens, mountPath: /etc/quartet/tokens }

@@ -1,5 +1,5 @@
-# Three coordinators, three brokers, three replicas and two gateways: kubectl apply -k deploy/kubernetes/example
-# The secret `quartet-tokens` has to exist before: see README.md beside this folder.
+# Three coordinators, three brokers, three replica nodes and two gateways. Apply it through an overlay like ../example.
+# Create the Secret `quartet-tokens` first; see docs/operations/containers.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: quartet

@@ -1,4 +1,5 @@
-# Peers talk to peers, everybody in the namespace to the services, and everybody to the gateway.
+# Peer ports accept only pods of the same service. Client ports accept this namespace and labelled namespaces.
+# The gateway has no policy and accepts all traffic.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -15,7 +16,7 @@ spec:
         - { port: 2380 }
     - from:
         - podSelector: {}
-        # Prometheus, and whoever else is given this label.
+        # Namespaces with this label, such as the one that runs Prometheus.
         - namespaceSelector:
             matchLabels: { quartet-access: "true" }
       ports:
@@ -37,7 +38,7 @@ spec:
         - { port: 7071 }
     - from:
         - podSelector: {}
-        # Prometheus, and whoever else is given this label.
+        # Namespaces with this label, such as the one that runs Prometheus.
         - namespaceSelector:
             matchLabels: { quartet-access: "true" }
       ports:
@@ -59,7 +60,7 @@ spec:
         - { port: 6301 }
     - from:
         - podSelector: {}
-        # Prometheus, and whoever else is given this label.
+        # Namespaces with this label, such as the one that runs Prometheus.
         - namespaceSelector:
             matchLabels: { quartet-access: "true" }
       ports:

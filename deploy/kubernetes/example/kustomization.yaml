@@ -1,4 +1,4 @@
-# An example of what is yours to say: images, a class of disks, how many gateways.
+# Example overlay. Copy it and set the images, the storage class and the number of gateways.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: quartet

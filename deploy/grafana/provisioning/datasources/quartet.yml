@@ -1,4 +1,4 @@
-# A point on a chart of times leads to the trace behind it.
+# Links the exemplars on latency charts to their traces in Jaeger.
 apiVersion: 1
 datasources:
   - name: Prometheus
