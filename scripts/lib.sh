@@ -1,7 +1,7 @@
 # What the other scripts share: where the binaries are, and how they are built. Sourced, not run.
 
-# The Cargo profile of everything the scripts run. `release` is what users get.
-profile="${QUARTET_PROFILE:-release}"
+# The Cargo profile to build and run. A script may set `default_profile` before it sources this file.
+profile="${QUARTET_PROFILE:-${default_profile:-release}}"
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 target="${CARGO_TARGET_DIR:-$root/target}"
 case "$profile" in
@@ -19,11 +19,16 @@ die() {
     exit 1
 }
 
-# Builds the four services and the command line. Quiet when there is nothing to do.
-build() {
+# Builds all programs and shows Cargo's progress.
+build() { build_targets --bins; }
+
+# Builds only the services and the CLI, which is all that a local cluster needs.
+build_without_benchmarks() { build_targets --bin=quartet{,-coordinator,-broker,-replica,-gateway}; }
+
+build_targets() {
     [ -z "$built" ] || return 0
     command -v cargo >/dev/null || die "cargo is not on PATH; install a Rust toolchain from https://rustup.rs"
-    (cd "$root" && cargo build --locked --quiet --profile "$profile" --bins) ||
+    (cd "$root" && cargo build --locked --profile "$profile" "$@") ||
         die "the build failed; the compiler's message is above"
 }
 
@@ -53,4 +58,10 @@ eventually() {
         [ "$SECONDS" -lt "$until" ] || return 1
         sleep 0.2
     done
+}
+
+# qa MODULE ARGUMENTS...: runs a Python check from scripts/qa with the built programs on PATH.
+qa() {
+    command -v python3 >/dev/null || die "python3 is not on PATH; this check needs Python 3.11 or later"
+    PATH="$bin:$PATH" PYTHONPATH="$root/scripts" PYTHONDONTWRITEBYTECODE=1 python3 -m "qa.$1" "${@:2}"
 }

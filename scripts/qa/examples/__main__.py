@@ -10,21 +10,20 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from compare import ELLIPSIS, matches
-from pages import Example, Page, parse
+from qa import ROOT, namespaces
+from qa.examples import links
+from qa.examples.compare import ELLIPSIS, matches
+from qa.examples.pages import Example, Page, parse
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
-UNSHARE = ["unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 PARALLEL_PAGES = 3
 
 
 def check(page: Page, update: bool) -> list[str]:
     """Runs a page and returns its failures. With `update`, records output that differs."""
-    command = [*UNSHARE, sys.executable, "-B", str(HERE / "session.py"), str(page.path)]
+    command = [*namespaces.UNSHARE, sys.executable, "-m", "qa.examples.session", str(page.path)]
     session = subprocess.run(command, capture_output=True, text=True, check=False)
     if session.returncode != 0:
-        return [f"{page.path}: cannot run the examples in new namespaces: {session.stderr}"]
+        return [f"{page.path}: cannot run the examples: {session.stderr}"]
     results = json.loads(session.stdout)
     failures: list[str] = []
     outdated: list[tuple[Example, list[str]]] = []
@@ -63,9 +62,12 @@ def record(page: Page, outdated: list[tuple[Example, list[str]]]) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/test-docs", description=__doc__)
     parser.add_argument("--update", action="store_true", help="write the real output into the pages")
-    parser.add_argument("pages", nargs="*", type=Path, help="pages to run (default: all)")
+    parser.add_argument("pages", nargs="*", type=Path, help="pages to run (default: run all, and check links)")
     arguments = parser.parse_args()
-    paths = arguments.pages or [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    if not namespaces.available():
+        print("skipped: the examples need user namespaces, which this system does not allow")
+        return 0
+    paths = arguments.pages or [*ROOT.glob("*.md"), ROOT / "scripts/README.md", *(ROOT / "docs").rglob("*.md")]
     pages = [page for page in map(parse, paths) if page.examples]
     if not pages:
         print("error: the pages contain no console examples", file=sys.stderr)
@@ -73,6 +75,8 @@ def main() -> int:
     with ThreadPoolExecutor(PARALLEL_PAGES) as pool:
         reports = list(pool.map(lambda page: check(page, arguments.update), pages))
     failures = [failure for report in reports for failure in report]
+    if not arguments.pages:
+        failures += [failure for path in paths for failure in links.broken(path)]
     for failure in failures:
         print(failure, end="\n\n", file=sys.stderr)
     total = sum(len(page.examples) for page in pages)

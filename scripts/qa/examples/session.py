@@ -1,36 +1,26 @@
 """Runs the examples of one page in a single bash session and prints their results as JSON.
 
-`examples.py` starts this program in new network and PID namespaces. The examples can therefore use
-the default ports, and the kernel stops every server that they started when the program exits.
+The runner starts this program in new namespaces, so the examples can use the default ports.
 """
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import shlex
-import socket
-import struct
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from pages import Example, parse
+from qa.examples.pages import Example, parse
+from qa.namespaces import enable_loopback
 
 PAGE_TIMEOUT_SECONDS = 300
 UNTIL_TIMEOUT_SECONDS = 60
-SIOCSIFFLAGS = 0x8914
-IFF_UP = 0x1
 
 # curl prints a progress meter when its output is not a terminal; a reader would not see it.
 CURLRC = "no-progress-meter\n"
-
-
-def enable_loopback() -> None:
-    with socket.socket() as probe:
-        fcntl.ioctl(probe, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
 
 
 def script_for(example: Example, result: Path) -> str:

@@ -1,0 +1,1 @@
+"""Runs the `console` examples of the README and the manual."""
