@@ -54,7 +54,7 @@ impl Index {
     /// After 2^64 - 1 entries, which no log reaches.
     #[must_use]
     pub const fn next(self) -> Self {
-        Self(self.0.checked_add(1).expect("an index fits 64 bits"))
+        Self(self.0.checked_add(1).expect("a log index fits in 64 bits"))
     }
 }
 

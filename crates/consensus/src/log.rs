@@ -112,7 +112,8 @@ impl Log {
     /// Drops the entries from `from` on.
     pub(crate) fn truncate(&mut self, from: Index) {
         while self.recent.back().is_some_and(|entry| from <= entry.index) {
-            self.recent_bytes -= self.recent.pop_back().expect("there is a last one").cost();
+            self.recent_bytes -=
+                self.recent.pop_back().expect("the entry cache is not empty").cost();
         }
         while self.runs.back().is_some_and(|run| from <= run.first) {
             self.runs.pop_back();
@@ -163,7 +164,8 @@ impl Log {
         while max_bytes < self.recent_bytes
             && self.recent.front().is_some_and(|entry| entry.index <= settled)
         {
-            self.recent_bytes -= self.recent.pop_front().expect("there is a first one").cost();
+            self.recent_bytes -=
+                self.recent.pop_front().expect("the entry cache is not empty").cost();
         }
         if self.recent.is_empty() {
             self.recent = VecDeque::new();
@@ -172,7 +174,8 @@ impl Log {
 
     fn drop_recent_through(&mut self, through: Index) {
         while self.recent.front().is_some_and(|entry| entry.index <= through) {
-            self.recent_bytes -= self.recent.pop_front().expect("there is a first one").cost();
+            self.recent_bytes -=
+                self.recent.pop_front().expect("the entry cache is not empty").cost();
         }
     }
 

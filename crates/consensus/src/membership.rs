@@ -70,19 +70,19 @@ pub enum Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// It would be a second change before the first is through.
-    #[error("another membership change is under way; repeat when it is through")]
+    #[error("another membership change is in progress; retry when it has completed")]
     InFlight,
     /// The node is a member already.
-    #[error("node {0} is a member already")]
+    #[error("node {0} is already a member")]
     Exists(NodeId),
     /// The node is no member.
     #[error("node {0} is not a member")]
     Unknown(NodeId),
     /// Only learners are promoted.
-    #[error("node {0} is not a learner: it votes already")]
+    #[error("cannot promote node {0}: it is already a voter")]
     NotLearner(NodeId),
     /// A group needs one voter.
-    #[error("node {0} is the last voter and cannot leave")]
+    #[error("cannot remove node {0}: it is the last voter")]
     LastVoter(NodeId),
 }
 
@@ -228,7 +228,7 @@ impl Membership {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         postcard::to_extend(self, vec![VERSION])
-            .expect("a membership is plain data, and a Vec grows as needed")
+            .expect("serializing a membership cannot fail")
             .into()
     }
 

@@ -32,7 +32,7 @@ impl InFlight {
 
     pub(crate) fn free_through(&mut self, matched: Index) {
         while self.appends.front().is_some_and(|(last, _)| *last <= matched) {
-            self.bytes -= self.appends.pop_front().expect("there is a first one").1;
+            self.bytes -= self.appends.pop_front().expect("an append is in flight").1;
         }
         if self.appends.is_empty() {
             self.appends = VecDeque::new();

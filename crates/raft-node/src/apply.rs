@@ -292,7 +292,7 @@ impl Apply {
         };
         let Some(running) = self.groups.get_mut(&group) else { return };
         if entries.first().is_none_or(|entry| entry.index != next) {
-            tracing::error!(%group, %next, "a committed entry cannot be read; the group stands still");
+            tracing::error!(%group, %next, "Raft group stalled: cannot read a committed entry");
             return;
         }
         running.apply(entries, &self.seconds);
@@ -309,7 +309,7 @@ impl Apply {
         let trusted = running.trusted();
         if let Err(error) = running.restore(&file.snapshot, &file.bytes) {
             // The leader runs another program. Going on would give another state.
-            tracing::error!(%group, %error, "the leader's snapshot cannot be taken over");
+            tracing::error!(%group, %error, "cannot install the leader's snapshot");
             return self.give_up(group);
         }
         let reads = (running.retained(), file.snapshot.index);
@@ -398,6 +398,6 @@ async fn read_back(wal: &Wal, group: GroupId, from: Index) -> Result<Vec<Entry>,
     let read = tokio::task::spawn_blocking(move || wal.read(group, from, TURN_BYTES)).await;
     // If there is no outcome, the process is stopping.
     read.unwrap_or_else(|_stopping| Ok(Vec::new())).inspect_err(|error| {
-        tracing::error!(%group, %error, "committed entries cannot be read");
+        tracing::error!(%group, %error, "cannot read committed entries");
     })
 }

@@ -54,19 +54,18 @@ impl Cluster {
     ///
     /// With the setting and what it has to be, for the one who made it.
     pub fn validate(&self, node: &str) -> Result<(), String> {
-        if let Some((name, url)) = self.initial_peers.iter().find(|(_, url)| !is_url(url)) {
-            return Err(format!(
-                "cluster.initial_peers: {name} = {url:?} must be a URL such as http://10.0.0.1:2380"
-            ));
-        }
+        self.validate_peer_urls()?;
         let name = self.name_or(node);
         if !self.initial_peers.is_empty() && !self.initial_peers.contains_key(name) {
-            return Err(format!("cluster.initial_peers must name this node too: {name}"));
+            return Err(format!(
+                "cluster.initial_peers must include this node, {name}; add it, or set node to one \
+                 of the listed names"
+            ));
         }
         if self.initial_state == InitialState::Existing && self.initial_peers.len() < 2 {
             return Err(
-                "cluster.initial_state = \"existing\" needs cluster.initial_peers: the peer \
-                        URLs of this node and of one member at least"
+                "cluster.initial_state = \"existing\" requires cluster.initial_peers with the peer \
+                 URLs of this node and at least one current member"
                     .to_owned(),
             );
         }
@@ -74,7 +73,29 @@ impl Cluster {
             return Err("cluster.heartbeat_ms must be between 10 and 10000".to_owned());
         }
         if !(self.heartbeat_ms * 5..=50_000).contains(&self.election_ms) {
-            return Err("cluster.election_ms must be between 5 times heartbeat_ms and 50000".into());
+            return Err(
+                "cluster.election_ms must be between 5 times cluster.heartbeat_ms and 50000".into(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that every initial member has a valid peer URL of its own.
+    fn validate_peer_urls(&self) -> Result<(), String> {
+        let mut owners = BTreeMap::new();
+        for (name, url) in &self.initial_peers {
+            let Ok(address) = crate::members::address(url) else {
+                return Err(format!(
+                    "cluster.initial_peers: {name} = {url:?} must be a URL such as \
+                     http://10.0.0.1:2380, with a port and without a path"
+                ));
+            };
+            if let Some(other) = owners.insert(address, name) {
+                return Err(format!(
+                    "cluster.initial_peers: {other} and {name} have the same address, {url}; \
+                     give each member its own peer URL"
+                ));
+            }
         }
         Ok(())
     }
@@ -100,12 +121,6 @@ pub(crate) fn others(peers: &BTreeMap<String, String>, name: &str) -> BTreeSet<S
     others.map(|(_, url)| url.clone()).collect()
 }
 
-fn is_url(url: &str) -> bool {
-    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-    let port = rest.and_then(|rest| rest.rsplit_once(':')).map(|(_, port)| port);
-    port.is_some_and(|port| port.parse::<u16>().is_ok_and(|port| 0 < port))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -121,10 +136,23 @@ mod tests {
     #[test]
     fn what_cannot_work_is_named() {
         check(|c| drop(c.initial_peers.insert("n1".into(), "n1:2380".into())), "must be a URL");
-        check(|c| drop(c.initial_peers.insert("n2".into(), "http://n:1".into())), "name this");
-        check(|c| c.initial_state = InitialState::Existing, "needs cluster.initial_peers");
+        check(
+            |c| drop(c.initial_peers.insert("n2".into(), "http://n:1".into())),
+            "include this node",
+        );
+        check(|c| c.initial_state = InitialState::Existing, "requires cluster.initial_peers");
         check(|c| c.heartbeat_ms = 0, "heartbeat_ms");
         check(|c| c.election_ms = 400, "election_ms");
+    }
+
+    #[test]
+    fn initial_peers_with_unusable_or_shared_urls_are_rejected() {
+        for url in ["http://:2380", "http://a b:2380", "http://a/b:2380", "http://a"] {
+            check(|c| drop(c.initial_peers.insert("n1".into(), url.into())), "must be a URL");
+        }
+        let shared = [("n1", "http://a:1"), ("n2", "http://A:1/")];
+        let shared = shared.map(|(name, url)| (name.to_owned(), url.to_owned()));
+        check(|c| c.initial_peers.extend(shared.clone()), "n1 and n2 have the same address");
     }
 
     #[test]

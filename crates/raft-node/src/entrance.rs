@@ -42,8 +42,8 @@ pub enum EntranceError {
     Seed(#[from] SeedError),
     /// It was planted for another member.
     #[error(
-        "the data directory was restored for the member {planted}, and this node is {own}; start \
-         it under that name"
+        "the data directory was restored for member {planted}, but this node is named {own}; start \
+         it with --node {planted}"
     )]
     OtherName {
         /// Whose it is.
@@ -53,8 +53,8 @@ pub enum EntranceError {
     },
     /// The directory holds something, but not what all members have.
     #[error(
-        "the data directory was used before and holds nothing of the cluster; name an empty one to \
-         join a running cluster"
+        "cannot join the cluster: the data directory was used before and holds no data of this \
+         cluster; set data_dir to a new, empty directory"
     )]
     Used,
 }
@@ -136,7 +136,7 @@ impl Entrance {
             peers: self.others(),
             trust: Arc::clone(&self.trust),
         };
-        let waits = |reason: &str| waits(&format!("its place in the cluster: {reason}"));
+        let waits = |reason: &str| waits(&format!("admission to the cluster: {reason}"));
         Ok(join(&joining, tasks, waits).await?)
     }
 
@@ -217,7 +217,7 @@ impl Entrance {
         founders: &BTreeMap<String, String>,
         waits: impl FnOnce(&str),
     ) -> Result<Membership, FoundingError> {
-        waits("all founders of the cluster");
+        waits("all initial members of the cluster");
         let digest = self.seed.as_ref().map(|seed| seed.digest.as_str());
         groups.meet_founders(self.group, (&self.own, digest), founders).await
     }
@@ -233,7 +233,7 @@ impl Entrance {
         let keep = groups.members(self.group).keep(self.own.clone(), self.others());
         tasks.spawn(async move {
             if let Some(removed) = stop.run_until_cancelled(keep).await {
-                tracing::error!(%removed, "this node stops");
+                tracing::error!(%removed, "stopping: this node is not a cluster member");
                 // The process may be ending already.
                 let _ = gone.send(removed);
             }

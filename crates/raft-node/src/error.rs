@@ -17,8 +17,8 @@ pub enum OpenError {
     Wal(#[from] storage::OpenError),
     /// A command could be longer than what the log takes at once.
     #[error(
-        "commands of {max} bytes do not fit the log's queue; allow {most} at most, or make \
-         queue_bytes larger"
+        "the command size limit of {max} bytes exceeds the {most} bytes that the WAL queue allows; \
+         lower the limit or raise queue_bytes"
     )]
     Commands {
         /// As configured.
@@ -30,7 +30,11 @@ pub enum OpenError {
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
     /// The id of this node cannot be read or written. A new one would make it another member.
-    #[error("cannot use {}, which holds the id of this node; restore it, or start with an empty data directory as a new member", path.display())]
+    #[error(
+        "cannot use the node ID file {}; check its permissions or restore it, or keep this \
+         directory and join as a new member with another data_dir",
+        path.display()
+    )]
     Identity {
         /// The file.
         path: std::path::PathBuf,
@@ -43,13 +47,13 @@ pub enum OpenError {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Failure {
     /// A write whose fsync failed may or may not survive, and nothing after it can be promised.
-    #[error("the log failed: {0}")]
+    #[error("the write-ahead log failed: {0}")]
     Log(Arc<storage::WriteError>),
     /// Whoever waits for it would wait for ever.
-    #[error("the {0} task has panicked; report it with the log of this process")]
+    #[error("the {0} task panicked; report this as a bug and include the process log")]
     Task(&'static str),
     /// The only group of this process has ended here: its log or its machine is of no use.
-    #[error("group {0} cannot go on here, the log of this process says why")]
+    #[error("the Raft group stopped on this node; see the process log for the cause")]
     Group(GroupId),
 }
 
@@ -57,7 +61,7 @@ pub enum Failure {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The group runs already.
-    #[error("group {group} runs already")]
+    #[error("the replica is already running on this node")]
     Running {
         /// Which one.
         group: GroupId,
@@ -65,8 +69,8 @@ pub enum StartError {
     /// Its part of the log is damaged. It is not served: what is missing may have been
     /// acknowledged.
     #[error(
-        "group {group} is not served, its log is damaged: {detail}; it is rebuilt from its other \
-         members if it has some, else restore it from a backup"
+        "the Raft log is corrupt: {detail}; it is rebuilt from another replica if one exists, \
+         otherwise keep the data directory and restore a backup into a new one"
     )]
     Damaged {
         /// Which one.
@@ -75,13 +79,13 @@ pub enum StartError {
         detail: String,
     },
     /// The founders it should begin with do not include this node.
-    #[error("group {group} does not begin here: this node is not one of its founders")]
+    #[error("cannot bootstrap the replica: this node is not one of the initial members")]
     NotFounder {
         /// Which one.
         group: GroupId,
     },
     /// Its snapshot is damaged.
-    #[error("group {group} is not served, its snapshot cannot be loaded")]
+    #[error("cannot load the snapshot")]
     Snapshot {
         /// Which one.
         group: GroupId,
@@ -89,7 +93,7 @@ pub enum StartError {
         source: SnapshotError,
     },
     /// Its snapshot is of another kind or version.
-    #[error("group {group} is not served, its snapshot is not of this kind or version")]
+    #[error("the snapshot was written by another service or an incompatible release")]
     Restore {
         /// Which one.
         group: GroupId,
@@ -97,7 +101,7 @@ pub enum StartError {
         source: RestoreError,
     },
     /// Its entries could not be read back.
-    #[error("group {group} is not served, its log cannot be read back")]
+    #[error("cannot replay the Raft log")]
     Read {
         /// Which one.
         group: GroupId,
@@ -105,7 +109,7 @@ pub enum StartError {
         source: ReadError,
     },
     /// It is damaged here, and the others do not know this node.
-    #[error("group {group} is damaged on this node and cannot be rebuilt from the others")]
+    #[error("the replica on this node is corrupt and cannot be rebuilt from other members")]
     Refused {
         /// Which one.
         group: GroupId,
@@ -113,13 +117,13 @@ pub enum StartError {
         source: MemberError,
     },
     /// The disk is full.
-    #[error("the disk is full; free space, then start again")]
+    #[error("the disk is full; add free space, then restart the node")]
     DiskFull,
     /// Too much waits for the disk.
-    #[error("too many writes wait for the disk; repeat shortly")]
+    #[error("too many writes are waiting for the disk; retry shortly")]
     Overloaded,
     /// The host has stopped.
-    #[error("this node is stopping")]
+    #[error("this node is shutting down")]
     Stopped,
 }
 
@@ -140,10 +144,10 @@ impl StartError {
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ProposeError {
     /// Nothing was done: too many commands wait.
-    #[error("too many commands are waiting on this node; slow down and repeat")]
+    #[error("too many writes are pending on this node; retry with backoff")]
     Overloaded,
     /// Nothing was done: the command is too long.
-    #[error("a command is {len} bytes, the limit is {max}; send less at once")]
+    #[error("the write is {len} bytes, but the limit is {max}; split it into smaller requests")]
     TooLarge {
         /// Its length in bytes.
         len: usize,
@@ -151,27 +155,32 @@ pub enum ProposeError {
         max: usize,
     },
     /// Nothing was done: the disk is full.
-    #[error("the disk is full; delete or acknowledge something, or free space")]
+    #[error(
+        "the disk is full; add free space, or acknowledge or delete unneeded data through the API"
+    )]
     DiskFull,
     /// Nothing was done: another node leads the group.
-    #[error("another node leads this group")]
+    #[error("this node is not the leader; retry shortly")]
     NotLeader {
         /// Who, if known.
         leader: Option<NodeId>,
     },
     /// Nothing was done: the group does not run here.
-    #[error("this node is stopping or does not serve this group; repeat elsewhere or shortly")]
+    #[error(
+        "this node is shutting down or does not host the replica; retry shortly or use another node"
+    )]
     Stopped,
     /// Nothing was done: a member could not apply it.
     #[error(
-        "member {member} runs a release that does not know this command; upgrade it, then repeat"
+        "a member runs an older release that does not support this operation; upgrade all members, \
+         then retry"
     )]
     Outdated {
         /// Who understands least.
         member: NodeId,
     },
     /// It may have been done or not.
-    #[error("the command may or may not have been applied; repeat it with the same key")]
+    #[error("the write may or may not have been applied; retry with the same idempotency key")]
     Indeterminate,
 }
 
@@ -179,16 +188,18 @@ pub enum ProposeError {
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum QueryError {
     /// Nobody has said up to where to read: there is no leader, or it is out of reach.
-    #[error("no leader of this group can be reached; repeat shortly")]
+    #[error("no leader is reachable; retry shortly")]
     NotLeader {
         /// Who, if known.
         leader: Option<NodeId>,
     },
     /// Too many reads wait.
-    #[error("too many reads are waiting on this node; slow down and repeat")]
+    #[error("too many reads are pending on this node; retry with backoff")]
     Overloaded,
     /// The group does not run here.
-    #[error("this node is stopping or does not serve this group; repeat elsewhere or shortly")]
+    #[error(
+        "this node is shutting down or does not host the replica; retry shortly or use another node"
+    )]
     Stopped,
 }
 
@@ -196,7 +207,9 @@ pub enum QueryError {
 #[derive(Clone, Copy, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ControlError {
     /// The group does not run here.
-    #[error("this node is stopping or does not serve this group; repeat elsewhere or shortly")]
+    #[error(
+        "this node is shutting down or does not host the replica; retry shortly or use another node"
+    )]
     Stopped,
 }
 
@@ -204,10 +217,12 @@ pub enum ControlError {
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
     /// Nothing was done: too much waits for the log.
-    #[error("too many commands are waiting on this node; slow down and repeat")]
+    #[error("too many writes are pending on this node; retry with backoff")]
     Overloaded,
     /// The host has stopped; the group may or may not be gone.
-    #[error("this node is stopping; the group may or may not be removed, repeat shortly")]
+    #[error(
+        "this node is shutting down, so the replica may or may not have been removed; retry shortly"
+    )]
     Stopped,
     /// The group is gone from the log; its snapshot file is not.
     #[error(transparent)]

@@ -94,13 +94,15 @@ impl Work<'_> {
         while !self.fill.missing.is_empty() {
             let Some(&source) = self.fill.sources.get(turn % self.fill.sources.len().max(1)) else {
                 // Nobody else is a member: there is nothing to wait for.
-                tracing::error!(group = %self.fill.group, "nobody has the entries of a snapshot");
+                tracing::error!(group = %self.fill.group, "no peer can supply the entries that the \
+                    snapshot refers to");
                 return None;
             };
             let before = self.fill.missing.len();
             let got = self.take_from(source).await?;
             if let Err(cause) = got {
-                tracing::info!(group = %self.fill.group, peer = %source, %cause, "entries not fetched yet");
+                tracing::info!(group = %self.fill.group, peer = %source, %cause, "cannot fetch log \
+                    entries; retrying");
                 turn += 1;
                 if before == self.fill.missing.len() {
                     tokio::time::sleep(RETRY).await;
@@ -165,7 +167,8 @@ impl Work<'_> {
                     tokio::time::sleep(RETRY).await;
                 }
                 Err(error) => {
-                    tracing::debug!(%group, %error, "a log takes no more of what it was to be filled with");
+                    tracing::debug!(%group, %error, "backfill stopped: the log rejected the \
+                        entries");
                     return None;
                 }
             }

@@ -31,28 +31,31 @@ const SAY: Duration = Duration::from_secs(5);
 pub enum FoundingError {
     /// The group lives, and this node's data is not there any more.
     #[error(
-        "the cluster exists already, and {name} is one of its members with other data: what it had \
-         is gone from here; restore its data directory, or remove the member and add this node as \
-         a new one"
+        "the cluster already exists, but this data directory does not hold the data of member \
+         {name}; check data_dir, or remove the member from the cluster and add this node as a new \
+         one"
     )]
     DataLost {
         /// This node.
         name: String,
     },
     /// Two founders gave the same id or the same name.
-    #[error("{0} and {1} are the same node; give every member its own name, address and data")]
+    #[error(
+        "members {0} and {1} have the same node ID; give each member its own name, peer URL and \
+         data directory"
+    )]
     Same(String, String),
     /// A founder begins with something else.
     #[error(
-        "{name} and this node do not begin with the same: make the data directories of all founders \
-         from one backup, with the same members and options"
+        "member {name} and this node have different initial data; restore all initial members from \
+         the same backup, with the same member list and options"
     )]
     OtherSeed {
         /// The other founder.
         name: String,
     },
     /// A founder calls itself something else.
-    #[error("the node at {url} is {found}, not {expected}; correct the list of initial members")]
+    #[error("the node at {url} is named {found}, not {expected}; correct cluster.initial_peers")]
     OtherName {
         /// Where.
         url: String,
@@ -104,7 +107,7 @@ impl Groups {
                         cards.push(card);
                     }
                     Err(error) if is_time => {
-                        tracing::info!(%name, %url, %error, "waiting for a founder");
+                        tracing::info!(%name, %url, %error, "waiting for an initial member");
                     }
                     Err(_) => {}
                 }

@@ -423,7 +423,7 @@ impl<M: StateMachine> Group<M> {
         let read = move || wal.read_ranges(group, &ranges, usize::MAX);
         let mut entries = tokio::task::spawn_blocking(read)
             .await
-            .expect("reading does not panic, and the runtime outlives its tasks")?;
+            .expect("the read task neither panics nor outlives the runtime")?;
         entries.retain(|entry| entry.kind == EntryKind::Command);
         Ok(entries)
     }
@@ -457,7 +457,7 @@ impl<M: StateMachine> Group<M> {
         let (wal, group) = (self.shared.wal.clone(), self.id);
         tokio::task::spawn_blocking(move || wal.read(group, from, max_bytes))
             .await
-            .expect("reading does not panic, and the runtime outlives its tasks")
+            .expect("the read task neither panics nor outlives the runtime")
     }
 
     /// The highest applied index; wakes whoever waits for something new.

@@ -340,7 +340,10 @@ impl Groups {
                 if let Some(first) =
                     needs.missing.first().filter(|_| members.is_some_and(|all| all.len() < 2))
                 {
-                    let detail = format!("entry {} is missing below its snapshot", first.start());
+                    let detail = format!(
+                        "entry {}, which the snapshot refers to, is missing",
+                        first.start()
+                    );
                     return Err(StartError::Damaged { group, detail });
                 }
                 if mutants::is(Mutant::ResumedAsWhole) {

@@ -58,7 +58,7 @@ impl NodeCard {
     }
 
     pub(crate) fn to_json(&self) -> serde_json::Value {
-        serde_json::to_value(self).expect("names, ids and addresses are plain data")
+        serde_json::to_value(self).expect("serializing a node identity cannot fail")
     }
 }
 
@@ -134,7 +134,7 @@ fn write(
     Identity { node, joined }: Identity,
 ) -> io::Result<()> {
     let on_disk = OnDisk { node: format!("{:016x}", node.0), joined };
-    let bytes = serde_json::to_vec(&on_disk).expect("an id is plain data");
+    let bytes = serde_json::to_vec(&on_disk).expect("serializing a node ID cannot fail");
     let temporary = path.with_extension("new");
     let file = file_system.create(&temporary)?;
     file.write_at(&bytes, 0)?;

@@ -59,7 +59,7 @@ pub enum JoinError {
         source: std::io::Error,
     },
     /// Its place is taken.
-    #[error("the cluster does not let this node in: {0}")]
+    #[error("cannot join the cluster: {0}")]
     Refused(MemberError),
 }
 
@@ -94,8 +94,9 @@ pub async fn join(
                 Ok(Err(MemberError::NotAdded { url })) => {
                     let name = &joining.own.name;
                     reasons.insert(format!(
-                        "this node was not added to the cluster yet; on a member run: POST \
-                         /v1/cluster/members {{\"name\":\"{name}\",\"peer_url\":\"{url}\"}}"
+                        "this node has not been added to the cluster yet; send this request to a \
+                         member: POST /v1/cluster/members \
+                         {{\"name\":\"{name}\",\"peer_url\":\"{url}\"}}"
                     ));
                 }
                 Ok(Err(error)) => drop(reasons.insert(format!("{url}: {error}"))),

@@ -47,7 +47,7 @@ pub trait StateMachine: Send + 'static {
 
 /// A snapshot that does not decode.
 #[derive(Debug, thiserror::Error)]
-#[error("the snapshot cannot be read: {reason}")]
+#[error("cannot decode the snapshot: {reason}")]
 pub struct RestoreError {
     /// What is wrong with it.
     pub reason: String,
@@ -88,5 +88,5 @@ impl<M: StateMachine> AnyMachine for Mutex<M> {
 
 /// Waits until nobody is at it: for the apply task, whose end is that of the process.
 pub(crate) fn enter<M>(machine: &Mutex<M>) -> MutexGuard<'_, M> {
-    machine.lock().expect("nobody goes on with a machine that a panic has left half changed")
+    machine.lock().expect("the state machine is not used after a panic")
 }

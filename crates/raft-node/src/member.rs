@@ -40,7 +40,7 @@ impl MemberInfo {
     /// As it stands in a membership.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        serde_json::to_vec(self).expect("names and addresses are plain data").into()
+        serde_json::to_vec(self).expect("serializing member information cannot fail").into()
     }
 
     /// What [`encode`](Self::encode) has written. `None` for a member without addresses.

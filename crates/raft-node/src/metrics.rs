@@ -27,34 +27,36 @@ impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Self {
         let gauge = |name: &str, help: &str| registry.gauge(name, help);
         Self {
-            term: gauge("raft_term", "The highest term of any group."),
-            groups: gauge("raft_groups", "Groups that run here."),
-            groups_led: gauge("raft_groups_led", "Groups that this node leads."),
+            term: gauge("raft_term", "Highest term of any Raft group on this node."),
+            groups: gauge("raft_groups", "Raft groups running on this node."),
+            groups_led: gauge("raft_groups_led", "Raft groups that this node leads."),
             leader_changes: registry
-                .counter("raft_leader_changes", "How often a group got another leader."),
+                .counter("raft_leader_changes", "Leader changes seen in Raft groups on this node."),
             stalls: registry.counter(
                 "raft_stalls",
-                "How often this node did not get to its timers in time: too little CPU, or a pause.",
+                "Times that Raft timers ran late because of CPU starvation or a pause.",
             ),
             proposal_seconds: registry.histogram(
                 "raft_proposal_seconds",
-                "Time until a command was durable on a majority and applied here.",
+                "Time from proposing a command until it is committed and applied on this node.",
                 SECONDS,
             ),
             persist_seconds: registry.histogram(
                 "raft_persist_seconds",
-                "Time until a batch of writes was durable in the log of this node.",
+                "Time to make a batch of writes durable in this node's log.",
                 SECONDS,
             ),
             append_seconds: registry.histograms(
                 "raft_append_seconds",
-                "Time until a peer had entries on disk and had said so; one at a time is measured.",
+                "Time until the peer acknowledges appended entries as durable, sampled one append \
+                 at a time.",
                 PEER,
                 SECONDS,
             ),
             lag_entries: registry.gauges(
                 "raft_peer_lag_entries",
-                "Entries of groups led here that the peer is not known to have on disk.",
+                "Entries that the peer has not acknowledged, over all Raft groups that this node \
+                 leads.",
                 PEER,
             ),
         }

@@ -31,8 +31,8 @@ pub(crate) async fn renew(
     mut waits: impl FnMut(&str),
 ) -> Result<(), StartError> {
     let damage = why(damage);
-    tracing::error!(%group, error = damage, "damaged on this node: it is rebuilt from the others");
-    let wait = format!("the other nodes, to rebuild this one from them: {damage}");
+    tracing::error!(%group, error = damage, "replica is corrupt; rebuilding it from other members");
+    let wait = format!("other members to rebuild this replica from: {damage}");
     waits(&wait);
     let mut said = String::new();
     let renewed = loop {

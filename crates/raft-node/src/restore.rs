@@ -162,7 +162,7 @@ fn scan(
             note(&mut raft, entry.index, entry.term);
             if entry.kind == EntryKind::Membership && covered < entry.index {
                 let membership = Membership::decode(&entry.payload).ok_or_else(|| {
-                    let detail = format!("the membership in entry {} is unreadable", entry.index);
+                    let detail = format!("cannot decode the membership in entry {}", entry.index);
                     StartError::Damaged { group, detail }
                 })?;
                 raft.memberships.push((entry.index, Arc::new(membership)));

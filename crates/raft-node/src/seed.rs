@@ -44,7 +44,7 @@ pub enum SeedError {
     #[error(transparent)]
     Identity(#[from] OpenError),
     /// The founders were not written, or cannot be read.
-    #[error("cannot use {}", path.display())]
+    #[error("cannot access {}", path.display())]
     Founders {
         /// The file.
         path: PathBuf,
@@ -52,10 +52,10 @@ pub enum SeedError {
         source: std::io::Error,
     },
     /// The log took nothing.
-    #[error("the log of the new data directory takes no writes")]
+    #[error("the log in the new data directory rejected a write")]
     Submit(#[from] storage::SubmitError),
     /// The log could not be made durable.
-    #[error("the log of the new data directory could not be written")]
+    #[error("cannot write the log in the new data directory")]
     Write(#[source] Arc<storage::WriteError>),
 }
 
@@ -106,7 +106,7 @@ pub fn plant(
     let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir)?;
     store.save(group, &Snapshot { index, term, bytes: snapshot })?;
     let seed = Seed { name, founders, digest };
-    let bytes = serde_json::to_vec(&seed).expect("names and addresses are plain data");
+    let bytes = serde_json::to_vec(&seed).expect("serializing the initial members cannot fail");
     let write = || {
         let temporary = path.with_extension("new");
         let file = RealFileSystem.create(&temporary)?;

@@ -34,7 +34,7 @@ impl Envelope {
     /// What precedes the machine's bytes.
     pub(crate) fn write_head(membership: &Membership, to: &mut dyn Write) -> io::Result<()> {
         let membership = membership.encode();
-        let len = u32::try_from(membership.len()).expect("a membership is small");
+        let len = u32::try_from(membership.len()).expect("a membership is smaller than 4 GiB");
         to.write_all(&len.to_le_bytes())?;
         to.write_all(&membership)
     }
@@ -45,7 +45,7 @@ impl Envelope {
         let membership = (len <= rest.len())
             .then(|| Membership::decode(&rest.split_to(len)))
             .flatten()
-            .ok_or_else(|| RestoreError { reason: "its membership is unreadable".to_owned() })?;
+            .ok_or_else(|| RestoreError { reason: "the membership is malformed".to_owned() })?;
         Ok(Self { membership: Arc::new(membership), machine: rest })
     }
 }
@@ -100,7 +100,8 @@ impl Snapshotter {
                     Ok((index, len))
                 }
                 Err(error) => {
-                    tracing::warn!(%group, %index, %error, "snapshot not written, the log stays");
+                    tracing::warn!(%group, %index, %error, "cannot write a snapshot; log not \
+                        compacted");
                     Err(index)
                 }
             };
@@ -108,7 +109,7 @@ impl Snapshotter {
             send(&apply, ApplyInput::Snapshotted { group, result });
         };
         background::spawn(&self.tasks, "snapshot", work)
-            .inspect_err(|error| tracing::warn!(%group, %error, "no thread for a snapshot"))
+            .inspect_err(|error| tracing::warn!(%group, %error, "cannot start a snapshot thread"))
             .is_ok()
     }
 
@@ -128,7 +129,8 @@ impl Snapshotter {
                 match saved.await {
                     Ok(Ok(())) => break,
                     Ok(Err(error)) => {
-                        tracing::warn!(%group, %index, %error, "fetched snapshot not written yet");
+                        tracing::warn!(%group, %index, %error, "cannot save the fetched snapshot; \
+                            retrying");
                     }
                     Err(_stopping) => return,
                 }
@@ -177,7 +179,7 @@ impl Snapshotter {
         let store = self.store.clone();
         self.tasks.spawn_blocking(move || {
             if let Err(error) = store.remove(group) {
-                tracing::warn!(%group, %error, "snapshot of a removed group not deleted");
+                tracing::warn!(%group, %error, "cannot delete a removed group's snapshot");
             }
         });
     }

@@ -37,10 +37,10 @@ impl Config {
     /// Says which setting cannot work, and why.
     pub(crate) fn validate(&self) -> Result<(), &'static str> {
         if !(8 << 10..=1 << 30).contains(&self.segment_bytes) {
-            return Err("segment_bytes is not between 8 KiB and 1 GiB");
+            return Err("segment_bytes must be between 8 KiB and 1 GiB");
         }
         if self.queue_bytes as u64 > self.segment_bytes / 4 {
-            return Err("queue_bytes is more than a quarter of segment_bytes");
+            return Err("queue_bytes must be at most a quarter of segment_bytes");
         }
         if self.queue_bytes < 1 << 10 || self.batch_bytes < 1 << 10 {
             return Err("queue_bytes and batch_bytes must be at least 1 KiB");
@@ -49,7 +49,7 @@ impl Config {
             return Err("hot_segments must be at least 2");
         }
         if self.rewrite_live_percent > 90 {
-            return Err("rewrite_live_percent above 90 rewrites without freeing anything");
+            return Err("rewrite_live_percent must be at most 90");
         }
         Ok(())
     }

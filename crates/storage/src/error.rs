@@ -26,7 +26,8 @@ impl fmt::Display for Fault {
 pub enum OpenError {
     /// Another process, or another log of this one, owns the directory.
     #[error(
-        "the data directory {} is in use by another process; stop that one or set another data_dir",
+        "the data directory {} is in use by another process; stop that process or set a different \
+         data_dir",
         dir.display()
     )]
     Locked {
@@ -35,7 +36,8 @@ pub enum OpenError {
     },
     /// The files come from a newer release.
     #[error(
-        "{} has format version {found}, this release reads up to {supported}; run the release that wrote it",
+        "{} has format version {found}, but this release supports only up to {supported}; run the \
+         release that wrote it",
         file.display()
     )]
     Version {
@@ -48,7 +50,9 @@ pub enum OpenError {
     },
     /// So much is damaged that not even the list of groups can be read.
     #[error(
-        "the log {} is damaged at byte {offset} and no intact checkpoint is left; restore the directory from a backup, or move it away to rebuild this node from its peers",
+        "the write-ahead log {} is corrupt at byte {offset} and has no intact checkpoint; keep \
+         this directory, and use a new data_dir to rebuild the node from healthy peers or to \
+         restore a backup",
         file.display()
     )]
     Corrupt {
@@ -58,7 +62,7 @@ pub enum OpenError {
         offset: u64,
     },
     /// A setting that cannot work.
-    #[error("the log cannot run with these settings: {0}")]
+    #[error("invalid write-ahead log settings: {0}")]
     Config(&'static str),
     /// The file system refused.
     #[error("cannot {action} {}", path.display())]
@@ -77,13 +81,15 @@ pub enum OpenError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
     /// Too many bytes wait for the disk.
-    #[error("too many writes wait for the disk; slow down and repeat")]
+    #[error("too many writes are waiting for the disk; retry with backoff")]
     QueueFull,
     /// No space for new entries. Compactions, removals and hard states are still taken.
-    #[error("the disk is full; free space, acknowledge or delete data, then repeat")]
+    #[error(
+        "the disk is full; add free space, or acknowledge or delete unneeded data through the API"
+    )]
     DiskFull,
     /// More than one batch can hold.
-    #[error("the writes take {bytes} bytes, the limit is {max}")]
+    #[error("the write batch is {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// Their encoded size.
         bytes: usize,
@@ -91,7 +97,7 @@ pub enum SubmitError {
         max: usize,
     },
     /// The entries do not continue the log, or a position lies outside of it.
-    #[error("group {group}: index {found} does not fit a log that continues at {expected}")]
+    #[error("out-of-order log write: got index {found}, expected {expected}")]
     OutOfOrder {
         /// Whose log.
         group: GroupId,
@@ -101,7 +107,10 @@ pub enum SubmitError {
         found: Index,
     },
     /// The group is damaged; only a reset or a removal heals it.
-    #[error("group {group} is damaged: {fault}; rebuild it from its peers")]
+    #[error(
+        "the log is corrupt in {fault}; keep the data directory until the data is recovered from \
+         another replica or a backup"
+    )]
     Faulty {
         /// Which.
         group: GroupId,
@@ -109,13 +118,16 @@ pub enum SubmitError {
         fault: Fault,
     },
     /// The log failed or was closed.
-    #[error("the log has stopped; restart the process")]
+    #[error("the write-ahead log has stopped; restart the process")]
     Failed,
 }
 
 /// Why the log stopped for good.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {action} {}; the process must end, a restart recovers what is on disk", path.display())]
+#[error(
+    "cannot {action} {}; the process must exit, and a restart recovers the data on disk",
+    path.display()
+)]
 pub struct WriteError {
     /// What was tried.
     pub action: &'static str,
@@ -130,13 +142,17 @@ pub struct WriteError {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The log has no such group.
-    #[error("the log holds no group {group}")]
+    #[error("this node has no log for the replica")]
     UnknownGroup {
         /// Which.
         group: GroupId,
     },
     /// The bytes on disk are not those that were written.
-    #[error("group {group} is damaged on disk: {} at byte {offset}; rebuild it from its peers", file.display())]
+    #[error(
+        "the log is corrupt in {} at byte {offset}; keep the data directory until the data is \
+         recovered from another replica or a backup",
+        file.display()
+    )]
     Corrupt {
         /// Whose entries.
         group: GroupId,

@@ -62,7 +62,11 @@ struct Header {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The bytes on disk are not those that were saved.
-    #[error("the snapshot {} is damaged; remove group {group} on this node and rebuild it from its peers", file.display())]
+    #[error(
+        "the snapshot {} is corrupt; keep the data directory until the data is recovered from \
+         another replica or a backup",
+        file.display()
+    )]
     Corrupt {
         /// Whose.
         group: GroupId,
@@ -70,7 +74,11 @@ pub enum SnapshotError {
         file: PathBuf,
     },
     /// The file comes from a newer release.
-    #[error("{} has format version {found}, this release reads up to {VERSION}; run the release that wrote it", file.display())]
+    #[error(
+        "{} has format version {found}, but this release supports only up to {VERSION}; run the \
+         release that wrote it",
+        file.display()
+    )]
     Version {
         /// The file that says so.
         file: PathBuf,

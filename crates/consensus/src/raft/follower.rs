@@ -51,7 +51,7 @@ impl Raft {
         mut entries: Vec<Entry>,
     ) -> Option<(Index, Term, Vec<Entry>)> {
         let commit = self.commit();
-        let known_term = self.log.term(commit).expect("the log reaches back to the commit index");
+        let known_term = self.log.term(commit).expect("the log contains the commit index");
         if commit < prev_index {
             return Some((prev_index, prev_term, entries));
         }
@@ -60,7 +60,7 @@ impl Raft {
             |entry: &Entry| self.log.term(entry.index).is_some_and(|term| term != entry.term);
         let prev_differs = commit == prev_index && prev_term != known_term;
         if prev_differs || entries[..known].iter().any(differs) {
-            self.poison("a leader's log differs from what is committed");
+            self.poison("the leader's log conflicts with committed entries");
             return None;
         }
         entries.drain(..known);
@@ -75,7 +75,7 @@ impl Raft {
                     continue;
                 }
                 Some(_) if entry.index <= self.commit() => {
-                    self.poison("a leader's log differs from what is committed");
+                    self.poison("the leader's log conflicts with committed entries");
                     return false;
                 }
                 // §5.3: a conflict, and only a conflict, drops what follows.
@@ -101,7 +101,7 @@ impl Raft {
     fn reject(&mut self, from: NodeId, prev_index: Index, prev_term: Term) {
         let at = Index(prev_index.0 - 1);
         let hint_index = self.log.agreement(at, prev_term).max(self.commit());
-        let hint_term = self.log.term(hint_index).expect("the hint lies in the log");
+        let hint_term = self.log.term(hint_index).expect("the log contains the hint index");
         let outcome = AppendOutcome::Rejected { prev_index, hint_index, hint_term };
         let reply = AppendReply { term: self.term(), outcome, commit: self.commit() };
         self.send_after_promise(from, Message::AppendReply(reply));

@@ -41,16 +41,16 @@ pub struct Proposed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeRefused {
     /// Only the leader takes proposals.
-    #[error("this node does not lead; ask the leader")]
+    #[error("this node is not the leader; send the request to the leader")]
     NotLeader {
         /// If known.
         leader: Option<NodeId>,
     },
     /// Leadership is being handed over.
-    #[error("leadership is being handed over; repeat shortly")]
+    #[error("a leadership transfer is in progress; retry shortly")]
     Transferring,
     /// Too much is not committed yet.
-    #[error("too many proposals wait to be committed; repeat later")]
+    #[error("too many proposals are waiting to be committed; retry later")]
     Overloaded,
 }
 
@@ -165,7 +165,7 @@ impl Raft {
         progress.known_commit = progress.known_commit.max(reply.commit);
         match reply.outcome {
             AppendOutcome::Matched(matched) if last < matched => {
-                self.poison("a follower has confirmed entries that its leader does not have");
+                self.poison("a follower acknowledged entries that the leader does not have");
             }
             AppendOutcome::Matched(matched) => {
                 let news = progress.handle_matched(matched);

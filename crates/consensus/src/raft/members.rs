@@ -23,7 +23,7 @@ impl Memberships {
     }
 
     fn newest(&self) -> &(Index, Arc<Membership>) {
-        self.0.last().expect("there is always one")
+        self.0.last().expect("the membership history is never empty")
     }
 
     pub(super) fn current(&self) -> &Arc<Membership> {
@@ -82,16 +82,19 @@ impl Memberships {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefused {
     /// Only the leader takes changes.
-    #[error("this node does not lead; ask the leader")]
+    #[error("this node is not the leader; send the request to the leader")]
     NotLeader {
         /// If known.
         leader: Option<NodeId>,
     },
     /// The leader is new, or handing over.
-    #[error("the leader is not ready for changes yet; repeat shortly")]
+    #[error("the leader is not ready for membership changes yet; retry shortly")]
     NotReady,
     /// A learner that lags would cost the group its majority.
-    #[error("node {node} has {matched} of {needed} entries; promote it when it has caught up")]
+    #[error(
+        "node {node} has replicated {matched} of {needed} log entries; promote it when it has \
+         caught up"
+    )]
     Behind {
         /// Who.
         node: NodeId,
@@ -174,7 +177,7 @@ impl Raft {
     /// An entry that is about to become the last one. False if it cannot be read.
     pub(super) fn take_membership(&mut self, entry: &Entry) -> bool {
         let Some(membership) = Membership::decode(&entry.payload) else {
-            self.poison("a membership in the log cannot be read");
+            self.poison("cannot decode a membership entry in the log");
             return false;
         };
         self.memberships.push(entry.index, Arc::new(membership));

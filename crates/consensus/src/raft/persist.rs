@@ -170,7 +170,7 @@ impl Raft {
         }
         let entries = match self.log.slice(pending.submitted.next(), usize::MAX) {
             Slice::Entries(entries) => entries,
-            Slice::OnDisk | Slice::Gone => unreachable!("what is not on disk yet is in memory"),
+            Slice::OnDisk | Slice::Gone => unreachable!("unpersisted entries are in memory"),
         };
         if pending.promise_changed && mutants::is(Mutant::TwoRecords) {
             let ticket = pending.issue(Index::ZERO);

@@ -43,7 +43,7 @@ impl Raft {
     /// behind the snapshot.
     pub fn resume_install(&mut self) -> Ticket {
         let index = self.snapshot_index();
-        debug_assert_eq!(index, self.log.last(), "the log begins behind the snapshot");
+        debug_assert_eq!(index, self.log.last(), "the log starts after the snapshot");
         self.log.forget_durable();
         self.persist_reset(index)
     }

@@ -21,7 +21,7 @@ impl Transfer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferRefused {
     /// Only the leader hands over.
-    #[error("this node does not lead; ask the leader")]
+    #[error("this node is not the leader; send the request to the leader")]
     NotLeader {
         /// If known.
         leader: Option<NodeId>,
@@ -30,7 +30,7 @@ pub enum TransferRefused {
     #[error("node {0} is not a voter")]
     NotVoter(NodeId),
     /// It would not get there.
-    #[error("node {0} does not answer")]
+    #[error("node {0} is unreachable")]
     Unreachable(NodeId),
 }
 

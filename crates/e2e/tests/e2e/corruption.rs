@@ -75,7 +75,7 @@ async fn flipped_padding_is_logged_and_everything_served() {
     let name = file.file_name().unwrap().to_str().unwrap();
     until("the damage is logged", || async {
         let log = coordinator.log();
-        log.contains("the log is damaged") && log.contains(name)
+        log.contains("log is corrupt") && log.contains(name)
     })
     .await;
     for number in 0..WRITES {

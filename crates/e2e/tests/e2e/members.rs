@@ -73,7 +73,7 @@ async fn a_dead_node_is_replaced_while_writes_go_on() {
     // Of the two that are left, neither may go: nobody could decide anything.
     let path = format!("/v1/cluster/members/{}", two.name());
     let unsafe_removal = one.client().delete(one.url(&path)).send().await.unwrap();
-    refused(unsafe_removal, 412, "bring the others back first").await;
+    refused(unsafe_removal, 412, "bring the unreachable members back").await;
 
     let path = format!("/v1/cluster/members/{}", dead.name());
     ok(one.client().delete(one.url(&path))).await;
@@ -138,14 +138,14 @@ async fn a_newcomer_says_what_it_waits_for() {
     let right = stranger.settings().to_owned();
     stranger.set_settings(settings);
     stranger.spawn();
-    waits_for(&stranger, "compare the cluster.token of both").await;
+    waits_for(&stranger, "compare cluster.token on both nodes").await;
     stranger.kill().await;
 
     stranger.set_settings(right);
     stranger.spawn();
-    waits_for(&stranger, "was not added to the cluster yet; on a member run: POST").await;
+    waits_for(&stranger, "has not been added to the cluster yet; send this request").await;
     until("the log says so too", || async {
-        stranger.log().contains("was not added to the cluster yet")
+        stranger.log().contains("has not been added to the cluster yet")
     })
     .await;
     // One that never comes hinders nobody, and goes again.
@@ -163,7 +163,7 @@ async fn a_newcomer_says_what_it_waits_for() {
     fs::remove_dir_all(stranger.data_dir()).unwrap();
     // A majority of two is two: nothing goes without it, so it comes back or is lost for good.
     stranger.spawn();
-    waits_for(&stranger, "nobody leads the cluster").await;
+    waits_for(&stranger, "the cluster has no leader").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -176,7 +176,7 @@ async fn a_member_whose_data_is_gone_takes_no_ones_place() {
     fourth.kill().await;
     fs::remove_dir_all(fourth.data_dir()).unwrap();
     fourth.spawn();
-    ended(&mut fourth, "was started with other data").await;
+    ended(&mut fourth, "a different data directory").await;
     // As it is told: removed, added, and in again as a new one.
     ok(one.client().delete(one.url("/v1/cluster/members/fourth"))).await;
     add(&two, &fourth, "fourth").await;
@@ -251,7 +251,7 @@ async fn a_backup_becomes_a_new_cluster_of_several() {
     fs::remove_dir_all(nodes[2].data_dir()).unwrap();
     assert!(restore(&file, &nodes[2], &list.join(",")).await.success());
     nodes[2].spawn();
-    ended(&mut nodes[2], "what it had is gone from here").await;
+    ended(&mut nodes[2], "does not hold the data of member").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -277,7 +277,7 @@ async fn members_that_do_not_begin_with_the_same_do_not_begin() {
     };
     assert!(!status.success());
     let log = nodes[first].log();
-    assert!(log.contains("do not begin with the same"), "{log}");
+    assert!(log.contains("have different initial data"), "{log}");
 }
 
 /// Makes the data directory of one member of a new cluster.

@@ -77,7 +77,7 @@ async fn a_damaged_broker_is_rebuilt_from_the_others() {
         brokers[damaged].restart_degraded().await;
         until("it says that it is damaged", || async {
             let said = brokers[damaged].get("/readyz?verbose").send().await.unwrap();
-            said.status() == 503 && said.text().await.unwrap().contains("is damaged")
+            said.status() == 503 && said.text().await.unwrap().contains("is corrupt")
         })
         .await;
         // Asked there, the others answer.

@@ -83,13 +83,14 @@ impl Driver {
                     let before = leadership.send_replace(Leadership { term, leader, is_here });
                     let is_new = leader.is_some() && leader != before.leader;
                     self.observed.note_leader(term, is_new);
-                    tracing::debug!(%group, term = term.0, ?leader, "this group's leader");
+                    tracing::debug!(%group, term = term.0, ?leader, "Raft group leadership \
+                        changed");
                 }
                 self.contacts.note_leader();
             }
             Effect::Membership { membership, .. } => self.note_members(group, &membership),
             Effect::Poison { reason } => {
-                tracing::error!(%group, reason, "a group takes part no more; rebuild it");
+                tracing::error!(%group, reason, "Raft group stopped: safety invariant violated");
                 self.end(group);
             }
         }

@@ -193,7 +193,7 @@ impl Disk {
         if self.waiting.is_empty() {
             self.waiting.push_back(Chunk::default());
         }
-        self.waiting.back_mut().expect("there is one now")
+        self.waiting.back_mut().expect("a chunk was just pushed")
     }
 
     /// From here on the group's log waits for its snapshot. If it waits for an older one, the
@@ -294,12 +294,13 @@ impl Disk {
             match self.wal.submit_freeing(chunk.writes.clone()) {
                 Ok(token) => self.in_flight.push_back((token, Instant::now(), chunk.done)),
                 Err(SubmitError::Faulty { group, fault }) => {
-                    tracing::error!(%group, %fault, "a damaged group takes part no more");
+                    tracing::error!(%group, %fault, "Raft group stopped: log is corrupt");
                     self.poison(group);
                     self.waiting.push_front(chunk.without(group));
                 }
                 Err(SubmitError::OutOfOrder { group, expected, found }) => {
-                    tracing::error!(%group, %expected, %found, "a group lost its place in the log");
+                    tracing::error!(%group, %expected, %found, "Raft group stopped: out-of-order \
+                        log write");
                     self.poison(group);
                     self.waiting.push_front(chunk.without(group));
                 }
@@ -307,7 +308,8 @@ impl Disk {
                 Err(SubmitError::TooLarge { bytes, max }) => {
                     for write in &chunk.writes {
                         let group = write.group();
-                        tracing::error!(%group, bytes, max, "a group writes more than its log takes");
+                        tracing::error!(%group, bytes, max, "Raft group stopped: write is too \
+                            large");
                         self.poison(group);
                     }
                 }

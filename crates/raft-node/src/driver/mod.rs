@@ -204,7 +204,7 @@ impl Driver {
                 Some(first) = self.incoming.recv() => frames.push(first),
                 permit = apply.reserve(), if is_apply_full => {
                     let Ok(permit) = permit else { return };
-                    permit.send(self.apply_backlog.pop().expect("there is some"));
+                    permit.send(self.apply_backlog.pop().expect("the apply backlog is not empty"));
                 }
                 () = tokio::time::sleep_until(wake) => {}
             }
@@ -236,7 +236,7 @@ impl Driver {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).expect("a process lives less than that")
+        u64::try_from(self.started.elapsed().as_millis()).expect("the uptime fits in 64 bits")
     }
 
     fn wake_at(&self) -> Instant {
@@ -329,7 +329,8 @@ impl Driver {
                     self.reserved.remove(&group);
                 }
                 Input::Broken { group } => {
-                    tracing::error!(%group, "a group cannot go on here; rebuild it");
+                    tracing::error!(%group, "Raft group stopped: its log or snapshot cannot be \
+                        applied");
                     self.end(group);
                 }
                 Input::Remove { group, stays, done } => {

@@ -81,7 +81,8 @@ impl Observed {
             self.stall_warned_at = Some(now);
             tracing::warn!(
                 late_ms = late.as_millis() as u64,
-                "this node was held up: it gets too little CPU, or was paused; leaders are lost so"
+                "Raft timers ran late because of CPU starvation or a pause; this can cause \
+                 elections"
             );
         }
     }

@@ -63,7 +63,8 @@ impl Driver {
             let read = match read {
                 Ok(Ok(read)) => read,
                 Ok(Err(error)) => {
-                    tracing::error!(%group, %from, %error, "entries for a member cannot be read");
+                    tracing::error!(%group, %from, %error, "cannot read log entries for a \
+                        follower");
                     if matches!(error, ReadError::Corrupt { .. }) {
                         return send_back_soon(&inbox, Input::Broken { group }).await;
                     }
@@ -98,7 +99,7 @@ impl Driver {
                     send_back_soon(&inbox, Input::Fetched { group, snapshot, bytes }).await;
                 }
                 // It is offered again, or a newer one.
-                Err(error) => tracing::warn!(%group, %from, %error, "snapshot not fetched"),
+                Err(error) => tracing::warn!(%group, %from, %error, "cannot fetch the snapshot"),
             }
         });
         self.fetching.insert(group, fetch);
@@ -114,7 +115,8 @@ impl Driver {
     }
 
     pub(super) fn install(&mut self, group: GroupId, ticket: Ticket, snapshot: SnapshotMeta) {
-        let fetched = self.fetched.remove(&group).expect("only what was fetched is installed");
+        let fetched =
+            self.fetched.remove(&group).expect("a snapshot is fetched before it is installed");
         debug_assert_eq!(fetched.snapshot, snapshot);
         self.disk.hold(group, ticket);
         let file = FetchedFile { ticket, snapshot, bytes: fetched.bytes };

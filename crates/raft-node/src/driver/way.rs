@@ -51,8 +51,8 @@ impl Driver {
         let here = self.multi.node();
         for group in groups {
             if let Some(raft) = self.multi.touch(group).filter(|raft| has_successor(raft, here)) {
-                let reason = if hangs { "its disk hangs" } else { "its disk is full" };
-                tracing::warn!(%group, reason, "this node gives up leading");
+                let reason = if hangs { "the disk is stalled" } else { "the disk is full" };
+                tracing::warn!(%group, reason, "stepping down as leader");
                 raft.resign();
                 self.way.last = Some(now);
             }

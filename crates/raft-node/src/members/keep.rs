@@ -22,8 +22,8 @@ const ASK: Duration = Duration::from_secs(2);
 /// This node is no member any more. It cannot come back with its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this node was removed from the cluster as member {node}; to bring it back, empty its data \
-     directory, add it again, and start it with cluster.initial_state = \"existing\""
+    "this node was removed from the cluster; to rejoin, add it again and start it with a new, \
+     empty data_dir and cluster.initial_state = \"existing\""
 )]
 pub struct Removed {
     /// What it was.
@@ -55,7 +55,7 @@ impl Members {
                     tokio::time::sleep(FAREWELL).await;
                     return removed;
                 }
-                Err(error) => tracing::debug!(%error, "the membership was not looked after"),
+                Err(error) => tracing::debug!(%error, "membership maintenance failed"),
             }
             tokio::time::sleep(LOOK).await;
         }
@@ -104,7 +104,7 @@ impl Keeper {
             return;
         }
         if let Err(error) = self.members.ask(&request).await {
-            tracing::warn!(%error, "name and addresses of this node are not announced yet");
+            tracing::warn!(%error, "cannot announce this node's name and URLs; retrying");
         }
         // Also a leader of an earlier release, that does not keep all of it, is not asked all the time.
         self.announce_at = Instant::now() + AGAIN;
@@ -123,8 +123,10 @@ impl Keeper {
                 continue;
             }
             match self.members.ask(&MemberRequest::Promote { node }).await {
-                Ok(_) => tracing::info!(member = %node, "the new member votes from now on"),
-                Err(error) => tracing::info!(member = %node, %error, "not a voter yet"),
+                Ok(_) => tracing::info!(member = %node, "promoted a learner to voter"),
+                Err(error) => {
+                    tracing::info!(member = %node, %error, "cannot promote the learner yet")
+                }
             }
         }
     }

@@ -29,7 +29,7 @@ use crate::member::MemberInfo;
 
 pub(crate) use ask::{Envelope, Outcome};
 pub use keep::Removed;
-pub(crate) use plan::{Begun, Rules, begin};
+pub(crate) use plan::{Begun, Rules, address, begin};
 pub(crate) use serve::{Asked, asked};
 
 /// The members of one group, to look at and to change. Cheap to clone.
@@ -137,25 +137,25 @@ pub struct Changed {
 #[serde(rename_all = "snake_case")]
 pub enum MemberError {
     /// Nobody has this id.
-    #[error("there is no member {node}; GET /v1/cluster lists them")]
+    #[error("member {node} does not exist; GET /v1/cluster lists the members")]
     Unknown {
         /// As asked for.
         node: NodeId,
     },
     /// Nobody is called so.
-    #[error("there is no member {name:?}; GET /v1/cluster lists them")]
+    #[error("member {name:?} does not exist; GET /v1/cluster lists the members")]
     NoSuchName {
         /// As asked for.
         name: String,
     },
     /// An id is used once.
-    #[error("there is a member {node} already")]
+    #[error("member {node} already exists")]
     Exists {
         /// As asked for.
         node: NodeId,
     },
     /// Two members cannot be reached at one address.
-    #[error("{url} is the peer URL of member {owner}; remove that one first, or name another URL")]
+    #[error("{url} is already the peer URL of member {owner}; use another URL")]
     UrlTaken {
         /// As asked for.
         url: String,
@@ -163,7 +163,7 @@ pub enum MemberError {
         owner: String,
     },
     /// Two members cannot have one name.
-    #[error("member {owner} is called {name}; choose another name")]
+    #[error("a member named {name} already exists; choose another name")]
     NameTaken {
         /// As asked for.
         name: String,
@@ -171,14 +171,16 @@ pub enum MemberError {
         owner: NodeId,
     },
     /// Not an address.
-    #[error("{url:?} is not a peer URL: http://host:port is, without a path")]
+    #[error(
+        "invalid peer URL {url:?}: expected http://host:port or https://host:port, without a path"
+    )]
     BadUrl {
         /// As asked for.
         url: String,
     },
     /// Learners load the leader and are meant to pass.
     #[error(
-        "there are {max} learners already, which is the limit; promote or remove one first, or \
+        "the cluster has reached its limit of learners ({max}); promote or remove one first, or \
          raise cluster.max_learners"
     )]
     TooManyLearners {
@@ -187,8 +189,8 @@ pub enum MemberError {
     },
     /// Members that were added never came.
     #[error(
-        "{started} of {voters} voters would have been started, {needed} are needed; start those \
-         that were added, or remove them"
+        "after this change only {started} of {voters} voters would have started, but a quorum \
+         needs {needed}; first start or remove the members that have not joined"
     )]
     NotStarted {
         /// Those that have been started.
@@ -200,8 +202,9 @@ pub enum MemberError {
     },
     /// Without those that answer, nothing could be decided any more.
     #[error(
-        "after this, {healthy} of {voters} voters would answer, and {needed} are needed to go on; \
-         bring the others back first, or remove those that are dead"
+        "after this change only {healthy} of {voters} voters would be reachable, but a quorum \
+         needs {needed}; first bring the unreachable members back, or remove those that have \
+         failed permanently"
     )]
     Unhealthy {
         /// Those that answer now.
@@ -212,16 +215,16 @@ pub enum MemberError {
         needed: usize,
     },
     /// Only learners are promoted.
-    #[error("member {node} votes already")]
+    #[error("cannot promote member {node}: it is already a voter")]
     NotLearner {
         /// As asked for.
         node: NodeId,
     },
     /// A learner that lags would hold all others up.
     #[error(
-        "member {node} has {matched} of the {needed} entries that it needs{}; repeat when it has \
-         caught up",
-        if *.reachable { "" } else { " and does not answer: see whether it runs" }
+        "cannot promote member {node}: it has replicated {matched} of {needed} log entries{}; \
+         retry when it has caught up",
+        if *.reachable { "" } else { " and is unreachable" }
     )]
     Behind {
         /// As asked for.
@@ -234,36 +237,36 @@ pub enum MemberError {
         reachable: bool,
     },
     /// A group needs one voter.
-    #[error("member {node} is the last voter: what the cluster holds would be nobody's")]
+    #[error("cannot remove member {node}: it is the last voter")]
     LastVoter {
         /// As asked for.
         node: NodeId,
     },
     /// One change at a time.
-    #[error("another change of the members is under way; repeat when it is through")]
+    #[error("another membership change is in progress; retry when it has completed")]
     InFlight,
     /// Only a voter leads.
-    #[error("member {node} cannot lead: it does not vote")]
+    #[error("cannot transfer leadership to member {node}: it is not a voter")]
     NotVoter {
         /// As asked for.
         node: NodeId,
     },
     /// The one that was to lead does not.
-    #[error("member {node} has not taken over: it does not answer or lags; the old leader goes on")]
+    #[error("cannot transfer leadership to member {node}: it is unreachable or has not caught up")]
     NotTaken {
         /// As asked for.
         node: NodeId,
     },
     /// The place was not made.
-    #[error("no member was added at {url} yet")]
+    #[error("no member with the peer URL {url} has been added yet")]
     NotAdded {
         /// Where the new node is reached.
         url: String,
     },
     /// The place belongs to another life.
     #[error(
-        "member {node} at {url} was started with other data, which is gone from here; remove that \
-         member and add it again"
+        "the member at {url} already joined with a different data directory; check data_dir, or \
+         remove that member and add it again"
     )]
     Claimed {
         /// Whose place it is.
@@ -272,7 +275,7 @@ pub enum MemberError {
         url: String,
     },
     /// The place was made for another name.
-    #[error("the member at {url} was added as {expected}, and this node is {found}")]
+    #[error("the member at {url} was added as {expected}, but this node is named {found}")]
     OtherName {
         /// Where.
         url: String,
@@ -282,14 +285,38 @@ pub enum MemberError {
         found: String,
     },
     /// Nobody leads, or nobody reaches the leader.
-    #[error("nobody leads the cluster right now, or the leader is out of reach; repeat shortly")]
+    #[error("the cluster has no leader, or the leader is unreachable; retry shortly")]
     NoLeader,
     /// The group does not run here.
-    #[error("this node is stopping; repeat shortly or elsewhere")]
+    #[error("this node is shutting down; retry shortly or use another node")]
     Stopped,
     /// It may have been made or not.
-    #[error("the change is begun and not through yet: see GET /v1/cluster what becomes of it")]
+    #[error("the membership change was started but may not have completed; check GET /v1/cluster")]
     Indeterminate,
+}
+
+impl MemberError {
+    /// The error message, with the member's name from `list` in place of its numeric ID. The ID
+    /// remains if the member is not in `list` or has no name yet.
+    #[must_use]
+    pub fn describe(&self, list: &MemberList) -> String {
+        let message = self.to_string();
+        let (Self::Exists { node }
+        | Self::NotLearner { node }
+        | Self::Behind { node, .. }
+        | Self::LastVoter { node }
+        | Self::NotVoter { node }
+        | Self::NotTaken { node }) = self
+        else {
+            return message;
+        };
+        match list.member(*node).map(|member| &member.info.name) {
+            Some(name) if !name.is_empty() => {
+                message.replacen(&format!("member {node}"), &format!("member {name}"), 1)
+            }
+            _ => message,
+        }
+    }
 }
 
 impl Members {

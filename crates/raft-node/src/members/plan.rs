@@ -261,10 +261,10 @@ impl Plan<'_> {
 }
 
 /// Host and port of a peer URL.
-fn address(url: &str) -> Result<(String, u16), MemberError> {
+pub(crate) fn address(url: &str) -> Result<(String, u16), MemberError> {
     let bad = || MemberError::BadUrl { url: url.to_owned() };
     let uri: Uri = url.parse().map_err(|_| bad())?;
-    let is_http = uri.scheme_str() == Some("http");
+    let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
     let is_bare = matches!(uri.path(), "" | "/") && uri.query().is_none();
     let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(0));
     if !is_http || !is_bare || host.is_empty() || port == 0 {
@@ -427,9 +427,10 @@ mod tests {
                 Ok(true)
             );
         }
-        for bad in ["", "10.0.0.7:2380", "http://10.0.0.7", "http://a:1/x", "https://a:1"] {
+        for bad in ["", "10.0.0.7:2380", "http://10.0.0.7", "http://a:1/x", "ftp://a:1"] {
             assert!(matches!(address(bad), Err(MemberError::BadUrl { .. })), "{bad}");
         }
+        assert_eq!(address("https://A:1"), Ok(("a".to_owned(), 1)));
         assert_eq!(address("http://[::1]:5"), Ok(("[::1]".to_owned(), 5)));
     }
 

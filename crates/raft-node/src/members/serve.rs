@@ -26,10 +26,13 @@ pub(crate) fn asked(shared: Arc<groups::Shared>) -> Asked {
             match serde_json::from_slice::<Envelope>(&body) {
                 Ok(envelope) => {
                     let outcome = carry_out(shared, envelope).await;
-                    json(&serde_json::to_value(outcome).expect("ids and texts are plain data"))
+                    json(
+                        &serde_json::to_value(outcome)
+                            .expect("serializing the outcome cannot fail"),
+                    )
                 }
                 Err(error) => {
-                    problem(Code::InvalidJson, format!("this is no request about members: {error}"))
+                    problem(Code::InvalidJson, format!("invalid membership request: {error}"))
                 }
             }
         })

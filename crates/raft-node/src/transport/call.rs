@@ -67,7 +67,7 @@ impl Caller<'_> {
             request = request.header(TO, format!("{:016x}", to.0));
         }
         let request = request.body(Full::new(body));
-        let request = request.expect("its parts are numbers, constants and a parsed authority");
+        let request = request.expect("the request parts are valid");
         let asked = async {
             let answer = sender.send_request(request).await;
             let answer = answer.map_err(|error| CallError::Broken(error.into()))?;
@@ -97,7 +97,7 @@ impl Caller<'_> {
         envelope: &Envelope,
         limit: Duration,
     ) -> Result<Outcome, CallError> {
-        let body = serde_json::to_vec(envelope).expect("ids and addresses are plain data");
+        let body = serde_json::to_vec(envelope).expect("serializing a request cannot fail");
         let request = (Method::POST, MEMBERS);
         let body = self.call((url, to), request, body.into(), limit).await?;
         serde_json::from_slice(&body).map_err(|_| strange(url))

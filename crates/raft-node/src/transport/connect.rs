@@ -40,25 +40,25 @@ const WORDS_MAX: usize = 8 * 1024;
 /// Why there is no stream.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("`{url}` is not an address of a peer: http://host:port or https://host:port is")]
+    #[error("invalid peer URL `{url}`: expected http://host:port or https://host:port")]
     Address { url: String },
-    #[error("the connection is refused: nothing listens there")]
+    #[error("connection refused")]
     Refused,
     #[error("cannot connect")]
     Connect(#[source] io::Error),
-    #[error("there is no agreement on TLS; compare peer_tls of both nodes")]
+    #[error("TLS handshake failed; compare the peer_tls settings of both nodes")]
     Tls(#[source] io::Error),
-    #[error("no answer in time")]
+    #[error("timed out waiting for the peer")]
     Timeout,
     #[error("the connection failed")]
     Http(#[from] hyper::Error),
-    #[error("the peer refuses with status {status}: {detail}")]
+    #[error("the peer rejected the request with status {status}: {detail}")]
     Status { status: StatusCode, detail: String },
-    #[error("the peer says nothing any more")]
+    #[error("the peer stopped responding")]
     Silent,
-    #[error("the node at {url} gives an answer that this release does not read")]
+    #[error("cannot decode the response from {url}; check the peer URL and the node's release")]
     Strange { url: String },
-    #[error("the peer ended the stream: {words}")]
+    #[error("the peer closed the stream: {words}")]
     Ended { words: String },
 }
 
@@ -144,7 +144,7 @@ impl Link {
         };
         *is_gone = false;
         let node = self.peer.node;
-        tracing::info!(peer = %node, url, "stream to the peer is open");
+        tracing::info!(peer = %node, url, "connected to peer");
         self.peer.metrics.connected.set(1.0);
         self.peer.metrics.connects.inc();
         // The receiver of this has ended only if the connection has.
@@ -160,7 +160,7 @@ impl Link {
         let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
         let connection = AbortOnDropHandle::new(self.shared.tasks.spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(%error, "a connection to a peer ended");
+                tracing::debug!(%error, "peer connection closed");
             }
         }));
         let (begin, begun) = oneshot::channel();
@@ -237,9 +237,9 @@ impl Link {
         let text = format!("{error}{cause}");
         let peer = self.peer.node;
         if self.reported.as_ref() == Some(&text) {
-            tracing::debug!(%peer, url, error = text, "still no stream to the peer");
+            tracing::debug!(%peer, url, error = text, "still cannot connect to peer");
         } else {
-            tracing::warn!(%peer, url, error = text, "no stream to the peer; trying again");
+            tracing::warn!(%peer, url, error = text, "cannot connect to peer; retrying");
             self.reported = Some(text);
         }
     }

@@ -65,7 +65,7 @@ pub(crate) enum EntriesError {
     UnknownPeer(NodeId),
     #[error(transparent)]
     Link(#[from] LinkError),
-    #[error("the body broke off or is damaged")]
+    #[error("the response body is truncated or corrupt")]
     Broken,
 }
 
@@ -96,16 +96,16 @@ pub(super) fn serve(
     let Some(ranges) = decode_ranges(ranges.clone(), through) else {
         return problem(
             Code::InvalidRequest,
-            "send ascending ranges up to `through`, 16 bytes each",
+            "the body must hold ascending ranges up to `through`, 16 bytes each",
         );
     };
     if !source.has_applied(group, through) {
         let detail =
-            format!("group {group} is not applied up to {through} here; ask another member");
+            format!("this replica has not applied entry {through} yet; use another member");
         return problem(Code::Conflict, detail);
     }
     let Ok(permit) = shared.snapshot_permits.clone().try_acquire_owned() else {
-        let detail = "enough is being sent to peers; repeat in a moment";
+        let detail = "too many transfers to peers are in progress; retry shortly";
         let mut response = problem(Code::Overloaded, detail);
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         return response;
@@ -148,7 +148,7 @@ fn pieces(
             let (ranges, read) = read.await.map_err(BodyError::from)?;
             let entries = read.map_err(|error| {
                 // The receiver only sees that the body breaks off.
-                tracing::error!(%group, %error, "entries for a member cannot be read");
+                tracing::error!(%group, %error, "cannot read log entries for a peer");
                 BodyError::from(error)
             })?;
             let mut piece = BytesMut::new();
@@ -261,7 +261,7 @@ impl Transport {
             .header(service::CLUSTER, format!("{:016x}", config.cluster))
             .header(service::TO, format!("{:016x}", from.0))
             .body(Full::new(body.freeze()))
-            .expect("its parts are numbers, constants and a parsed authority");
+            .expect("the request parts are valid");
         let answer = timeout(limit, sender.send_request(request)).await;
         let answer = answer.map_err(|_elapsed| LinkError::Timeout)?.map_err(LinkError::from)?;
         let (head, body) = answer.into_parts();

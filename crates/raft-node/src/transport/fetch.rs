@@ -32,13 +32,13 @@ pub(crate) enum FetchError {
     #[error("node {0} is not a peer")]
     UnknownPeer(NodeId),
     /// The source does not have this snapshot (any more). A newer one will be offered.
-    #[error("the peer has no such snapshot: {detail}")]
+    #[error("the peer does not have the snapshot: {detail}")]
     Gone {
         /// What it says.
         detail: String,
     },
     /// The source will not serve it.
-    #[error("the peer refuses with status {status}: {detail}")]
+    #[error("the peer rejected the request with status {status}: {detail}")]
     Refused {
         /// Its answer.
         status: u16,
@@ -46,7 +46,7 @@ pub(crate) enum FetchError {
         detail: String,
     },
     /// It is longer than this node holds in memory.
-    #[error("the snapshot has {len} bytes, the limit is {max}")]
+    #[error("the snapshot is {len} bytes, but the limit is {max}")]
     TooLarge {
         /// Its length in bytes.
         len: u64,
@@ -54,13 +54,13 @@ pub(crate) enum FetchError {
         max: u64,
     },
     /// It does not have its checksum, more than once.
-    #[error("the snapshot arrives damaged; the peer's disk may be failing")]
+    #[error("the snapshot repeatedly failed its checksum; the peer's disk may be failing")]
     Damaged,
     /// This node stops.
-    #[error("this node is stopping")]
+    #[error("this node is shutting down")]
     Stopped,
     /// Connections fail or break, without progress.
-    #[error("the snapshot cannot be fetched: no progress in {FRUITLESS_MAX} attempts")]
+    #[error("the snapshot transfer made no progress in {FRUITLESS_MAX} attempts")]
     GaveUp {
         /// The last one's end.
         #[source]
@@ -136,7 +136,7 @@ impl Transport {
                     None if damaged == DAMAGED_MAX => return Err(FetchError::Damaged),
                     None => {
                         damaged += 1;
-                        tracing::warn!(peer = %from, %group, "a snapshot arrived damaged");
+                        tracing::warn!(peer = %from, %group, "fetched snapshot is corrupt");
                         partial = Partial::default();
                         continue;
                     }
@@ -144,7 +144,7 @@ impl Transport {
                 Err(Broken::Final(error)) => return Err(error),
                 Err(Broken::Changed) => {
                     partial = Partial::default();
-                    "the snapshot changed meanwhile".into()
+                    "the snapshot changed during the transfer".into()
                 }
                 Err(Broken::Retry(cause)) => cause,
             };
@@ -156,7 +156,7 @@ impl Transport {
                 backoff.reset();
             }
             let got = partial.bytes.len();
-            tracing::info!(peer = %from, %group, got, %cause, "a snapshot's transfer broke off");
+            tracing::info!(peer = %from, %group, got, %cause, "snapshot transfer interrupted");
             let wait = backoff.next(BACKOFF_FIRST, self.shared.config.backoff_max);
             tokio::time::sleep(wait).await;
         }
@@ -196,7 +196,7 @@ impl Transport {
         let len = partial.about.as_ref().map_or(0, |about| about.len);
         match (partial.bytes.len() as u64).cmp(&len) {
             std::cmp::Ordering::Equal => Ok(()),
-            std::cmp::Ordering::Less => Err(Broken::Retry("the body ended early".into())),
+            std::cmp::Ordering::Less => Err(Broken::Retry("the response body is truncated".into())),
             std::cmp::Ordering::Greater => Err(Broken::Changed),
         }
     }
@@ -219,7 +219,7 @@ impl Transport {
                 .header(header::RANGE, format!("bytes={}-", partial.bytes.len()))
                 .header(header::IF_MATCH, &about.etag);
         }
-        request.body(Empty::new()).expect("its parts are numbers, constants and a parsed authority")
+        request.body(Empty::new()).expect("the request parts are valid")
     }
 
     /// Looks at the head of an answer.
@@ -229,7 +229,7 @@ impl Transport {
         partial: &mut Partial,
     ) -> Result<IncomingBody, Broken> {
         let (head, body) = answer.into_parts();
-        let malformed = || Broken::Retry("the answer does not describe a snapshot".into());
+        let malformed = || Broken::Retry("the snapshot response headers are invalid".into());
         match head.status {
             StatusCode::OK => {
                 let about = About::parse(&head.headers).ok_or_else(malformed)?;

@@ -31,15 +31,15 @@ static STREAMS: AtomicU64 = AtomicU64::new(1);
 enum StreamError {
     #[error("{0}")]
     Decode(#[from] DecodeError),
-    #[error("the connection broke")]
+    #[error("the connection failed")]
     Broken(#[source] BodyError),
-    #[error("the peer ended the stream")]
+    #[error("the peer closed the stream")]
     Ended,
-    #[error("nothing was heard for too long")]
+    #[error("idle timeout")]
     Silent,
-    #[error("a newer stream of the same node took its place")]
+    #[error("replaced by a newer stream from the same node")]
     Superseded,
-    #[error("this node is stopping")]
+    #[error("this node is shutting down")]
     Stopped,
 }
 
@@ -50,17 +50,17 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
     let first = timeout(shared.config.connect_timeout, frames.next(shared.config.silence)).await;
     let hello = match first {
         Err(_elapsed) => {
-            let detail = "a stream begins with a hello, and none came in time";
+            let detail = "timed out waiting for the stream's hello frame";
             return problem(Code::RequestTimeout, detail);
         }
         Ok(Err(error)) => {
-            return problem(Code::InvalidRequest, format!("a stream begins with a hello: {error}"));
-        }
-        Ok(Ok(Received { hello: None, .. })) => {
             return problem(
                 Code::InvalidRequest,
-                "a stream begins with a hello, this one does not",
+                format!("cannot read the stream's hello frame: {error}"),
             );
+        }
+        Ok(Ok(Received { hello: None, .. })) => {
+            return problem(Code::InvalidRequest, "the stream does not start with a hello frame");
         }
         Ok(Ok(Received { hello: Some(hello), .. })) => hello,
     };
@@ -74,7 +74,7 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
     let keepalive = shared.config.keepalive;
     let number = STREAMS.fetch_add(1, Ordering::Relaxed);
     let superseded = shared.begin_inbound(hello.from, number);
-    tracing::info!(peer = %hello.from, epoch = hello.epoch, "the peer has opened its stream");
+    tracing::info!(peer = %hello.from, epoch = hello.epoch, "peer connected");
     let Hello { from, url, .. } = hello;
     let reading = Reading { shared: shared.clone(), from, url, number, superseded };
     shared.tasks.spawn(async move {
@@ -90,28 +90,29 @@ fn check(shared: &Shared, hello: &Hello) -> Result<(), String> {
     let config = &shared.config;
     if hello.cluster != config.cluster {
         return Err(format!(
-            "this node belongs to cluster {:016x}, the caller to {:016x}; one of them has a wrong \
-             peer address",
+            "cluster ID mismatch: the receiver has {:016x}, the sender {:016x}; check the peer \
+             URLs and cluster.token of both nodes",
             config.cluster, hello.cluster
         ));
     }
     if hello.version != VERSION {
         return Err(format!(
-            "this node speaks version {VERSION} of the peer protocol, the caller {}; run \
+            "peer protocol mismatch: the receiver uses version {VERSION}, the sender {}; run \
              compatible releases",
             hello.version
         ));
     }
     if hello.to != config.node {
         return Err(format!(
-            "this is node {}, the caller looks for node {}; its peer address is out of date, or \
-             this node has lost its data directory",
+            "node ID mismatch: the receiver is {}, but the sender expected {}; the peer URL is out \
+             of date, or the receiver has lost its data directory",
             config.node, hello.to
         ));
     }
     if hello.from == config.node {
         return Err(format!(
-            "caller and called are both node {}: one data directory is a copy of the other",
+            "sender and receiver have the same node ID {}: one data directory is a copy of the \
+             other",
             config.node
         ));
     }
@@ -152,9 +153,9 @@ impl Reading {
         let cause = error.source().map(ToString::to_string);
         match &error {
             StreamError::Decode(_) => {
-                tracing::error!(peer = %from, %error, cause, "the peer's stream is damaged");
+                tracing::error!(peer = %from, %error, cause, "peer stream is corrupt");
             }
-            _ => tracing::info!(peer = %from, %error, cause, "the peer's stream has ended"),
+            _ => tracing::info!(peer = %from, %error, cause, "peer disconnected"),
         }
         if !matches!(error, StreamError::Stopped) {
             // Whoever listened may be gone as well.
@@ -224,7 +225,7 @@ impl Frames {
         metrics.received_messages.add(received.frame.parts() as u64);
         if let Some(first) = received.unknown.first() {
             metrics.unknown_messages.add(received.unknown.len() as u64);
-            tracing::debug!(?first, "skipped what a newer release says");
+            tracing::debug!(?first, "skipped unknown messages from a newer release");
         }
     }
 }

@@ -44,34 +44,37 @@ impl Metrics {
         Self {
             connected: registry.gauges(
                 "raft_peer_connected",
-                "Whether the stream to the peer is open.",
+                "1 if the stream to the peer is open, otherwise 0.",
                 LABELS,
             ),
             connects: counters("raft_peer_connects", "Streams opened to the peer."),
-            sent_bytes: counters("raft_peer_sent_bytes", "Bytes of frames written to the peer."),
-            sent_frames: counters("raft_peer_sent_frames", "Frames written to the peer."),
-            sent_messages: counters("raft_peer_sent_messages", "Messages written to the peer."),
-            received_bytes: counters("raft_peer_received_bytes", "Bytes read from the peer."),
-            received_frames: counters("raft_peer_received_frames", "Frames read from the peer."),
+            sent_bytes: counters("raft_peer_sent_bytes", "Bytes sent to the peer."),
+            sent_frames: counters("raft_peer_sent_frames", "Frames sent to the peer."),
+            sent_messages: counters("raft_peer_sent_messages", "Messages sent to the peer."),
+            received_bytes: counters("raft_peer_received_bytes", "Bytes received from the peer."),
+            received_frames: counters(
+                "raft_peer_received_frames",
+                "Frames received from the peer.",
+            ),
             received_messages: counters(
                 "raft_peer_received_messages",
-                "Messages read from the peer.",
+                "Messages received from the peer.",
             ),
             dropped_messages: counters(
                 "raft_peer_dropped_messages",
-                "Messages that did not fit into the peer's outbox.",
+                "Messages dropped because the send queue for the peer was full.",
             ),
             unknown_messages: counters(
                 "raft_peer_unknown_messages",
-                "Messages of a newer release that were skipped.",
+                "Messages skipped because they come from a newer release.",
             ),
             snapshot_sent_bytes: counters(
                 "raft_peer_snapshot_sent_bytes",
-                "Bytes of snapshots the peer has fetched.",
+                "Snapshot bytes sent to the peer.",
             ),
             snapshot_received_bytes: counters(
                 "raft_peer_snapshot_received_bytes",
-                "Bytes of snapshots fetched from the peer.",
+                "Snapshot bytes received from the peer.",
             ),
         }
     }

@@ -144,7 +144,7 @@ impl Transport {
             peer.metrics.dropped_messages.add(refused.dropped);
         }
         if 0 < refused.too_long {
-            tracing::error!(peer = %to, "a message is longer than a frame can be: not sent");
+            tracing::error!(peer = %to, "dropped a message that exceeds the frame size limit");
         }
         Unsent { forwards: refused.unsent, is_unconnected: refused.is_unconnected }
     }

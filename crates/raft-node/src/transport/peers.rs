@@ -103,7 +103,7 @@ impl Shared {
         }
         if known.len() < MISMATCHES_MAX {
             known.insert(from, detail.to_owned());
-            tracing::warn!(peer = %from, detail, "refused a peer's stream");
+            tracing::warn!(peer = %from, detail, "rejected a peer connection");
         }
     }
 

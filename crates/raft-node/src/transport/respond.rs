@@ -30,7 +30,7 @@ pub(crate) fn problem(code: Code, detail: impl Into<String>) -> Response<PeerBod
 }
 
 pub(super) fn of(details: &ProblemDetails) -> Response<PeerBody> {
-    let text = serde_json::to_vec(details).expect("a problem is plain data");
+    let text = serde_json::to_vec(details).expect("serializing a problem cannot fail");
     let mut response = Response::new(full(text));
     *response.status_mut() =
         StatusCode::from_u16(details.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -83,7 +83,9 @@ impl PeerService {
             };
             return match Limited::new(body, REQUEST_MAX).collect().await {
                 Ok(body) => asked(body.to_bytes()).await,
-                Err(_) => problem(Code::InvalidRequest, "the request is too long or broke off"),
+                Err(_) => {
+                    problem(Code::InvalidRequest, "the request body is too large or truncated")
+                }
             };
         }
         if entries::is_path(path) {
@@ -91,11 +93,13 @@ impl PeerService {
                 return not_allowed("POST");
             };
             let Some(asked) = entries::parse(path, head.uri.query()) else {
-                return problem(Code::InvalidRequest, "name the group and `through`");
+                return problem(Code::InvalidRequest, "the group and `through` are required");
             };
             return match Limited::new(body, entries::REQUEST_MAX).collect().await {
                 Ok(body) => entries::serve(&self.shared, source, asked, &body.to_bytes()),
-                Err(_) => problem(Code::InvalidRequest, "the request is too long or broke off"),
+                Err(_) => {
+                    problem(Code::InvalidRequest, "the request body is too large or truncated")
+                }
             };
         }
         match snapshots::parse(path) {
@@ -104,7 +108,7 @@ impl PeerService {
                 snapshots::serve(&self.shared, group, index, &head.headers).await
             }
             None => {
-                let here = "peers find streams, snapshots, entries, members and identity here";
+                let here = "unknown peer endpoint; clients must use the client port (`listen`)";
                 problem(Code::NotFound, here)
             }
         }
@@ -118,10 +122,12 @@ impl PeerService {
             let ours = format!("{ours:016x}");
             if asked.as_bytes() != ours.as_bytes() {
                 let hint = match name {
-                    CLUSTER => "; compare the cluster.token of both",
+                    CLUSTER => "; compare cluster.token on both nodes",
                     _ => "",
                 };
-                return Err(format!("{name} is {asked:?}, of this node it is {ours}{hint}"));
+                return Err(format!(
+                    "the request has {name} {asked:?}, but this node has {ours}{hint}"
+                ));
             }
         }
         Ok(())
@@ -129,7 +135,8 @@ impl PeerService {
 }
 
 fn not_allowed(method: &'static str) -> Response<PeerBody> {
-    let mut response = problem(Code::MethodNotAllowed, format!("use {method}"));
+    let mut response =
+        problem(Code::MethodNotAllowed, format!("this endpoint only accepts {method}"));
     let allow = http::HeaderValue::from_static(method);
     response.headers_mut().insert(header::ALLOW, allow);
     response

@@ -45,7 +45,7 @@ pub(super) async fn serve(
     headers: &HeaderMap,
 ) -> Response<PeerBody> {
     let Ok(permit) = shared.snapshot_permits.clone().try_acquire_owned() else {
-        let detail = "enough snapshots are being sent; repeat in a moment";
+        let detail = "too many snapshot transfers are in progress; retry shortly";
         let mut response = problem(Code::Overloaded, detail);
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         return response;
@@ -60,7 +60,7 @@ pub(super) async fn serve(
     };
     let etag = etag(&reader);
     if headers.get(header::IF_MATCH).is_some_and(|asked| *asked != etag) {
-        let detail = "the snapshot is another one than before; begin again";
+        let detail = "the snapshot has changed; restart the transfer";
         return problem(Code::PreconditionFailed, detail);
     }
     let len = reader.body_len();
@@ -69,7 +69,7 @@ pub(super) async fn serve(
         None => (0, len),
         Some((from, last)) if from < len => (from, last.map_or(len, |last| (last + 1).min(len))),
         Some(_) => {
-            let detail = format!("the snapshot has {len} bytes");
+            let detail = format!("the snapshot is only {len} bytes long");
             let mut response = problem(Code::RangeNotSatisfiable, detail);
             insert(&mut response, header::CONTENT_RANGE, format!("bytes */{len}"));
             return response;
@@ -95,7 +95,7 @@ pub(super) async fn serve(
 /// Names these very bytes.
 fn etag(reader: &SnapshotReader) -> HeaderValue {
     let (index, term, crc) = (reader.index(), reader.term(), reader.crc());
-    HeaderValue::try_from(format!("\"{index}-{term}-{crc:08x}\"")).expect("digits are a header")
+    HeaderValue::try_from(format!("\"{index}-{term}-{crc:08x}\"")).expect("the ETag is valid ASCII")
 }
 
 fn insert(response: &mut Response<PeerBody>, name: HeaderName, value: impl ToString) {
@@ -118,21 +118,22 @@ fn parse_range(range: &str) -> Option<(u64, Option<u64>)> {
 fn missing(group: GroupId, index: Index, newest: Option<Index>) -> Response<PeerBody> {
     match newest {
         Some(newest) if index < newest => {
-            let detail = format!("group {group} has a newer snapshot; wait to be offered it");
+            let detail =
+                format!("group {group} has a newer snapshot; wait for the leader to offer it");
             let mut details = ProblemDetails::new(Code::Compacted, detail);
             details.extensions.insert("newest_index".to_owned(), newest.0.into());
             respond::of(&details)
         }
         _ => {
-            let detail = format!("there is no snapshot of group {group} as of {index} here");
+            let detail = format!("this node has no snapshot of group {group} at index {index}");
             problem(Code::NotFound, detail)
         }
     }
 }
 
 fn unreadable(group: GroupId, error: &dyn std::error::Error) -> Response<PeerBody> {
-    tracing::error!(%group, error = %error, "a snapshot cannot be served");
-    problem(Code::Internal, "the snapshot cannot be read; this node's log has the cause")
+    tracing::error!(%group, error = %error, "cannot open a snapshot for a peer");
+    problem(Code::Internal, "cannot read the snapshot; see the serving node's log for the cause")
 }
 
 fn sent_counter(shared: &Shared, headers: &HeaderMap) -> Option<Counter> {
@@ -170,6 +171,6 @@ fn pieces(
 
 /// The receiver only sees that the body breaks off.
 fn log(error: SnapshotError) -> BodyError {
-    tracing::error!(%error, "a snapshot cannot be read on");
+    tracing::error!(%error, "cannot read a snapshot during a transfer");
     error.into()
 }

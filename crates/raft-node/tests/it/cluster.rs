@@ -399,7 +399,7 @@ async fn a_place_belongs_to_whoever_claims_it_first() {
     let other = tempfile::tempdir().unwrap();
     let wiped = Joining { data_dir: other.path().to_owned(), ..joining.clone() };
     let refused = join(&wiped, &tasks, |_| ()).await.unwrap_err();
-    assert!(refused.to_string().contains("was started with other data"), "{refused}");
+    assert!(refused.to_string().contains("a different data directory"), "{refused}");
 
     let config = place.config();
     let (mut new, _dir) = Node::open(place, config).await;

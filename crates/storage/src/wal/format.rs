@@ -122,7 +122,7 @@ impl RecordHeader {
 
     /// With length and checksum of this payload.
     pub(crate) fn of(mut self, payload: &[u8]) -> Self {
-        self.len = u32::try_from(payload.len()).expect("a submit is smaller than a segment");
+        self.len = u32::try_from(payload.len()).expect("a record is smaller than a segment");
         self.payload_crc = crc32c(payload);
         self
     }

@@ -216,7 +216,7 @@ impl Job {
         let mut freed = false;
         for Discard { name, recycle } in files {
             let path = self.dir.join(name);
-            let failed = |source| WriteError { action: "give up", path: path.clone(), source };
+            let failed = |source| WriteError { action: "discard", path: path.clone(), source };
             match recycle {
                 Some((name, file, size)) => {
                     self.file_system.rename(&path, &self.dir.join(name)).map_err(failed)?;

@@ -61,7 +61,7 @@ impl<'a> Locator<'a> {
             self.opening.note(&name, at);
         }
         let size = opened.file.size().map_err(io_error("read", &path))?;
-        let segment = self.opening.state.segments.get_mut(&number).expect("looked up above");
+        let segment = self.opening.state.segments.get_mut(&number).expect("the segment exists");
         segment.open = Some(OpenFile { file: Arc::clone(&opened.file), salt: opened.header.salt });
         segment.size = size;
         segment.start = opened.header.data_start();

@@ -277,7 +277,7 @@ impl Log {
             action = error.action,
             path = %error.path.display(),
             error = %error.source,
-            "the log failed"
+            "write-ahead log failed"
         );
         Arc::clone(self.failed.insert(Arc::new(error)))
     }

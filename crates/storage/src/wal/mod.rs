@@ -76,7 +76,7 @@ impl Drop for Threads {
         // The worker ends with the writer, whose end closes its queue.
         for thread in [self.writer.take(), self.worker.take()].into_iter().flatten() {
             if thread.join().is_err() {
-                tracing::error!("a thread of the log panicked");
+                tracing::error!("a write-ahead log thread panicked");
             }
         }
     }

@@ -229,7 +229,7 @@ impl Opening {
     ) -> io::Result<()> {
         if let Some(until) = verdict.torn_until {
             let at = verdict.end.at;
-            tracing::warn!(file = active.file_name(), offset = at, "unfinished batch cut off");
+            tracing::warn!(file = active.file_name(), offset = at, "truncated a torn WAL tail");
             self.recovery.torn = Some(Fault { file: active.file_name(), offset: at });
             if header.zeroed {
                 let len = usize::try_from(until - at).map_err(io::Error::other)?;
@@ -248,7 +248,7 @@ impl Opening {
     }
 
     pub(crate) fn note(&mut self, file: &str, offset: u64) {
-        tracing::error!(file, offset, "the log is damaged");
+        tracing::error!(file, offset, "write-ahead log is corrupt");
         self.recovery.damage.push(Fault { file: file.to_owned(), offset });
     }
 

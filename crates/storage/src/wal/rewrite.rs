@@ -203,7 +203,7 @@ impl Log {
         for (group, segment, offset) in moved.corrupt {
             let cold = self.view.state().segments.get(&segment).is_some_and(|s| s.cold);
             let fault = Fault { file: file_name(segment, cold), offset };
-            tracing::error!(%group, %fault, "entry is damaged on disk");
+            tracing::error!(%group, %fault, "log entry is corrupt on disk");
             if let Some(log) = self.view.state_mut().groups.get_mut(&group) {
                 log.fault.get_or_insert(fault.clone());
             }

@@ -99,7 +99,7 @@ impl Group {
             self.split = false;
             self.runs.push(Run::new(term, segment, index));
         }
-        self.runs.last_mut().expect("just looked or pushed").add(index, at, bytes);
+        self.runs.last_mut().expect("the log has at least one run").add(index, at, bytes);
         self.last = index;
         self.last_term = term;
         self.filled_to = None;

@@ -190,7 +190,7 @@ impl LogView {
         if let Some(log) = self.state_mut().groups.get_mut(&group) {
             log.fault.get_or_insert(Fault { file: name, offset });
         }
-        tracing::error!(%group, file = %file.display(), offset, "entry is damaged on disk");
+        tracing::error!(%group, file = %file.display(), offset, "log entry is corrupt on disk");
         ReadError::Corrupt { group, file, offset }
     }
 

@@ -204,9 +204,9 @@ pub(crate) struct Alarm {
 impl Drop for Alarm {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let source = std::io::Error::other("one of its threads has panicked");
+            let source = std::io::Error::other("a write-ahead log thread panicked");
             let path = std::mem::take(&mut self.dir);
-            self.shared.fail(Arc::new(WriteError { action: "go on with the log", path, source }));
+            self.shared.fail(Arc::new(WriteError { action: "write the log in", path, source }));
         }
     }
 }
@@ -345,9 +345,9 @@ impl Writer {
             && self.jobs.try_send(job).is_err()
         {
             // The other thread is gone, which only a panic in it explains.
-            let source = std::io::Error::other("housekeeping has stopped");
+            let source = std::io::Error::other("the housekeeping thread has stopped");
             let path = self.log.dir().to_owned();
-            return Err(self.log.fail(WriteError { action: "tidy", path, source }));
+            return Err(self.log.fail(WriteError { action: "clean up", path, source }));
         }
         Ok(())
     }

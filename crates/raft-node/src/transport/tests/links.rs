@@ -195,7 +195,7 @@ async fn strangers_are_told_why_and_are_not_connected() {
     wrong_cluster.cluster = 0xbad;
     let cases = [
         (wrong_cluster, NodeId(2), "cluster"),
-        (config(1), NodeId(7), "looks for node"),
+        (config(1), NodeId(7), "node ID mismatch"),
         (config(2), NodeId(2), "copy of the other"),
     ];
     for (settings, called, reason) in cases {

@@ -65,7 +65,7 @@ async fn another_version_is_refused_by_name() {
     let node = Node::start(2).await;
     let (status, text) = post(node.address, hello(1, 2, 9)).await;
     assert_eq!(status, 409);
-    assert!(text.contains("speaks version 1 of the peer protocol, the caller 9"), "{text}");
+    assert!(text.contains("the receiver uses version 1, the sender 9"), "{text}");
 }
 
 #[tokio::test]
@@ -81,7 +81,7 @@ async fn the_last_words_of_a_damaged_stream_name_the_damage() {
     };
     let (status, words) = post(node.address, damaged).await;
     assert_eq!(status, 200);
-    assert!(words.contains("a frame does not have its checksum"), "{words}");
+    assert!(words.contains("frame checksum mismatch"), "{words}");
     assert_eq!(node.next_messages().await.len(), 1, "what came before it counts");
 }
 

@@ -32,19 +32,20 @@ const HEADER: usize = 8;
 /// Why bytes are not a frame.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DecodeError {
-    #[error("a frame of {len} bytes, the limit is {max}")]
+    #[error("the frame is {len} bytes, but the limit is {max}")]
     TooLong { len: usize, max: usize },
-    #[error("a frame does not have its checksum: it was damaged on the way")]
+    #[error("frame checksum mismatch: the data was corrupted in transit")]
     Frame,
-    #[error("a frame is not what this release reads")]
+    #[error("cannot decode the frame")]
     Malformed(#[from] prost::DecodeError),
     #[error(
-        "entry {index} of term {term} of group {group} does not have its checksum: the sender holds it damaged"
+        "checksum mismatch in entry {index} (term {term}, group {group}): the entry is corrupt on \
+         the sender"
     )]
     Entry { group: GroupId, term: Term, index: Index },
-    #[error("a message about group {group} speaks of entries or terms that cannot be")]
+    #[error("a message for group {group} has an invalid index or term")]
     Position { group: GroupId },
-    #[error("the membership in a snapshot offer of group {group} cannot be read")]
+    #[error("cannot decode the membership in a snapshot offer for group {group}")]
     Membership { group: GroupId },
 }
 

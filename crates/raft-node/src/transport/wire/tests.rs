@@ -225,7 +225,7 @@ fn a_damaged_entry_is_named() {
     let envelope = schema::Envelope { group: 5, body: Some(schema::Body::Append(append)) };
     let frame = schema::Frame { envelopes: vec![envelope], ..schema::Frame::default() };
     let error = decode_one(&framed(&frame.encode_to_vec())).unwrap_err().to_string();
-    assert!(error.contains("entry 7 of term 3 of group 5"), "{error}");
+    assert!(error.contains("entry 7 (term 3, group 5)"), "{error}");
 }
 
 /// They would be appended to a log that has no gaps, or counted on from.
