@@ -2,57 +2,67 @@
 
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/cluster`, as the answering node sees it.
+/// Cluster status, as seen by the node that handled the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Cluster {
-    /// Decimal, as in `/v3` headers.
+    /// Cluster ID as a decimal string. The same value appears in `/v3` response headers.
     pub cluster_id: String,
-    /// Name of the leader; absent when nobody leads.
+    /// Name of the leader. Absent while the cluster has no leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
+    /// Current Raft term.
     pub term: u64,
-    /// The store's revision.
+    /// Current revision of the store.
     pub revision: u64,
-    /// Older revisions can no longer be read. 0: nothing was compacted.
+    /// Oldest revision that can still be read, or 0 if history was never compacted.
     pub compact_revision: u64,
+    /// Number of keys.
     pub keys: u64,
+    /// Number of leases.
     pub leases: u64,
-    /// Size of all keys, values and history, which the quota limits.
+    /// Size of all keys, values and history, in bytes.
     pub store_bytes: u64,
+    /// Limit for `store_bytes`, set by the `quota_bytes` setting.
     pub quota_bytes: u64,
+    /// All members, including learners.
     pub members: Vec<Member>,
 }
 
+/// A cluster member. Only the leader knows the progress of other members, so a follower omits those
+/// fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Member {
-    /// Decimal, as in `/v3` headers.
+    /// Member ID as a decimal string. The same value appears in `/v3` response headers.
     pub id: String,
-    /// Empty for one that was added without a name and has not come yet.
+    /// Member name. Empty if the member was added without a name and has not started yet.
     pub name: String,
+    /// Current Raft role.
     pub role: MemberRole,
-    /// False for one that was added and has not come yet.
+    /// False if the member was added but has not joined yet.
     #[serde(default = "yes")]
     pub started: bool,
-    /// A learner that becomes a voter by itself when it has caught up.
+    /// True for a learner that is promoted to voter automatically once it has caught up.
     #[serde(default)]
     pub to_vote: bool,
+    /// URL at which clients reach the member. Empty until it has started.
     pub client_url: String,
-    /// Where the other members reach it.
+    /// URL at which other members reach the member.
     #[serde(default)]
     pub peer_url: String,
-    /// It answers. Here and below: absent where the node that answers does not know, as followers
-    /// do of each other.
+    /// True if the member responds to the node that handled the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reachable: Option<bool>,
-    /// The committed entries it has on disk.
+    /// Index of the last committed log entry that the member has on disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_index: Option<u64>,
+    /// Index of the last applied log entry. Reported only for the node that handled the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied_index: Option<u64>,
-    /// Committed entries it does not have, or of the node that answers, has not applied.
+    /// Number of committed entries that the member lacks. For the node that handled the request,
+    /// the number that it has not applied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_entries: Option<u64>,
-    /// Bytes of its log on disk.
+    /// Size of the log on disk, in bytes. Reported only for the node that handled the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_bytes: Option<u64>,
 }
@@ -61,85 +71,106 @@ const fn yes() -> bool {
     true
 }
 
-/// `POST /v1/cluster/members`: makes a place for a node that is started afterwards.
+/// Request to add a member. Start the new node afterwards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"name": "coordinator-2", "peer_url": "http://127.0.0.1:2382"}))]
 pub struct MemberAddRequest {
-    /// What the node will call itself. Absent: it says so when it comes.
+    /// Name of the new member, which must match the node's name. If absent, the node supplies its
+    /// name when it joins.
     #[serde(default)]
     pub name: Option<String>,
-    /// Where the other members will reach it: `http://host:port`.
+    /// URL at which other members will reach it, such as `http://10.0.0.2:2380`.
     pub peer_url: String,
-    /// Every new member begins as a learner. `true`: it stays one until it is promoted. `false`: it
-    /// becomes a voter by itself when it has caught up.
+    /// Every member starts as a learner. If `true` (the default), it remains one until you promote
+    /// it. If `false`, it is promoted automatically once it has caught up.
     #[serde(default = "yes")]
     pub learner: bool,
 }
 
-/// The place that was made.
+/// The added member, with instructions for starting it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MemberAdded {
+    /// The added member.
     #[serde(flatten)]
     pub member: Member,
+    /// Instructions for starting the new node.
     pub start: MemberStart,
 }
 
-/// How to start the new node, in two ways. Addresses and directories are for its operator to adapt.
+/// Two equivalent ways to start the new node. Adapt the addresses and the data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MemberStart {
-    /// A command line.
+    /// Command line that starts the node.
     pub command: String,
-    /// A file for `--config`.
+    /// Contents of a file for `--config`.
     pub config: String,
 }
 
-/// `PATCH /v1/cluster/members/{id}`.
+/// Request to change the peer URL of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"peer_url": "http://127.0.0.1:2384"}))]
 pub struct MemberMoveRequest {
-    /// Where the other members reach it from now on.
+    /// New URL at which other members reach it.
     pub peer_url: String,
 }
 
+/// Result of removing a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MemberRemoved {
-    /// Who is gone.
+    /// ID of the removed member.
     pub id: String,
-    /// Who is left.
+    /// The remaining members.
     pub members: Vec<Member>,
 }
 
+/// Request to transfer leadership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"to": "coordinator-1"}))]
 pub struct TransferRequest {
-    /// Who is to lead: a member's id or name.
+    /// Name or ID of the voter that should become the leader.
     pub to: String,
 }
 
+/// Result of a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Transferred {
-    /// Name of the leader.
+    /// Name of the new leader.
     pub leader: String,
+    /// Raft term after the transfer.
     pub term: u64,
 }
 
+/// Raft role of a member. A `leader` and a `follower` vote; a `learner` replicates the log without
+/// voting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberRole {
+    /// The voter that orders all writes.
     Leader,
+    /// A voter that replicates the leader's log.
     Follower,
+    /// Replicates the log without voting.
     Learner,
 }
 
+/// Request to discard old history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"revision": 1}))]
 pub struct CompactRequest {
-    /// History before this revision is dropped. Between the last compaction and now.
+    /// History before this revision is discarded. Must be after the last compaction and no later
+    /// than the current revision.
     pub revision: u64,
 }
 
+/// Result of a compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct CompactReply {
+    /// Current revision of the store.
     pub revision: u64,
+    /// Oldest revision that can still be read.
     pub compact_revision: u64,
 }

@@ -4,49 +4,55 @@ use serde::{Deserialize, Serialize};
 
 use super::{LeaseId, Text};
 
-/// One key with its value and its place in history (`?meta=true`, pages, transactions).
+/// A key with its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct KeyValue {
+    /// The key.
     pub key: Text,
-    /// Absent with `keys_only`.
+    /// The value. Absent if `keys_only` was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<Text>,
-    /// Revision at which this life of the key began.
+    /// Revision at which the key was last created.
     pub create_revision: u64,
-    /// Revision of the last change: the `ETag`, and what `If-Match` compares.
+    /// Revision of the last change. This is the `ETag`, which `If-Match` is compared with.
     pub mod_revision: u64,
-    /// Changes in this life of the key. The first put has version 1.
+    /// Number of writes since the key was created, starting at 1.
     pub version: u64,
-    /// The lease that deletes this key when it ends.
+    /// Lease that the key is attached to. The key is deleted when the lease expires or is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseId>,
 }
 
-/// `PUT /v1/kv/{key}`: 201 when the key was created, 200 when it was changed.
+/// Result of writing a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PutReply {
-    /// The new mod revision of the key, also in `ETag`.
+    /// New mod revision of the key, also returned in `ETag`.
     pub revision: u64,
+    /// Revision at which the key was last created.
     pub create_revision: u64,
+    /// Number of writes since the key was created, starting at 1.
     pub version: u64,
 }
 
-/// `GET /v1/kv`: one page of keys in byte order.
+/// One page of keys in byte order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct KeyPage {
-    /// The revision this page shows. Repeat it as `revision=` for the following pages to read
-    /// all of them at one point in time.
+    /// Revision at which the page was read. Pass it as `revision` for the following pages to get a
+    /// consistent listing.
     pub revision: u64,
+    /// The keys on this page.
     pub kvs: Vec<KeyValue>,
-    /// More keys follow: repeat the request with `start=<next>`. Already percent-encoded.
+    /// Present if more keys follow. Pass it as `start` to get the next page; it is already
+    /// percent-encoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-/// `DELETE /v1/kv/{key}`.
+/// Result of a delete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeleteReply {
-    /// The store's revision after the delete. Unchanged when there was nothing to delete.
+    /// Revision of the store after the delete. Unchanged if nothing was deleted.
     pub revision: u64,
+    /// Number of keys deleted.
     pub deleted: u64,
 }

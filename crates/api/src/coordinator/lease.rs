@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::Text;
 
-/// Names a lease. A decimal string in JSON; a JSON number is accepted too.
+/// Lease ID: a 64-bit integer as a decimal string. Requests may also use a JSON number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, utoipa::ToSchema)]
 #[schema(value_type = String, example = "4503599627370497")]
 pub struct LeaseId(pub i64);
@@ -39,7 +39,7 @@ impl<'de> Deserialize<'de> for LeaseId {
             type Value = LeaseId;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a lease id: a decimal string or an integer")
+                f.write_str("a lease ID as a decimal string or an integer")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<LeaseId, E> {
@@ -61,39 +61,45 @@ impl<'de> Deserialize<'de> for LeaseId {
     }
 }
 
+/// Request to grant a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"ttl_seconds": 60}))]
 pub struct LeaseGrantRequest {
-    /// 1 to 9,000,000,000. The lease ends this long after its last keepalive.
+    /// Time to live in seconds, 1 to 9,000,000,000. The lease expires this long after its last
+    /// keepalive.
     pub ttl_seconds: u64,
-    /// Chosen by the server when absent.
+    /// ID for the new lease; must not be 0. By default the server chooses one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<LeaseId>,
 }
 
-/// A lease: reply of grant, keepalive and get.
+/// A lease. Its keys are deleted when it expires or is revoked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Lease {
+    /// Lease ID.
     pub id: LeaseId,
-    /// What was granted; a keepalive starts it anew.
+    /// Granted time to live in seconds. Each keepalive resets the remaining time to this value.
     pub ttl_seconds: u64,
-    /// What is left of it, rounded down.
+    /// Seconds until the lease expires, rounded down.
     pub remaining_seconds: u64,
-    /// The keys that go with it, in `GET /v1/leases/{id}`.
+    /// Keys attached to the lease. Returned only by `GET /v1/leases/{id}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<Vec<Text>>,
 }
 
+/// All leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LeaseList {
-    /// The one that ends first comes first.
+    /// The leases, ordered by expiry time, earliest first.
     pub leases: Vec<Lease>,
 }
 
-/// `DELETE /v1/leases/{id}`.
+/// Result of revoking a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LeaseRevoked {
-    /// The store's revision after its keys were deleted.
+    /// Revision of the store after the attached keys were deleted.
     pub revision: u64,
+    /// Number of keys deleted.
     pub deleted: u64,
 }

@@ -10,115 +10,142 @@ use serde::{Deserialize, Serialize};
 
 use super::{LeaseId, Text};
 
-/// `POST /v1/locks/{name}`. Answers 409 `held` if the lock is not free in time.
+/// Request to acquire a lock. All fields are optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"owner": "worker-1", "ttl_seconds": 30, "wait_seconds": 5}))]
 pub struct LockRequest {
-    /// The lock ends so long after its last keepalive; 60 when absent. Not with `lease`.
+    /// Seconds after the last keepalive at which the lock is released, 1 to 9,000,000,000. Default:
+    /// 60. Cannot be combined with `lease`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<u64>,
-    /// How long to wait in line, 0 (try once, when absent) to 60.
+    /// Seconds to wait for the lock, 0 to 60. Default: 0, which fails immediately if the lock is
+    /// held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_seconds: Option<u64>,
-    /// Shown to others; the lease when absent.
+    /// Label shown to other clients, at most 1,024 bytes. Default: the lease ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// A lease of the caller's own, which may hold several locks. The same lease gets the same
-    /// lock again. When absent one is made for this lock, and ends with it.
+    /// Existing lease to hold the lock with. One lease can hold several locks, and acquiring the
+    /// same lock again with it succeeds. By default a lease is created for this lock and ends with
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseId>,
 }
 
-/// A lock that the caller holds now.
+/// A lock that the client now holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Lock {
+    /// Lock name.
     pub name: String,
-    /// Keep it alive with `PUT /v1/leases/{lease}/keepalive`; give it up with
-    /// `DELETE /v1/locks/{name}?lease=`.
+    /// Lease that holds the lock. Renew it with `PUT /v1/leases/{id}/keepalive`, and release the
+    /// lock with `DELETE /v1/locks/{name}?lease=ID`.
     pub lease: LeaseId,
+    /// Greater than the token of every earlier holder. Pass it to the protected resource, which
+    /// should reject tokens lower than the highest it has seen.
     pub fencing_token: u64,
+    /// Label of the holder.
     pub owner: String,
 }
 
-/// `GET /v1/locks/{name}`.
+/// The holder and the wait queue of a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LockState {
+    /// Lock name.
     pub name: String,
+    /// Revision of the store at which the lock was read.
     pub revision: u64,
-    /// Nobody, when the lock is free.
+    /// Current holder, or `null` if the lock is free.
     pub holder: Option<LockPlace>,
-    /// In the order in which they will have their turn.
+    /// Waiting clients, in the order in which they will acquire the lock.
     pub waiters: Vec<LockPlace>,
 }
 
-/// Whoever holds a lock or waits for it.
+/// A client that holds a lock or waits for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LockPlace {
+    /// Label of the client, or its lease ID if it gave none.
     pub owner: String,
+    /// Lease of the client.
     pub lease: LeaseId,
+    /// Fencing token that the client has, or will have once it holds the lock.
     pub fencing_token: u64,
-    /// What is left of its lease, rounded down.
+    /// Seconds until the lease expires, rounded down.
     pub remaining_seconds: u64,
 }
 
-/// `DELETE /v1/locks/{name}` and `POST /v1/elections/{name}/resign`.
+/// Result of releasing a lock or resigning from an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Released {
+    /// Revision of the store after the release.
     pub revision: u64,
 }
 
-/// `POST /v1/elections/{name}/campaign`. Answers when the caller leads, or 409 `held`.
+/// Request to campaign in an election. All fields are optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"value": "10.0.0.1:8080", "ttl_seconds": 30, "wait_seconds": 5}))]
 pub struct CampaignRequest {
-    /// What the leader says of itself, such as its address. With the lease of a candidacy that
-    /// exists it replaces the value.
+    /// Value that the candidate publishes, such as its address. Campaigning again with the same
+    /// lease replaces it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<Text>,
-    /// The candidacy ends so long after its last keepalive; 60 when absent. Not with `lease`.
+    /// Seconds after the last keepalive at which the candidacy ends, 1 to 9,000,000,000. Default:
+    /// 60. Cannot be combined with `lease`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<u64>,
-    /// How long to wait in line, 0 (try once, when absent) to 60.
+    /// Seconds to wait for leadership, 0 to 60. Default: 0, which fails immediately if another
+    /// candidate is the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_seconds: Option<u64>,
-    /// A lease of the caller's own. When absent one is made for this candidacy, and ends with it.
+    /// Existing lease to campaign with. By default a lease is created for this candidacy and ends
+    /// with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseId>,
 }
 
-/// A leader, or a candidate.
+/// The leader of an election, or a waiting candidate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Candidate {
+    /// Election name.
     pub name: String,
+    /// Value that the candidate published.
     pub value: Text,
+    /// Lease of the candidate. Renew it with `PUT /v1/leases/{id}/keepalive`.
     pub lease: LeaseId,
+    /// Greater than the token of every earlier leader.
     pub fencing_token: u64,
-    /// When its value was last changed.
+    /// Revision at which the value last changed.
     pub revision: u64,
 }
 
-/// `GET /v1/elections/{name}`.
+/// The leader and the waiting candidates of an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Election {
+    /// Election name.
     pub name: String,
+    /// Revision of the store at which the election was read.
     pub revision: u64,
-    /// Nobody, when there is no candidate.
+    /// Current leader, or `null` if there are no candidates.
     pub leader: Option<Candidate>,
-    /// Those who wait, in the order in which they will lead.
+    /// Waiting candidates, in the order in which they will become the leader.
     pub candidates: Vec<Candidate>,
 }
 
-/// `POST /v1/elections/{name}/resign`.
+/// Request to resign from an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"lease": "4503599627370497"}))]
 pub struct ResignRequest {
+    /// Lease of the leader or candidate, as returned by the campaign.
     pub lease: LeaseId,
 }
 
-/// Data of the event `vacant` of an observer: nobody leads. The event `leader` has a
-/// [`Candidate`].
+/// Data of a `vacant` event: the election has no leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct VacantEvent {
+    /// Election name.
     pub name: String,
+    /// Revision at which the election was observed without a leader.
     pub revision: u64,
 }

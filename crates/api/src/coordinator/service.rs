@@ -6,48 +6,62 @@ use serde::{Deserialize, Serialize};
 
 use super::LeaseId;
 
-/// `PUT /v1/services/{service}/{instance}`. Repeating it replaces the registration.
+/// Registration of a service instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({
+    "address": "10.0.0.1",
+    "port": 8080,
+    "tags": ["v1"],
+    "meta": {"zone": "a"},
+    "check": {"ttl_seconds": 30}
+}))]
 pub struct RegisterRequest {
-    /// Host name or IP address where the instance is reached.
+    /// Host name or IP address of the instance, at most 255 bytes.
     pub address: String,
+    /// Port of the instance, 1 to 65535.
     pub port: u16,
+    /// Free-form labels. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
+    /// Free-form string metadata. Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub meta: BTreeMap<String, String>,
-    /// How the coordinator notices that the instance is gone. Without one it stays until it is
-    /// deregistered.
+    /// Health check. Without one, the instance stays registered until it is deregistered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<Check>,
 }
 
-/// Either `ttl_seconds` (the instance sends heartbeats, and disappears without them), or `http`
-/// with `interval_seconds` (the coordinator asks, and marks the instance `failing`).
+/// Health check of an instance: either `ttl_seconds`, or `http` with an optional
+/// `interval_seconds`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Check {
-    /// Heartbeats must come at least this often. 1 to 86,400.
+    /// TTL check: the instance is deregistered if it sends no heartbeat for this many seconds, 1 to
+    /// 86,400.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<u64>,
-    /// A path on the instance (`/health`), or an `http://` URL. 2xx is passing.
+    /// HTTP check: a path on the instance, such as `/health`, or an `http://` URL that the
+    /// coordinator polls. A 2xx response passes; two consecutive failures mark the instance
+    /// `failing`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    /// Time between two HTTP checks, 1 to 3,600; 10 when absent.
+    /// Seconds between HTTP checks, 1 to 3,600. Default: 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval_seconds: Option<u64>,
 }
 
+/// Health of an instance: `failing` if its HTTP check fails, `unknown` until that check has a
+/// result, otherwise `passing`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum InstanceStatus {
-    /// Its heartbeats come, its check passes, or it has none.
+    /// The instance sends heartbeats, passes its HTTP check, or has no check.
     #[default]
     Passing,
-    /// Its HTTP check fails.
+    /// The HTTP check fails.
     Failing,
-    /// Its HTTP check has not run yet.
+    /// The HTTP check has no result yet.
     Unknown,
 }
 
@@ -68,65 +82,88 @@ pub struct InstanceValue {
     pub status: Option<InstanceStatus>,
 }
 
-/// One registered instance.
+/// A registered service instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Instance {
+    /// Service name.
     pub service: String,
+    /// Instance name, unique within the service.
     pub instance: String,
+    /// Host name or IP address of the instance.
     pub address: String,
+    /// Port of the instance.
     pub port: u16,
+    /// Free-form labels.
     pub tags: Vec<String>,
+    /// Free-form string metadata.
     pub meta: BTreeMap<String, String>,
+    /// Health check, if the instance has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<Check>,
+    /// Current health.
     pub status: InstanceStatus,
+    /// Lease that the registration is attached to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseId>,
-    /// Revision of its last change.
+    /// Revision of the last change to the registration or its health.
     pub revision: u64,
 }
 
-/// One instance as Prometheus discovers it over HTTP:
+/// One instance in the format of Prometheus HTTP service discovery:
 /// <https://prometheus.io/docs/prometheus/latest/http_sd/>.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct TargetGroup {
-    /// `host:port`, always one.
+    /// A single `host:port`.
     pub targets: Vec<String>,
-    /// `service`, `node`, and `__scheme__` where it speaks HTTPS.
+    /// `service`, `node` (the instance name) and, if the instance has `scheme` in its metadata,
+    /// `__scheme__`.
     pub labels: BTreeMap<String, String>,
 }
 
-/// Reply of a registration and of a heartbeat.
+/// Result of a registration, an update or a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Registered {
+    /// Service name.
     pub service: String,
+    /// Instance name.
     pub instance: String,
+    /// Revision of the last change to the registration.
     pub revision: u64,
-    /// Send a heartbeat well before this many seconds have passed. Absent without a TTL check.
+    /// Send each heartbeat well within this many seconds. Absent without a TTL check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<u64>,
+    /// Lease that the registration is attached to, if any. Heartbeats renew it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseId>,
 }
 
-/// `GET /v1/services`.
+/// All services that have at least one instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ServiceList {
+    /// Revision of the store at which the list was read.
     pub revision: u64,
+    /// The services.
     pub services: Vec<ServiceSummary>,
 }
 
+/// Instance counts of one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ServiceSummary {
+    /// Service name.
     pub service: String,
+    /// Number of registered instances.
     pub instances: u64,
+    /// Number of instances with the status `passing`.
     pub healthy: u64,
 }
 
-/// `GET /v1/services/{service}`.
+/// The instances of one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ServiceInstances {
+    /// Service name.
     pub service: String,
+    /// Revision of the store at which the instances were read.
     pub revision: u64,
+    /// The instances, ordered by name.
     pub instances: Vec<Instance>,
 }

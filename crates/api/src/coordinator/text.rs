@@ -3,15 +3,17 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Bytes as JSON: `"plain"`, or `{"base64": "AAE="}` for what is not UTF-8.
+/// Bytes in JSON: a plain string for UTF-8, or `{"base64": "AAE="}` for any bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(untagged, expecting = "a string, or {\"base64\": \"…\"} for bytes that are not UTF-8")]
 pub enum Text {
+    /// UTF-8 text.
     Plain(String),
+    /// Arbitrary bytes.
     Encoded(Base64),
 }
 
-/// The second form of [`Text`]. The content is checked by [`Text::decode`].
+/// Bytes encoded as base64. Responses use this form for data that is not UTF-8.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Base64 {
