@@ -4,27 +4,30 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-/// One call. The caller's `id` comes back as it was.
+/// An RPC call.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RpcRequest {
-    /// Chosen by the caller: a string or a number. Absent is answered as null.
+    /// Correlation ID chosen by the client, as a string or a number. The response echoes it, or
+    /// contains `null` if it is omitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, example = "42")]
     pub id: Option<RpcId>,
-    /// A built-in or registered method.
+    /// Name of a built-in or registered method.
     #[schema(example = "echo")]
     pub method: String,
-    /// What the method is given. It reaches the service byte for byte.
+    /// Input of the method: any JSON value. When it becomes a request body, the service receives it
+    /// byte for byte.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// With `Prefer: respond-async`: where the answer is sent as well, by POST. `https`, or `http`.
+    /// `http` or `https` URL to which the gateway also posts the result. Requires `Prefer:
+    /// respond-async`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(example = "https://shop.example/answers")]
+    #[schema(example = "https://shop.example/callbacks")]
     pub callback: Option<String>,
-    /// What the callback is signed with, as Standard Webhooks describes it: `whsec_` and 24 to 64 bytes in
-    /// base64. Absent: one is drawn, and shown in the answer that says that the call is stored.
+    /// Standard Webhooks signing secret for the callback: `whsec_` followed by 24 to 64 bytes in
+    /// base64. If omitted, the gateway generates one and returns it in the 202 response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callback_secret: Option<String>,
 }
@@ -32,9 +35,9 @@ pub struct RpcRequest {
 /// Most calls of one batch.
 pub const MAX_CALLS: usize = 100;
 
-/// A caller's id of a call.
+/// A client-chosen correlation ID.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(untagged, expecting = "an id is a string or a number")]
+#[serde(untagged, expecting = "expected a string or a number")]
 pub enum RpcId {
     /// Any text.
     Text(String),
@@ -42,46 +45,53 @@ pub enum RpcId {
     Number(serde_json::Number),
 }
 
-/// How a call ended.
+/// Outcome of a call: `ok` if the method succeeded, `error` if it failed or could not be called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RpcStatus {
-    /// The method answered.
+    /// The method succeeded.
     Ok,
-    /// It did not, or answered with an error: see `error` and `code`.
+    /// The call failed; see `error` and `code`.
     Error,
 }
 
-/// The answer to a call. The HTTP status says the same as `status`, in more detail.
+/// The result of an RPC call.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({
+    "id": "42", "status": "ok", "data": {"greeting": "hello"}, "error": null,
+    "timestamp": "2026-01-31T12:00:00.000Z"
+}))]
 pub struct RpcResponse {
-    /// The caller's id, null if there was none.
+    /// The `id` of the request, or `null` if the request had none.
     #[schema(value_type = Option<String>)]
     pub id: Option<RpcId>,
-    /// `ok` or `error`.
+    /// Whether the call succeeded.
     pub status: RpcStatus,
-    /// What the method answered: its JSON as it was, other text as a string. With an error, what
-    /// the service said about it, if it was JSON.
+    /// The service's response body, also on errors: JSON unchanged, other text as a string, binary
+    /// data as `{"base64": "..."}`, and an empty body as `null`.
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// What went wrong and what to do about it; null if nothing did.
+    /// Error message, or `null` on success.
     pub error: Option<String>,
-    /// The problem code behind `error`.
+    /// Problem code of the error, such as `method-not-found`. Absent on success.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
-    /// When the gateway answered, RFC 3339 in UTC.
+    /// Time at which the gateway produced the result, in RFC 3339 format (UTC).
     #[schema(example = "2026-01-31T12:00:00.000Z")]
     pub timestamp: String,
 }
 
-/// An asynchronous call that is not answered yet.
+/// An asynchronous call that has no result yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RpcPending {
-    /// Under which its answer will be: `GET /v1/rpc/{id}`.
+    /// ID of the call. Poll `GET /v1/rpc/{id}` for the result.
+    #[schema(example = "4bf92f3577b34da6a3ce929d0e0e4736")]
     pub id: String,
-    /// `pending`.
+    /// Always `pending`.
+    #[schema(example = "pending")]
     pub status: String,
-    /// What the callback is signed with, if it was drawn. It is shown here and nowhere else.
+    /// The generated callback signing secret, if the request supplied none. Only the response that
+    /// first stores the call contains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callback_secret: Option<String>,
 }

@@ -7,7 +7,8 @@ use utoipa::ToSchema;
 
 use super::Name;
 
-/// HTTP methods that RPC methods and routes may name.
+/// An HTTP method. In an RPC call, `data` becomes the JSON body for `POST`, `PUT` and `PATCH`, and
+/// the query string for the other methods.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
 )]
@@ -50,28 +51,30 @@ impl HttpMethod {
     }
 }
 
-/// A registered method: a name for one request to one service.
+/// Definition of an RPC method: a name for one HTTP request to one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"service": "pricing", "path": "/v1/price/{sku}", "http_method": "GET"}))]
 pub struct MethodSpec {
-    /// Which service answers: its name in the coordinator, or under `[upstreams]`.
+    /// Service to call: a name registered in the coordinator or configured under `[upstreams]`.
     #[schema(example = "pricing")]
     pub service: Name,
-    /// Where. `{field}` is filled in from that field of `data`.
+    /// Request path, at most 2,048 bytes. Each `{field}` is replaced with the percent-encoded value
+    /// of that field of `data`.
     #[schema(example = "/v1/price/{sku}")]
     pub path: String,
-    /// How. `POST` if absent.
+    /// HTTP method of the request. Default: `POST`.
     #[serde(default)]
     pub http_method: HttpMethod,
-    /// How long a call may take, 1 to 120,000 ms. 15,000 if absent.
+    /// Timeout of a call in milliseconds, including retries: 1 to 120,000. Default: 15,000.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
-    /// Whether a call may be sent twice when the answer to the first is lost. Absent: what the
-    /// HTTP method says. Calls with an `Idempotency-Key` may always be.
+    /// Whether the gateway may retry a call whose response was lost. By default this follows from
+    /// `http_method`. Calls with an `Idempotency-Key` header are always retryable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idempotent: Option<bool>,
-    /// What `data` must look like, as JSON Schema (draft 2020-12 unless `$schema` says otherwise). A call
-    /// that does not fit is refused before the service is asked.
+    /// JSON Schema for `data` (draft 2020-12 unless `$schema` specifies another). The gateway
+    /// rejects a call that does not match without contacting the service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub data_schema: Option<serde_json::Value>,
@@ -82,29 +85,33 @@ pub const fn default_timeout_ms() -> u64 {
     15_000
 }
 
-/// One method as listed.
+/// An RPC method. A registered method also has all fields of `MethodSpec`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({
+    "name": "price", "built_in": false, "service": "pricing", "path": "/v1/price/{sku}",
+    "http_method": "GET", "timeout_ms": 15000
+}))]
 pub struct MethodView {
-    /// Its name in a call.
+    /// Name that calls use in `method`.
     pub name: String,
-    /// Whether it is part of the gateway and cannot be changed.
+    /// Whether the method is built into the gateway. Built-in methods are read-only.
     pub built_in: bool,
-    /// What a built-in method does and takes.
+    /// Description and input fields of a built-in method.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<String>,
-    /// What a registered method calls: the members of MethodSpec.
+    /// Definition of a registered method: the fields of `MethodSpec`.
     #[serde(flatten)]
     #[schema(value_type = Object)]
     pub spec: Option<MethodSpec>,
 }
 
-/// `GET /v1/methods`.
+/// All RPC methods.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MethodList {
-    /// By name; built-in ones first.
+    /// Built-in methods, then registered methods sorted by name.
     pub methods: Vec<MethodView>,
-    /// Why what is stored under a name has no effect on this gateway. The last method of that name that it
-    /// could use is listed and answers.
+    /// Validation errors, by method name, for stored definitions that this gateway cannot use. The
+    /// last valid definition of such a method stays in effect.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, String>,
 }

@@ -5,7 +5,8 @@ use utoipa::ToSchema;
 
 use super::MAX_NAME_BYTES;
 
-/// The name of a method, a route or a service: 1 to 128 of `a-z A-Z 0-9 . _ -`, not `.` or `..`.
+/// Name of a method, route or service: 1 to 128 characters from `a-z A-Z 0-9 . _ -`, except `.` and
+/// `..`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(try_from = "String", into = "String")]
 #[schema(value_type = String, example = "orders.price")]
@@ -14,7 +15,7 @@ pub struct Name(String);
 /// A name with a character, or of a length, that names may not have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{shown}` is not a name: use 1 to {MAX_NAME_BYTES} letters, digits, dots, underscores and dashes"
+    "invalid name `{shown}`: use 1 to {MAX_NAME_BYTES} letters, digits, dots, underscores and dashes"
 )]
 pub struct InvalidName {
     shown: String,

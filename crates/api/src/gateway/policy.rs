@@ -5,50 +5,54 @@ use utoipa::ToSchema;
 
 use super::{Mirror, Share};
 
-/// How an endpoint is chosen among those that are well.
+/// Load-balancing algorithm over the healthy endpoints.
+///
+/// `round_robin` uses them in turn. `least_latency` picks the faster of two random endpoints and
+/// counts failures as slow responses. `consistent_hash` sends the same client, or the same value of
+/// `hash_header`, to the same endpoint unless that endpoint is more than 25% above its share of the
+/// load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Balance {
-    /// One after the other.
+    /// Uses the endpoints in turn.
     RoundRobin,
-    /// Of two at random the one that is expected to answer sooner. Failures count as slow.
+    /// Picks the faster of two random endpoints. Failures count as slow responses.
     #[default]
     LeastLatency,
-    /// The same endpoint for the same client, or for the same value of `hash_header`, as long as it is
-    /// well and has no more than a quarter above its share of requests.
+    /// Consistent hashing with bounded load, by client address or by `hash_header`.
     ConsistentHash,
 }
 
-/// Who shares a rate limit.
+/// Scope of a rate limit: `"all"`, `"client"` or `{"header": "NAME"}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RateKey {
-    /// All requests of the route.
+    /// One limit for all requests of the route.
     All,
-    /// Those of one client address.
+    /// One limit per client IP address.
     #[default]
     Client,
-    /// Those with the same value in this header field. Requests without it share one limit.
+    /// One limit per value of this request header. Requests without the header share one limit.
     Header(String),
 }
 
-/// How many requests a route takes from whom.
+/// Rate limit of a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RateLimitSpec {
-    /// In each `per_seconds`. At least 1.
+    /// Requests allowed per `per_seconds`. At least 1.
     pub requests: u32,
-    /// 1 if absent, 86,400 at most.
+    /// Length of the period in seconds: 1 to 86,400. Default: 1.
     #[serde(default = "one")]
     pub per_seconds: u32,
-    /// At once, after a pause. As many as `requests` if absent.
+    /// Largest burst of requests after an idle period. At least 1. Default: `requests`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burst: Option<u32>,
-    /// Who shares it. Each client has its own if absent.
+    /// Scope of the limit. Default: `client`.
     #[serde(default)]
     pub by: RateKey,
-    /// Whether all gateways that are registered in the coordinator take so many together. How much of it each
-    /// may take follows what its clients ask for, within some ten seconds.
+    /// Whether the limit applies to the total over all gateways registered in the coordinator. Each
+    /// gateway's share adapts to its demand within about 10 seconds. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
 }
@@ -57,82 +61,86 @@ const fn one() -> u32 {
     1
 }
 
-/// When an endpoint gets no more calls, and for how long. What is absent is as the gateway's settings have it
-/// under `[breaker]`. No time is longer than an hour.
+/// Circuit breaker settings for each endpoint of a route. Omitted fields default to the gateway's
+/// `[breaker]` settings. Durations are at most 3,600,000 ms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct BreakerSpec {
-    /// This many failures in a row open it. At least 1.
+    /// Number of consecutive failures that opens the breaker. At least 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consecutive_failures: Option<u32>,
-    /// This share of failures within ten seconds opens it, 1 to 100 percent.
+    /// Percentage of failed requests within 10 seconds that opens the breaker: 1 to 100.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure_percent: Option<u32>,
-    /// No share opens it with fewer calls than this.
+    /// Minimum number of requests within 10 seconds before the percentages apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub min_volume: Option<u32>,
-    /// An answer that takes longer to begin is slow. At least 1 ms.
+    /// Time to the response headers, in milliseconds, above which a request is slow. At least 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_after_ms: Option<u64>,
-    /// This share of slow answers within ten seconds opens it, 1 to 100 percent; 0: they do not matter.
+    /// Percentage of slow requests within 10 seconds that opens the breaker: 1 to 100, or 0 to
+    /// ignore slow requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_percent: Option<u32>,
-    /// How long it stays open at first; each further time twice as long. At least 1 ms.
+    /// Initial open duration in milliseconds. It doubles on each further trip. At least 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_min_ms: Option<u64>,
-    /// The longest it stays open.
+    /// Maximum open duration in milliseconds. At least `open_min_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_max_ms: Option<u64>,
-    /// How long the way back to all calls takes.
+    /// Time in milliseconds over which a recovered endpoint returns to its full share of traffic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ramp_ms: Option<u64>,
 }
 
-/// How a route is served. What is absent has a safe default.
+/// Timeouts, retries, load balancing and limits of a route. All fields are optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RoutePolicy {
-    /// From the request's arrival to the response's head, repeats included. 1 to 120,000 ms.
+    /// Timeout in milliseconds from the arrival of the request to the response headers, including
+    /// retries: 1 to 120,000. Default: 15,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
-    /// The same for one attempt.
+    /// Timeout of a single attempt in milliseconds: 1 to 120,000. Default: the remaining time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_try_timeout_ms: Option<u64>,
-    /// Repeats of a failed request, 0 to 5, only where a repeat is safe.
+    /// Maximum number of retries: 0 to 5. Only requests that are safe to retry are retried.
+    /// Default: 2.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retries: Option<u32>,
-    /// How an endpoint is chosen.
+    /// Load-balancing algorithm. Default: `least_latency`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balance: Option<Balance>,
-    /// With `consistent_hash`: the header field whose value decides. The client's address if absent.
+    /// Request header to hash for `consistent_hash`. Default: the client's IP address is hashed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash_header: Option<String>,
-    /// Sends a request that takes unusually long to a second endpoint as well and gives the answer that
-    /// comes first. Only requests that may be carried out twice, and within the budget of retries.
+    /// Whether to send a hedged request to a second endpoint when the first attempt exceeds the p95
+    /// latency. Applies only to idempotent requests and uses the retry budget. Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub hedge: bool,
-    /// With `endpoints` or `dns`: when one of them gets no more calls. The endpoints of a service are shared by
-    /// its routes, and so are their breakers.
+    /// Circuit breaker overrides. Requires `endpoints` or `dns`, because all routes to a named
+    /// service share that service's breakers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub breaker: Option<BreakerSpec>,
-    /// How many requests are taken; the rest is answered 429 with `Retry-After`.
+    /// Rate limit. Excess requests receive 429 with `Retry-After`. Default: unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<RateLimitSpec>,
-    /// While less than half of the requests are accepted, answers part of the others 503 without sending them:
-    /// a service that is overloaded also pays for what it refuses.
+    /// Whether to enable client-side throttling: while the upstream accepts less than half of the
+    /// requests, the gateway rejects some with 503 without forwarding them. Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub throttle: bool,
-    /// Most requests of this route that are worked on at once; the rest is answered 503.
+    /// Maximum number of concurrent requests. At least 1. Up to 100 more wait for 50 ms; the rest
+    /// receive 503. Default: no per-route limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_in_flight: Option<u32>,
-    /// Finds out how many requests at once make sense, by how long they take, and answers the rest 503:
-    /// first those of low urgency (`Priority: u=5` to `u=7`, RFC 9218).
+    /// Whether to derive a concurrency limit from the observed latency. Excess requests receive
+    /// 503, low-priority requests first (`Priority: u=5` to `u=7`, RFC 9218). Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub adaptive_limit: bool,
-    /// Other services that get a part of the requests. At most 16.
+    /// Other services that receive a weighted share of the requests. At most 16.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub split: Vec<Share>,
-    /// A service that gets copies.
+    /// Service that receives mirrored requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mirror: Option<Mirror>,
 }

@@ -7,44 +7,44 @@ use utoipa::ToSchema;
 
 use super::{HttpMethod, Name, RoutePolicy};
 
-/// Which requests a route takes. What is absent matches everything.
+/// Conditions that a request must meet to use a route. An omitted condition matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouteMatch {
-    /// Host without a port, compared without case. `*.example.org` takes every name below it.
+    /// Host name without a port, case-insensitive. `*.example.org` matches all subdomains.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// Whole path segments: `/shop` takes `/shop` and `/shop/x`, not `/shopping`.
+    /// Path prefix in whole segments: `/shop` matches `/shop` and `/shop/x`, but not `/shopping`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(example = "/shop")]
     pub path_prefix: Option<String>,
-    /// HTTP methods; empty takes all.
+    /// HTTP methods to match. `GET` includes `HEAD`. Default: all methods.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub methods: Vec<HttpMethod>,
-    /// Header fields that the request must have, with these values; `*` takes any value. At most 16. Of
-    /// two routes for the same path the one that asks for more fields comes first: that makes a canary.
+    /// Required request headers and their values; `*` matches any value. At most 16. Of two routes
+    /// with the same host and path, the one with more header conditions wins.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
 }
 
-/// One of several services that share a route's requests.
+/// A service that receives a weighted share of a route's requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Share {
-    /// The service.
+    /// Name of the service.
     pub service: Name,
-    /// Its part next to those of the others, and to 100 of the route's own service. 0 to 1,000,000.
+    /// Relative weight: 0 to 1,000,000. The route's own target has the weight 100.
     pub weight: u32,
 }
 
-/// A service that gets copies of a route's requests and whose answers nobody sees.
+/// Traffic mirroring. The gateway discards the responses to mirrored requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Mirror {
-    /// The service.
+    /// Service that receives the mirrored requests.
     pub service: Name,
-    /// How many of a hundred requests are copied: 100 if absent. Only those with a body of at most
-    /// 64 KiB are.
+    /// Percentage of requests to mirror: 1 to 100. Default: 100. Requests with a body over 64 KiB
+    /// are not mirrored.
     #[serde(default = "hundred")]
     pub percent: u32,
 }
@@ -53,14 +53,14 @@ const fn hundred() -> u32 {
     100
 }
 
-/// Header fields to change.
+/// Headers to remove and to set. `Host`, `Content-Length` and hop-by-hop headers cannot be changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct HeaderChanges {
-    /// To remove, before others are set.
+    /// Names of the headers to remove, applied before `set`. At most 16.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remove: Vec<String>,
-    /// To set, in place of what is there.
+    /// Headers to set, replacing existing values. At most 16.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub set: BTreeMap<String, String>,
 }
@@ -73,64 +73,66 @@ impl HeaderChanges {
     }
 }
 
-/// What is changed on the way, in each direction.
+/// Changes that the gateway applies to proxied requests and responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Rewrite {
-    /// What the service sees in place of the path prefix.
+    /// Replacement for the matched path prefix. Cannot be combined with `strip_prefix`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path_prefix: Option<String>,
-    /// What it sees as `Host`.
+    /// `Host` header to send upstream. Default: the client's `Host` header.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// Fields of requests.
+    /// Changes to the request headers.
     #[serde(skip_serializing_if = "HeaderChanges::is_empty")]
     pub request_headers: HeaderChanges,
-    /// Fields of responses.
+    /// Changes to the response headers.
     #[serde(skip_serializing_if = "HeaderChanges::is_empty")]
     pub response_headers: HeaderChanges,
 }
 
-/// An answer that sends the client elsewhere. What is absent stays as it was asked. Requests that are there
-/// already are left to other routes.
+/// An HTTP redirect. Omitted URL parts are taken from the request. A request that already has the
+/// target scheme and host falls through to the next route, unless `path_prefix` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Redirect {
-    /// `http` or `https`, on its own port unless `host` has another.
+    /// Target scheme: `http` or `https`. Its default port is used unless `host` includes a port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheme: Option<String>,
-    /// Host, with a port if it needs one.
+    /// Target host, optionally with a port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// In place of the path prefix.
+    /// Replacement for the matched path prefix.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path_prefix: Option<String>,
-    /// 301, 302, 303, 307 or 308; 302 if absent.
+    /// Status code: 301, 302, 303, 307 or 308. Default: 302.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
 }
 
-/// Which pages of other origins may use a route (the Fetch standard's CORS protocol).
+/// CORS policy of a route. The gateway handles preflight requests and replaces the upstream's CORS
+/// response headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cors {
-    /// Such as `https://shop.example`; `*` takes every origin, but not with `credentials`.
+    /// Allowed origins, such as `https://shop.example`. At least one. `*` allows all origins and
+    /// cannot be combined with `credentials`.
     pub origins: Vec<String>,
-    /// Header fields that scripts may send; empty: whatever they ask for.
+    /// Request headers that scripts may send. Default: any header.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub headers: Vec<String>,
-    /// Header fields of responses that scripts may read.
+    /// Response headers that scripts may read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expose: Vec<String>,
-    /// Whether cookies and credentials may be sent along.
+    /// Whether browsers may send cookies and other credentials. Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub credentials: bool,
-    /// How long a browser remembers what it was told: 600 s if absent.
+    /// Time in seconds for which a browser may cache a preflight response. Default: 600.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_age_seconds: Option<u32>,
 }
 
-/// What endpoints speak.
+/// Protocol of upstream connections: `http1` (HTTP/1.1) or `http2` (required for gRPC).
 #[derive(
     Clone,
     Copy,
@@ -150,55 +152,61 @@ pub enum Protocol {
     /// HTTP/1.1: one request at a time on each connection.
     #[default]
     Http1,
-    /// HTTP/2 without TLS, known beforehand: what gRPC needs.
+    /// HTTP/2, with prior knowledge on plain connections and ALPN on TLS.
     Http2,
 }
 
-/// A user route: requests that match go to a service, or to fixed endpoints.
+/// Definition of a route: match conditions and exactly one target (`service`, `endpoints`, `dns` or
+/// `redirect`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({
+    "match": {"path_prefix": "/shop"}, "endpoints": ["http://127.0.0.1:9000"], "strip_prefix": true
+}))]
 pub struct RouteSpec {
-    /// Which requests. At least a host or a path prefix.
+    /// Match conditions. At least `host` or `path_prefix` is required.
     #[serde(rename = "match")]
     pub matches: RouteMatch,
-    /// The service that answers. Either this, `endpoints`, `dns` or `redirect`.
+    /// Target service: a name registered in the coordinator or configured under `[upstreams]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<Name>,
-    /// `http://host:port` or `https://host:port` of each endpoint.
+    /// Target endpoints, each `http://host:port` or `https://host:port`. At most 64.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,
-    /// In place of `endpoints`: `host:port` or `https://host:port` of a name whose addresses are the endpoints. It is looked up
-    /// every five seconds.
+    /// Target DNS name, as `host:port` or `https://host:port`. Each of its addresses is an
+    /// endpoint. The gateway resolves the name every 5 seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<String>,
-    /// With `endpoints` or `dns`: what they speak. `http1` if absent; `http2` for gRPC.
+    /// Protocol of `endpoints` or `dns`. Default: `http1`.
     #[serde(default)]
     pub protocol: Protocol,
-    /// With `endpoints` or `dns`: where each says whether it is well, such as `/healthz`. Asked every five seconds.
+    /// Health check path of `endpoints` or `dns`, such as `/healthz`, requested every 5 seconds.
+    /// Default: no active health checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_path: Option<String>,
-    /// Answers by itself: the client is sent elsewhere.
+    /// Redirect to return instead of proxying the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect: Option<Redirect>,
-    /// Whether the path prefix is taken off before the request is passed on.
+    /// Whether to remove the matched path prefix before forwarding. Default: false.
     #[serde(default)]
     pub strip_prefix: bool,
-    /// What else is changed on the way.
+    /// Path, host and header rewrites.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewrite: Option<Rewrite>,
-    /// Which pages of other origins may use it; none but by the service's own answers if absent.
+    /// CORS policy. If omitted, CORS requests and headers pass through unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cors: Option<Cors>,
-    /// Whether answers are compressed (gzip) for clients that take that and services that do not do it
-    /// themselves.
+    /// Whether to gzip uncompressed responses over 1 KiB for clients that accept gzip. Images and
+    /// event streams are not compressed. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compress: bool,
-    /// How.
+    /// Timeouts, retries, load balancing and limits.
     #[serde(default)]
     pub policy: RoutePolicy,
 }
 
-/// Where a route is kept.
+/// Origin of a route: `coordinator` (shared by all gateways and managed through this API) or `file`
+/// (this gateway's routes file; read-only in this API).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RouteSource {
@@ -209,27 +217,31 @@ pub enum RouteSource {
     File,
 }
 
-/// One route as listed.
+/// A route: its name, its source and all fields of `RouteSpec`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({
+    "name": "shop", "source": "coordinator", "match": {"path_prefix": "/shop"},
+    "endpoints": ["http://127.0.0.1:9000"], "protocol": "http1", "strip_prefix": true, "policy": {}
+}))]
 pub struct RouteView {
-    /// Its name.
+    /// Name of the route.
     pub name: String,
-    /// Where it is kept.
+    /// Where the route is defined.
     #[serde(default)]
     pub source: RouteSource,
-    /// What it does: the members of RouteSpec.
+    /// Definition of the route: the fields of `RouteSpec`.
     #[serde(flatten)]
     #[schema(value_type = Object)]
     pub spec: RouteSpec,
 }
 
-/// `GET /v1/routes`.
+/// All routes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RouteList {
-    /// By name.
+    /// Routes sorted by name.
     pub routes: Vec<RouteView>,
-    /// Why what is stored under a name has no effect on this gateway. The last route of that name that it
-    /// could use is listed and serves.
+    /// Validation errors, by route name, for stored definitions that this gateway cannot use. The
+    /// last valid definition of such a route stays in effect.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, String>,
 }

@@ -5,37 +5,39 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// One registered instance of a service.
+/// A registered instance of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InstanceView {
-    /// Its name.
+    /// Name of the instance.
     pub instance: String,
     /// Host name or IP address.
     pub address: String,
-    /// Port.
+    /// TCP port.
     pub port: u16,
-    /// Free labels.
+    /// Free-form tags.
     #[serde(default)]
     pub tags: Vec<String>,
-    /// Free facts.
+    /// Free-form metadata. The gateway reads the keys `health_path`, `protocol`, `scheme` and
+    /// `zone`.
     #[serde(default)]
     pub meta: BTreeMap<String, String>,
 }
 
-/// One registered service.
+/// A service registered in the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ServiceView {
-    /// Its name.
+    /// Name of the service.
     pub service: String,
-    /// Its instances, by name.
+    /// Instances sorted by name.
     pub instances: Vec<InstanceView>,
 }
 
-/// `GET /v1/services`.
+/// The gateway's view of the service registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ServiceList {
-    /// Whether this is up to date. When not, it is the last that was heard of the coordinator.
+    /// Whether the gateway is connected to the coordinator. If false, `services` is the last known
+    /// state.
     pub connected: bool,
-    /// By name.
+    /// Services sorted by name.
     pub services: Vec<ServiceView>,
 }

@@ -3,33 +3,37 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Whether an endpoint gets traffic.
+/// Health of an endpoint.
+///
+/// An endpoint is `ejected` if its circuit breaker is open or half-open, its health check fails, or
+/// it is an outlier. While fewer than half of a service's endpoints are healthy, only the breaker
+/// withholds traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum EndpointHealth {
-    /// It does.
+    /// The endpoint receives traffic.
     Healthy,
-    /// Its breaker keeps traffic away or lets a probe through, its health check fails, or it fails more
-    /// often than the others of its service. While fewer than half of them are healthy, the last two do not
-    /// keep traffic away.
+    /// The endpoint is excluded by its breaker, its health check or outlier detection.
     Ejected,
 }
 
-/// What a breaker does.
+/// State of a circuit breaker: `closed` (normal operation), `open` (requests are rejected),
+/// `half_open` (one probe is allowed) or `recovering` (traffic is ramping up).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BreakerState {
-    /// Calls flow.
+    /// Requests pass.
     Closed,
-    /// Calls are refused.
+    /// Requests are rejected.
     Open,
-    /// One call probes whether the endpoint is back.
+    /// One probe request is allowed.
     HalfOpen,
-    /// The endpoint is back and gets a growing share of its calls.
+    /// The endpoint receives a growing share of its traffic.
     Recovering,
 }
 
-/// Where an endpoint is known from.
+/// Origin of an endpoint: `static` (settings, routes file or route) or `discovered` (registered in
+/// the coordinator).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum EndpointSource {
@@ -39,107 +43,109 @@ pub enum EndpointSource {
     Discovered,
 }
 
-/// The connections to one endpoint.
+/// Connection pool of one endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PoolView {
-    /// Open connections, those in use included.
+    /// Number of open connections, in use or idle.
     pub open: u64,
-    /// Open and waiting for a request.
+    /// Number of idle connections.
     pub idle: u64,
-    /// Most that may be open at once.
+    /// Maximum number of connections (`pool.max_connections`).
     pub max: u64,
-    /// Requests waiting for a connection.
+    /// Number of requests waiting for a connection.
     pub waiting: u64,
 }
 
-/// One endpoint of a service, and what this gateway thinks of it.
+/// State of one endpoint, as observed by this gateway.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EndpointView {
-    /// `http://host:port` or `https://host:port`.
+    /// URL of the endpoint: `http://host:port` or `https://host:port`.
     pub endpoint: String,
-    /// The instance that registered it.
+    /// Name of the registered instance. Absent for static endpoints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
-    /// Where it is known from.
+    /// How the gateway learned of the endpoint.
     pub source: EndpointSource,
-    /// Whether it gets traffic.
+    /// Whether the endpoint is healthy or ejected.
     pub health: EndpointHealth,
-    /// What its breaker does.
+    /// State of the endpoint's circuit breaker.
     pub breaker: BreakerState,
-    /// When an ejected endpoint gets its next call, from now.
+    /// Milliseconds until an ejected endpoint receives its next request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
-    /// Requests sent and not fully answered.
+    /// Number of requests whose response is not yet complete.
     pub in_flight: u64,
-    /// Moving average of the time to the response's head, failures counted as slow; null before
-    /// the first answer.
+    /// Moving average of the time to the response headers in milliseconds, with failures counted as
+    /// slow. `null` before the first response.
     pub latency_ewma_ms: Option<f64>,
-    /// Attempts since this endpoint became known.
+    /// Number of attempts since the endpoint was added.
     pub requests: u64,
-    /// How many of them failed.
+    /// Number of failed attempts since the endpoint was added.
     pub failures: u64,
-    /// Why the last one that failed did.
+    /// Cause of the most recent failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<String>,
-    /// Its connections.
+    /// Connection pool statistics.
     pub pool: PoolView,
 }
 
-/// One service as an upstream.
+/// An upstream service and its endpoints.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct UpstreamView {
-    /// The service, or `route:<name>` for a route with its own endpoints.
+    /// Name of the service, or `route:<name>` for a route with `endpoints` or `dns`.
     pub service: String,
-    /// Repeats its retry budget would allow now.
+    /// Number of retries that the retry budget currently allows.
     pub budget_left: u64,
-    /// After how long a request of a route with `hedge` is sent a second time: as long as 95 of 100 take.
-    /// Null while too few were seen.
+    /// Delay in milliseconds before a hedged request is sent: the p95 latency. `null` until there
+    /// are enough samples.
     #[serde(default)]
     pub hedge_after_ms: Option<f64>,
-    /// Its endpoints, by address.
+    /// Endpoints sorted by address.
     pub endpoints: Vec<EndpointView>,
 }
 
-/// How reliable one service was, as seen from this gateway: available while one of its endpoints is well.
+/// Availability of a service, as observed by this gateway. A service is available while at least
+/// one of its endpoints is healthy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct AvailabilityView {
-    /// The service, or `route:<name>`.
+    /// Name of the service, or `route:<name>` for a route with `endpoints` or `dns`.
     pub service: String,
-    /// Whether it is available now.
+    /// Whether the service is currently available.
     pub available: bool,
-    /// The share of the observed time in which it was, 0 to 1: MTBF / (MTBF + MTTR).
+    /// Fraction of the observed time in which the service was available, from 0 to 1: MTBF / (MTBF
+    /// + MTTR).
     pub availability: Option<f64>,
-    /// Mean time between failures: available time by outages; null without an outage.
+    /// Mean time between failures in seconds. `null` if there was no outage.
     pub mtbf_seconds: Option<f64>,
-    /// Mean time to repair: the length of an outage; null without one.
+    /// Mean time to repair in seconds. `null` if there was no outage.
     pub mttr_seconds: Option<f64>,
-    /// How long this gateway has looked, restarts left out.
+    /// Total observation time in seconds, excluding the gateway's own downtime.
     pub observed_seconds: f64,
-    /// How often it became unavailable.
+    /// Number of outages.
     pub outages: u64,
-    /// The last hundred outages, the newest first.
+    /// The last 100 outages, newest first.
     pub last_outages: Vec<OutageView>,
 }
 
-/// A time in which a service was not available.
+/// A period in which a service was unavailable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OutageView {
-    /// RFC 3339 in UTC.
+    /// Start of the outage, in RFC 3339 format (UTC).
     pub from: String,
-    /// Null while it lasts.
+    /// End of the outage, in RFC 3339 format (UTC). `null` while it is ongoing.
     pub until: Option<String>,
 }
 
-/// `GET /v1/availability`.
+/// Availability of all upstream services.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct AvailabilityList {
-    /// By name.
+    /// Services sorted by name.
     pub services: Vec<AvailabilityView>,
 }
 
-/// `GET /v1/upstreams`.
+/// All upstream services.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct UpstreamList {
-    /// By name.
+    /// Upstreams sorted by name.
     pub upstreams: Vec<UpstreamView>,
 }
