@@ -63,7 +63,7 @@ try {
     await page.keyboard.type('{"sku": "A-7"}');
     for (const _ of ["type", "key", "button"]) await page.keyboard.press("Tab");
     await page.keyboard.press("Enter");
-    await page.getByText("The message is on disk.").waitFor();
+    await page.getByText("Message stored.").waitFor();
     assert.match(await page.getByTestId("message").first().innerText(), /A-7/);
     assert.match(await page.locator("#partitions dl").innerText(), /Oldest\s+\d+ (ms|s|min)/);
     await shot(page, "topic");
@@ -88,8 +88,8 @@ try {
     await page.goto(`${base}/ui/queues/dead`);
     await page.getByText("no such sku").waitFor({ timeout: 10_000 });
     await shot(page, "dead-letters");
-    await page.getByRole("button", { name: /Send dead letters back/ }).click();
-    await page.getByText("1 messages sent back.").waitFor();
+    await page.getByRole("button", { name: /Redrive dead letters/ }).click();
+    await page.getByText("Messages redriven: 1.").waitFor();
   });
 
   await step("without scripts all of it can be read, and forms work", async () => {
@@ -97,7 +97,7 @@ try {
     await plain.goto(`${base}/ui/store`);
     await plain.locator('input[name="key"]').fill("color");
     await plain.locator('textarea[name="data"]').fill("blue");
-    await plain.getByRole("button", { name: "Store" }).click();
+    await plain.getByRole("button", { name: "Save" }).click();
     assert.match(await plain.getByTestId("key").first().innerText(), /color[^]*blue/);
   });
 
@@ -116,7 +116,7 @@ try {
   await step("a broker that dies is seen on the open page", async () => {
     await page.goto(`${base}/ui`);
     process.kill(Number(readFileSync(`${process.env.DATA}/run/broker-2.pid`, "utf8")), "SIGKILL");
-    await page.locator('[data-testid="node-broker-2"] .silent').waitFor({ timeout: 20_000, state: "attached" });
+    await page.locator('[data-testid="node-broker-2"] .unreachable').waitFor({ timeout: 20_000, state: "attached" });
     await shot(page, "broker-away");
   });
 

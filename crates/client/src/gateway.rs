@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::gateway::{
-    METHOD, METHODS, MethodList, MethodSpec, ROUTE, ROUTES, RPC, RouteList, RouteSpec, RpcId,
-    RpcRequest, RpcResponse, SERVICES, ServiceList, UPSTREAMS, UpstreamList,
+    METHOD, METHODS, MethodList, MethodSpec, MethodView, ROUTE, ROUTES, RPC, RouteList, RouteSpec,
+    RouteView, RpcId, RpcRequest, RpcResponse, SERVICES, ServiceList, UPSTREAMS, UpstreamList,
 };
 use api::headers;
 use http::Method;
@@ -49,7 +49,7 @@ impl Gateway {
         options: &RpcOptions,
     ) -> Result<RpcResponse, Error> {
         let data = data.map(to_raw_value).transpose().map_err(|error| {
-            Error::invalid("the data of the call cannot be written as JSON").because(error)
+            Error::invalid("cannot serialize the RPC data as JSON").because(error)
         })?;
         let id = options.id.clone().map(RpcId::Text);
         let request = RpcRequest {
@@ -84,6 +84,20 @@ impl Gateway {
         self.http.call(Method::PUT, path).json(spec).send().await.map(|_| ())
     }
 
+    /// Applies a JSON merge patch (RFC 7396) to a registered method and returns the result.
+    ///
+    /// # Errors
+    ///
+    /// `method-not-found`, a validation error for the patched method, or a transport error.
+    pub async fn patch_method(
+        &self,
+        name: &str,
+        patch: &impl Serialize,
+    ) -> Result<MethodView, Error> {
+        let path = Path::fill(METHOD, &[name])?;
+        self.http.call(Method::PATCH, path).json(patch).send().await?.json()
+    }
+
     /// # Errors
     ///
     /// As for every call.
@@ -98,7 +112,7 @@ impl Gateway {
         self.http.call(Method::DELETE, Path::fill(METHOD, &[name])?).send().await.map(|_| ())
     }
 
-    /// Creates or changes a route.
+    /// Creates or replaces a route.
     ///
     /// # Errors
     ///
@@ -106,6 +120,20 @@ impl Gateway {
     pub async fn put_route(&self, name: &str, spec: &RouteSpec) -> Result<(), Error> {
         let path = Path::fill(ROUTE, &[name])?;
         self.http.call(Method::PUT, path).json(spec).send().await.map(|_| ())
+    }
+
+    /// Applies a JSON merge patch (RFC 7396) to a route and returns the result.
+    ///
+    /// # Errors
+    ///
+    /// `route-not-found`, a validation error for the patched route, or a transport error.
+    pub async fn patch_route(
+        &self,
+        name: &str,
+        patch: &impl Serialize,
+    ) -> Result<RouteView, Error> {
+        let path = Path::fill(ROUTE, &[name])?;
+        self.http.call(Method::PATCH, path).json(patch).send().await?.json()
     }
 
     /// # Errors

@@ -4,8 +4,10 @@
 //! is only appended to, so it can be copied and truncated while it is written. Queries are left out: they
 //! may hold anything.
 
+use std::io;
 use std::io::Write as _;
 use std::net::IpAddr;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -21,6 +23,7 @@ use http::uri::Authority;
 use http::{HeaderName, HeaderValue, Method, Response, Uri};
 use http_body::{Body, Frame, SizeHint};
 use resilience::{Clock as _, SystemClock, system_random};
+use rustix::fs::{Access, access};
 use serde::Serialize;
 use telemetry::trace::TraceContext;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
@@ -117,7 +120,30 @@ struct Line<'a> {
     trace_id: Option<String>,
 }
 
+fn unwritable(path: &str, error: io::Error) -> StartError {
+    StartError::with_source(format!("access_log.file: cannot open `{path}` for writing"), error)
+}
+
 impl AccessLog {
+    /// Checks that [`AccessLog::open`] would succeed, without creating the file.
+    pub(crate) fn check(config: &config::AccessLog) -> Result<(), StartError> {
+        if matches!(config.file.as_str(), "" | "-") {
+            return Ok(());
+        }
+        let path = Path::new(&config.file);
+        // Opening a named pipe would block, so only the permissions are checked.
+        let writable = match path.metadata() {
+            Ok(metadata) if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+            Ok(_) => access(path, Access::WRITE_OK).map_err(io::Error::from),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let directory = Path::new(".").join(path.parent().unwrap_or(path));
+                access(directory, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from)
+            }
+            Err(error) => Err(error),
+        };
+        writable.map_err(|error| unwritable(&config.file, error))
+    }
+
     /// Opens it, if there is to be one.
     pub(crate) fn open(
         config: &config::AccessLog,
@@ -126,12 +152,10 @@ impl AccessLog {
         let builder = || NonBlockingBuilder::default().buffered_lines_limit(WAITING).lossy(true);
         let (writer, guard) = match config.file.as_str() {
             "" => return Ok(None),
-            "-" => builder().finish(std::io::stdout()),
+            "-" => builder().finish(io::stdout()),
             path => {
                 let file = std::fs::File::options().append(true).create(true).open(path);
-                let failed =
-                    |error| StartError::with_source(format!("access_log.file: `{path}`"), error);
-                builder().finish(file.map_err(failed)?)
+                builder().finish(file.map_err(|error| unwritable(path, error))?)
             }
         };
         let permille = (config.sample_ratio * 1000.0).round() as u64;
@@ -254,7 +278,7 @@ impl Drop for Entry {
             retries: served.as_ref().map_or(0, |served| served.retries),
             trace_id: self.trace.map(|context| context.trace_id.to_string()),
         };
-        let mut text = serde_json::to_vec(&line).expect("texts and numbers always encode");
+        let mut text = serde_json::to_vec(&line).expect("access log lines serialize to JSON");
         text.push(b'\n');
         // A full queue drops the line.
         let _ = log.writer.clone().write_all(&text);

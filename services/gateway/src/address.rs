@@ -38,30 +38,30 @@ pub(crate) fn host_and_port(authority: &str) -> (&str, u16) {
 ///
 /// When it is something else; the text says what is wrong.
 pub(crate) fn address_of(url: &str) -> Result<Address, InvalidEndpoint> {
-    let invalid = |why| InvalidEndpoint::new(url, why);
+    let invalid = |why| InvalidEndpoint::Url { url: shortened(url), why };
     if url.len() > api::gateway::MAX_PATH_BYTES {
-        return Err(invalid("it is too long"));
+        return Err(invalid("the URL is too long"));
     }
-    let uri: http::Uri = url.parse().map_err(|_| invalid("it is not a URL"))?;
+    let uri: http::Uri = url.parse().map_err(|_| invalid("not a valid URL"))?;
     let (is_secure, default) = match uri.scheme_str() {
         Some("http") => (false, 80),
         Some("https") => (true, 443),
-        _ => return Err(invalid("it must begin with `http://` or `https://`")),
+        _ => return Err(invalid("the scheme must be `http` or `https`")),
     };
     if uri.path() != "/" || uri.query().is_some() {
-        return Err(invalid("it must end after the port"));
+        return Err(invalid("a path or query is not allowed"));
     }
-    let authority = uri.authority().ok_or_else(|| invalid("it has no host"))?;
+    let authority = uri.authority().ok_or_else(|| invalid("the host is missing"))?;
     if authority.as_str().contains('@') || authority.host().is_empty() {
-        return Err(invalid("it must be only host and port"));
+        return Err(invalid("only a host and a port are allowed"));
     }
     let port = match authority.port() {
         Some(port) => port.as_u16(),
         None if authority.as_str() == authority.host() => default,
-        None => return Err(invalid("its port is not one")),
+        None => return Err(invalid("the port must be a number from 1 to 65535")),
     };
     if port == 0 {
-        return Err(invalid("port 0 cannot be called"));
+        return Err(invalid("the port must be a number from 1 to 65535"));
     }
     let host = authority.host().to_ascii_lowercase();
     let authority = format!("{host}:{port}");
@@ -80,24 +80,25 @@ pub(crate) fn name_of(text: &str) -> Result<Address, InvalidEndpoint> {
         None => ("http", text),
     };
     if name.contains('/') || !name.contains(':') {
-        let why = "a `dns` name is only `host:port` or `https://host:port`";
-        return Err(InvalidEndpoint::new(text, why));
+        return Err(InvalidEndpoint::Dns { name: shortened(text) });
     }
     address_of(&format!("{scheme}://{name}"))
+        .map_err(|_| InvalidEndpoint::Dns { name: shortened(text) })
 }
 
-/// An endpoint that is not `http://host:port`.
+/// An invalid `endpoints`, `dns` or `health_path` value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{url}` is not an endpoint: {why}; write http://host:port or https://host:port")]
-pub(crate) struct InvalidEndpoint {
-    url: String,
-    why: &'static str,
+pub(crate) enum InvalidEndpoint {
+    #[error("endpoints: invalid URL `{url}`: {why}; use http://host:port or https://host:port")]
+    Url { url: String, why: &'static str },
+    #[error("dns: invalid name `{name}`; use host:port or https://host:port")]
+    Dns { name: String },
+    #[error("health_path must start with `/`")]
+    HealthPath,
 }
 
-impl InvalidEndpoint {
-    pub(crate) fn new(url: &str, why: &'static str) -> Self {
-        Self { url: url.chars().take(100).collect(), why }
-    }
+fn shortened(text: &str) -> String {
+    text.chars().take(100).collect()
 }
 
 #[cfg(test)]

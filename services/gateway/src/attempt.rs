@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use api::headers::{ATTEMPT, DEADLINE_MS, EVENT_STREAM, GRPC_TIMEOUT};
+use chassis::problem::chain;
 use chassis::sse::Endless;
 use h2::Reason;
 use http::header::{
@@ -41,11 +42,11 @@ const LEFT: HeaderName = HeaderName::from_static(DEADLINE_MS);
 pub(crate) enum AttemptError {
     #[error(transparent)]
     Pick(#[from] PickError),
-    #[error("the client's own request failed")]
+    #[error("cannot read the client's request")]
     Client(#[source] InboundError),
-    #[error("no time is left")]
+    #[error("the deadline has expired")]
     TooLate,
-    #[error("the body cannot be sent again")]
+    #[error("the request body cannot be replayed")]
     BodyGone,
     #[error("{endpoint} cannot be reached")]
     Checkout {
@@ -59,21 +60,21 @@ pub(crate) enum AttemptError {
         #[source]
         source: hyper::Error,
     },
-    #[error("{endpoint} did not begin with the request")]
+    #[error("{endpoint} refused the HTTP/2 stream")]
     Refused {
         endpoint: String,
         #[source]
         source: hyper::Error,
     },
-    #[error("{endpoint} gave no valid answer to the request")]
+    #[error("{endpoint} sent no valid response")]
     Lost {
         endpoint: String,
         #[source]
         source: hyper::Error,
     },
-    #[error("{endpoint} did not answer within {after:?}")]
+    #[error("{endpoint} did not respond within {after:?}")]
     Timeout { endpoint: String, after: Duration, sent: bool },
-    #[error("{endpoint} switched to a protocol that was not asked for")]
+    #[error("{endpoint} switched to a protocol that the client did not request")]
     WrongSwitch { endpoint: String },
 }
 
@@ -91,6 +92,24 @@ impl AttemptError {
             | Self::TooLate
             | Self::BodyGone
             | Self::WrongSwitch { .. } => Failure::Final,
+        }
+    }
+
+    /// The cause as reported to the client. It omits endpoint addresses and certificate names,
+    /// which are internal; the log and `/v1/upstreams` have them.
+    pub(crate) fn public_cause(&self) -> String {
+        match self {
+            Self::Checkout { source: source @ CheckoutError::Tls(cause), .. } => {
+                let cause = cause.to_string();
+                format!("{source}: {}", cause.split(':').next().unwrap_or_default())
+            }
+            Self::Checkout { source, .. } => chain(source),
+            Self::NotSent { source, .. }
+            | Self::Refused { source, .. }
+            | Self::Lost { source, .. } => chain(source),
+            Self::Timeout { after, .. } => format!("no response within {after:.0?}"),
+            Self::WrongSwitch { .. } => "unexpected protocol switch".to_owned(),
+            Self::Pick(_) | Self::Client(_) | Self::TooLate | Self::BodyGone => self.to_string(),
         }
     }
 
@@ -161,7 +180,7 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, number: u32) -> Attempted {
             span.end();
             if error.blames_endpoint() {
                 tracing::debug!(endpoint = %pick.endpoint.key.address.authority, %error, "attempt failed");
-                pick.endpoint.value.failed(with_cause(&error));
+                pick.endpoint.value.failed(chain(&error));
                 pick.report(Report::Failed { retry_after: None });
             } else if let AttemptError::Refused { .. } = error {
                 pick.report(Report::Refused);
@@ -354,7 +373,7 @@ fn report(pick: Pick, waits: bool, response: &Response<Incoming>, exchange: &mut
     if matches!(report, Report::Erred | Report::Failed { .. }) {
         let code = grpc::status_of(response.headers()).map(|code| format!("grpc-status {code}"));
         let said = code.unwrap_or_else(|| status.to_string());
-        exchange.endpoint.value.failed(format!("it answered {said}"));
+        exchange.endpoint.value.failed(format!("the endpoint returned {said}"));
     }
     pick.report(report);
 }
@@ -381,10 +400,4 @@ fn start_span(call: &Call, endpoint: &Address, number: u32) -> ActiveSpan {
 
 fn is_event_stream(content_type: &HeaderValue) -> bool {
     content_type.as_bytes().starts_with(EVENT_STREAM.as_bytes())
-}
-
-/// An error and its causes, in one line.
-fn with_cause(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -119,7 +119,7 @@ impl Availability {
         let records = read.and_then(|text| match serde_json::from_slice(&text) {
             Ok(records) => Some(records),
             Err(error) => {
-                tracing::warn!(?file, %error, "availability is recorded anew");
+                tracing::warn!(?file, %error, "cannot read the availability history; starting a new one");
                 None
             }
         });
@@ -177,7 +177,8 @@ impl Availability {
 
     async fn save(&self) {
         let Some(file) = &self.file else { return };
-        let text = serde_json::to_vec(&*self.lock()).expect("numbers and names always encode");
+        let text =
+            serde_json::to_vec(&*self.lock()).expect("availability records serialize to JSON");
         store(file, text).await;
     }
 

@@ -18,7 +18,7 @@ pub(crate) type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// The other end sent nothing for too long inside a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no part of the body arrived for {0:?}")]
+#[error("the body was idle for {0:?}")]
 pub(crate) struct Stalled(pub Duration);
 
 /// Boxes a body.

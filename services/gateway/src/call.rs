@@ -87,51 +87,57 @@ impl Call {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     #[error(
-        "no endpoint of `{service}` is known: start one that registers itself in the coordinator \
-         under quartet/services/{service}/, or name one in [upstreams.{service}] endpoints"
+        "service `{service}` has no endpoints; start an instance that registers in the coordinator \
+         under quartet/services/{service}/, or set `endpoints` in [upstreams.{service}]"
     )]
     NoEndpoint { service: String },
-    #[error("every endpoint of `{service}` failed lately; GET /v1/upstreams says why")]
+    #[error(
+        "the circuit breakers of all endpoints of `{service}` are open; see GET /v1/upstreams for \
+         the cause"
+    )]
     AllEjected { service: String, retry_after: Duration },
-    #[error("the gateway is shutting down and does not wait for `{service}`; repeat elsewhere")]
+    #[error(
+        "the gateway is shutting down and ended the long poll to `{service}`; retry the request"
+    )]
     Draining { service: String },
     #[error(
-        "too many requests to `{service}` have no answer yet, this one was not sent; repeat a \
-         little later"
+        "too many requests to `{service}` are in flight (max_in_flight_per_service); nothing was \
+         sent, retry shortly"
     )]
     Full { service: String },
-    #[error("the deadline had passed before the request was sent to `{service}`")]
+    #[error("the deadline expired before the request was sent to `{service}`")]
     DeadlineExceeded { service: String },
     /// The client's own body failed.
     #[error(transparent)]
     Client(InboundError),
-    #[error("`{service}` was not reached, nothing was sent; repeat the request")]
+    #[error("cannot reach `{service}` ({}); nothing was sent, retry the request", .source.public_cause())]
     Unreachable {
         service: String,
         #[source]
         source: AttemptError,
     },
-    #[error("all connections to `{service}` are in use, nothing was sent; repeat shortly")]
+    #[error("all connections to `{service}` are in use; nothing was sent, retry shortly")]
     Busy {
         service: String,
         #[source]
         source: AttemptError,
     },
-    #[error("`{service}` gave no valid answer; repeat the request")]
+    #[error("`{service}` sent no valid response ({}); retry the request", .source.public_cause())]
     BadAnswer {
         service: String,
         #[source]
         source: AttemptError,
     },
-    #[error("`{service}` did not answer in time; repeat with more time")]
+    #[error("the request to `{service}` timed out ({}); retry or raise the timeout", .source.public_cause())]
     Timeout {
         service: String,
         #[source]
         source: AttemptError,
     },
     #[error(
-        "`{service}` may or may not have carried this out; repeat with the same Idempotency-Key, \
-         or look first"
+        "the outcome of the request to `{service}` is unknown ({}); retry with the same \
+         Idempotency-Key, or check whether it was applied",
+        .source.public_cause()
     )]
     Indeterminate {
         service: String,

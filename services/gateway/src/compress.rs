@@ -27,7 +27,7 @@ pub(crate) async fn compressed(
     asked.headers_mut().insert(ACCEPT_ENCODING, accepted);
     let mut response = Some(response);
     let answer = service_fn(move |_| {
-        let response = response.take().expect("it is asked for once");
+        let response = response.take().expect("oneshot calls the service once");
         std::future::ready(Ok::<_, Infallible>(response))
     });
     let worthy = DefaultPredicate::new().and(SizeAbove::new(WORTH_BYTES));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::gateway::BreakerSpec;
 use chassis::auth::Rule;
 use chassis::config::Auth;
-use chassis::{Base, ServiceConfig};
+use chassis::{Base, ServiceConfig, StartError};
 use resilience::{breaker, budget};
 use serde::{Deserialize, Serialize};
 
@@ -225,10 +225,14 @@ impl ServiceConfig for Config {
         self.auth.clone()
     }
 
+    fn check_files(&self) -> Result<(), StartError> {
+        crate::start::check_files(self)
+    }
+
     fn validate(&self) -> Result<(), String> {
         for (service, endpoints) in &self.upstreams {
             service.parse::<api::gateway::Name>().map_err(|error| format!("upstreams: {error}"))?;
-            Fixed::of(endpoints).map_err(|error| format!("upstreams.{service}: {error}"))?;
+            Fixed::of(endpoints).map_err(|error| format!("upstreams.{service}.{error}"))?;
         }
         Proxies::of(&self.trusted_proxies).map_err(|error| error.to_string())?;
         if !(0.0..=1.0).contains(&self.access_log.sample_ratio) {

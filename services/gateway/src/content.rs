@@ -92,7 +92,7 @@ struct Inbound {
 
 /// Why a client's body could not be read to its end.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the request's body could not be read")]
+#[error("cannot read the request body")]
 pub(crate) struct InboundError(#[source] Arc<dyn Error + Send + Sync>);
 
 /// Where an [`Inbound`] body leaves the reason of its failure.

@@ -47,7 +47,7 @@ impl Dialer {
         let stream = self.trust.secure(host, Some(wanted), stream).await?;
         // RFC 9113 §3.2: HTTP/2 is spoken only if both said so.
         if self.protocol == Protocol::Http2 && stream.get_ref().1.alpn_protocol() != Some(wanted) {
-            return Err(io::Error::other("it does not offer HTTP/2"));
+            return Err(io::Error::other("the endpoint does not offer HTTP/2 through ALPN"));
         }
         Ok(Either::Right(Box::new(stream)))
     }

@@ -64,8 +64,8 @@ impl Fixed {
         let addresses =
             written.endpoints.iter().map(|url| address_of(url)).collect::<Result<_, _>>()?;
         let health_path = Some(written.health_path.clone()).filter(|path| !path.is_empty());
-        if let Some(path) = health_path.as_ref().filter(|path| !path.starts_with('/')) {
-            return Err(InvalidEndpoint::new(path, "a health_path must begin with `/`"));
+        if health_path.as_ref().is_some_and(|path| !path.starts_with('/')) {
+            return Err(InvalidEndpoint::HealthPath);
         }
         let name = Some(written.dns.as_str()).filter(|name| !name.is_empty());
         let name = name.map(name_of).transpose()?;

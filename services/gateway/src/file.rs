@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::{Name, RouteSpec};
+use chassis::extract::strip_bom;
 use serde::Deserialize;
 use telemetry::metrics::Gauge;
 use tokio::sync::watch;
@@ -44,13 +45,15 @@ struct Document {
 /// Why the file has no effect.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {
-    #[error("it cannot be read: {0}")]
+    #[error("cannot read the file: {0}")]
     Unreadable(io::Error),
-    #[error("{0}")]
-    Malformed(#[from] toml::de::Error),
+    #[error("the file is encoded as UTF-16; save it as UTF-8")]
+    Utf16,
+    #[error("line {line}: {cause}")]
+    Malformed { line: usize, cause: String },
     #[error("routes.{name}: {source}")]
     Route { name: Name, source: InvalidRoute },
-    #[error("upstreams.{name}: {source}")]
+    #[error("upstreams.{name}.{source}")]
     Upstream { name: Name, source: InvalidEndpoint },
 }
 
@@ -58,7 +61,7 @@ pub(crate) enum FileError {
 pub(crate) struct RoutesFile {
     path: PathBuf,
     /// As it was read last, with or without a mistake.
-    text: String,
+    text: Vec<u8>,
 }
 
 impl RoutesFile {
@@ -68,8 +71,8 @@ impl RoutesFile {
     ///
     /// When it is not there or has a mistake.
     pub(crate) fn open(path: &Path) -> Result<(Self, Known), FileError> {
-        let text = std::fs::read_to_string(path).map_err(FileError::Unreadable)?;
-        let known = read(&text)?;
+        let text = std::fs::read(path).map_err(FileError::Unreadable)?;
+        let known = read(decode(&text)?)?;
         Ok((Self { path: path.to_owned(), text }, known))
     }
 
@@ -83,17 +86,19 @@ impl RoutesFile {
             let path = self.path.display();
             match changed {
                 Ok(known) => {
-                    tracing::info!(%path, routes = known.routes.len(), "the routes have changed");
+                    tracing::info!(%path, routes = known.routes.len(), "reloaded the routes file");
                     publish.send_replace(Arc::new(known));
                 }
-                Err(error) => tracing::error!(%path, %error, "the old routes stay"),
+                Err(error) => {
+                    tracing::error!(%path, %error, "cannot reload the routes file; keeping the previous routes")
+                }
             }
         }
     }
 
     /// What it says, if that is something else than last time.
     async fn look(&mut self) -> Option<Result<Known, FileError>> {
-        let text = match tokio::fs::read_to_string(&self.path).await {
+        let text = match tokio::fs::read(&self.path).await {
             Ok(text) => text,
             // Whoever replaces a file may remove it first. Said once.
             Err(error) => {
@@ -105,12 +110,39 @@ impl RoutesFile {
             return None;
         }
         self.text = text;
-        Some(read(&self.text))
+        Some(decode(&self.text).and_then(read))
     }
 }
 
+fn decode(bytes: &[u8]) -> Result<&str, FileError> {
+    if let [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] = bytes {
+        return Err(FileError::Utf16);
+    }
+    let bytes = strip_bom(bytes);
+    str::from_utf8(bytes).map_err(|error| FileError::Malformed {
+        line: line_at(bytes, error.valid_up_to()),
+        cause: "invalid UTF-8; save the file as UTF-8".to_owned(),
+    })
+}
+
+fn line_at(text: &[u8], offset: usize) -> usize {
+    1 + text.iter().take(offset).filter(|byte| **byte == b'\n').count()
+}
+
+/// Parses the TOML. Errors name the line and, unless the syntax is wrong, the field.
+fn parse(text: &str) -> Result<Document, FileError> {
+    let malformed = |field: &str, error: &toml::de::Error| FileError::Malformed {
+        line: line_at(text.as_bytes(), error.span().map_or(0, |span| span.start)),
+        cause: format!("{field}: {}", error.message()),
+    };
+    let toml =
+        toml::Deserializer::parse(text).map_err(|error| malformed("invalid TOML", &error))?;
+    serde_path_to_error::deserialize(toml)
+        .map_err(|error| malformed(&error.path().to_string(), error.inner()))
+}
+
 pub(crate) fn read(text: &str) -> Result<Known, FileError> {
-    let document: Document = toml::from_str(text)?;
+    let document = parse(text)?;
     let mut known = Known::default();
     for (name, spec) in document.routes {
         if let Err(source) = check(&spec) {
@@ -118,7 +150,7 @@ pub(crate) fn read(text: &str) -> Result<Known, FileError> {
         }
         // No reason not to start: an older gateway took it.
         if let Err(idle) = has_effect(&spec) {
-            tracing::warn!("routes.{name}: {idle}");
+            tracing::warn!(route = %name, reason = %idle, "ignoring a field in the routes file");
         }
         known.routes.insert(name.into(), spec);
     }
@@ -160,14 +192,22 @@ mod tests {
     fn a_mistake_is_named_with_its_place() {
         for (text, part) in [
             ("routes = 1", "line 1"),
-            ("[routes.a]\nmatch = {host = \"a\"}\nservise = \"a\"", "line 3"),
-            ("[routes.a]\nmatch = {host = \"a\"}", "routes.a: name exactly one of"),
-            ("[routes.\"a b\"]\nmatch = {host = \"a\"}\nservice = \"a\"", "is not a name"),
-            ("[upstreams.a]\nendpoints = [\"a:1\"]", "upstreams.a: `a:1` is not an endpoint"),
+            ("[routes.a]\nmatch = {host = \"a\"}\nservise = \"a\"", "line 3: routes.a.servise"),
+            ("[routes.a]\nmatch = {host = \"a\"}", "routes.a: a route needs exactly one of"),
+            ("[routes.\"a b\"]\nmatch = {host = \"a\"}\nservice = \"a\"", "invalid name `a b`"),
+            ("[upstreams.a]\nendpoints = [\"a:1\"]", "upstreams.a.endpoints: invalid URL `a:1`"),
         ] {
             let error = read(text).unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn bom_and_crlf_give_same_routes() {
+        let windows = format!("\u{feff}{}", GOOD.replace('\n', "\r\n"));
+        let known = read(decode(windows.as_bytes()).unwrap()).unwrap();
+        assert_eq!(known.routes, read(GOOD).unwrap().routes);
+        assert!(matches!(decode(b"\xFF\xFE[\0"), Err(FileError::Utf16)));
     }
 
     #[tokio::test]

@@ -234,7 +234,7 @@ fn join_cookies(headers: &mut HeaderMap) {
 fn joined<'a>(lines: impl Iterator<Item = &'a HeaderValue>, separator: &[u8]) -> HeaderValue {
     let lines: Vec<_> = lines.map(HeaderValue::as_bytes).collect();
     let line = HeaderValue::from_bytes(&lines.join(separator));
-    line.expect("values of headers and what separates them make another one")
+    line.expect("joined header values are a valid header value")
 }
 
 /// Turns the header of an upstream's response into that of the response to the client.
@@ -274,7 +274,7 @@ fn shown(address: IpAddr) -> HeaderValue {
         }
         shown.extend_from_slice(number.format(octet).as_bytes());
     }
-    HeaderValue::try_from(shown).expect("digits and dots are printable")
+    HeaderValue::try_from(shown).expect("an IPv4 address is a valid header value")
 }
 
 /// A header value of text that is known to be printable ASCII.

@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chassis::problem::chain;
 use http::header::{HOST, USER_AGENT};
 use http::{HeaderValue, Request};
 use resilience::{Clock, SystemClock};
@@ -55,14 +56,14 @@ fn check_all(gateway: &Gateway) {
 async fn check(endpoint: &Arc<Endpoint>, path: &str) {
     let outcome = match tokio::time::timeout(TIMEOUT, ask(endpoint, path)).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(format!("no answer to GET {path} within {TIMEOUT:?}")),
+        Err(_) => Err(format!("health check GET {path} timed out after {TIMEOUT:?}")),
     };
     let was_well = endpoint.is_well();
     match outcome {
         Ok(()) => endpoint.value.checked_well(),
         Err(reason) if FAILURES <= endpoint.value.checked_unwell() => {
             if was_well {
-                tracing::warn!(endpoint = %endpoint.key.address.authority, reason, "endpoint is unwell");
+                tracing::warn!(endpoint = %endpoint.key.address.authority, reason, "endpoint failed its health check");
             }
             endpoint.value.explain(reason);
             return endpoint.set_well(false);
@@ -70,17 +71,17 @@ async fn check(endpoint: &Arc<Endpoint>, path: &str) {
         Err(_) => return,
     }
     if !was_well {
-        tracing::info!(endpoint = %endpoint.key.address.authority, "endpoint is well again");
+        tracing::info!(endpoint = %endpoint.key.address.authority, "endpoint passed its health check again");
     }
     endpoint.set_well(true);
 }
 
 async fn ask(endpoint: &Endpoint, path: &str) -> Result<(), String> {
     let checkout = endpoint.value.pool.checkout(Want::Any, SystemClock.now()).await;
-    let mut connection = checkout.map_err(|error| error.to_string())?;
-    let body = Content::NOTHING.attempt().ok_or("no body")?;
+    let mut connection = checkout.map_err(|error| chain(&error))?;
+    let body = Content::NOTHING.attempt().ok_or("cannot build the health check request")?;
     let mut request = Request::new(body);
-    *request.uri_mut() = path.parse().map_err(|_| format!("`{path}` is no path"))?;
+    *request.uri_mut() = path.parse().map_err(|_| format!("invalid health_path `{path}`"))?;
     request.headers_mut().insert(HOST, text(&endpoint.key.address.authority));
     if connection.is_http2() {
         request = streams::addressed(request, &endpoint.key.address);
@@ -88,14 +89,14 @@ async fn ask(endpoint: &Endpoint, path: &str) -> Result<(), String> {
     let agent = HeaderValue::from_static("quartet-gateway health check");
     request.headers_mut().insert(USER_AGENT, agent);
     let answer = connection.send(request).await;
-    let mut answer = answer.map_err(|error| error.into_error().to_string())?;
+    let mut answer = answer.map_err(|error| chain(&error.into_error()))?;
     let status = answer.status();
     while let Some(frame) = poll_fn(|cx| connection.poll_frame(answer.body_mut(), cx)).await {
-        frame.map_err(|error| error.to_string())?;
+        frame.map_err(|error| chain(&error))?;
     }
     connection.give_back(SystemClock.now());
     match status.is_success() || status.is_redirection() {
         true => Ok(()),
-        false => Err(format!("GET {path} was answered {status}")),
+        false => Err(format!("health check GET {path} returned {status}")),
     }
 }

@@ -50,7 +50,7 @@ async fn keep(mut said: watch::Receiver<Arc<Snapshot>>, file: PathBuf, stop: Can
     while said.changed().await.is_ok() {
         let kept = Kept::from(&**said.borrow_and_update());
         if kept != last {
-            let text = serde_json::to_vec(&kept).expect("numbers and texts always encode");
+            let text = serde_json::to_vec(&kept).expect("snapshots serialize to JSON");
             store(&file, text).await;
             last = kept;
         }
@@ -63,7 +63,7 @@ fn read(file: &Path) -> Snapshot {
     match serde_json::from_slice::<Kept>(&text) {
         Ok(kept) => kept.into(),
         Err(error) => {
-            tracing::warn!(?file, %error, "it cannot be used; the coordinator has to answer first");
+            tracing::warn!(?file, %error, "ignoring an invalid cache file; waiting for the coordinator");
             Snapshot::default()
         }
     }
@@ -80,7 +80,7 @@ pub(crate) async fn store(file: &Path, text: Vec<u8>) {
         std::fs::rename(new, old)
     };
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-        tracing::warn!(?file, %error, "it cannot be written");
+        tracing::warn!(?file, %error, "cannot write the state file");
     }
 }
 

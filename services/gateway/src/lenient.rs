@@ -2,6 +2,7 @@
 //!
 //! The types themselves refuse them, so that a user is told of a mistake.
 
+use chassis::extract::decode_json;
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
@@ -11,9 +12,10 @@ use serde_json::{Error, Value};
 /// it.
 const STRICT: &str = "RouteMatch";
 
-/// See the module.
-pub(crate) fn read<T: for<'a> Deserialize<'a>>(text: &[u8]) -> Result<T, Error> {
-    T::deserialize(Lenient(serde_json::from_slice(text)?))
+/// Decodes a stored document, ignoring unknown fields. The error names the invalid field.
+pub(crate) fn read<T: for<'a> Deserialize<'a>>(text: &[u8]) -> Result<T, String> {
+    let json = decode_json(text).map_err(|problem| problem.details().detail.clone())?;
+    serde_path_to_error::deserialize(Lenient(json)).map_err(|error| error.to_string())
 }
 
 struct Lenient(Value);
@@ -116,7 +118,7 @@ mod tests {
         let route: RouteSpec = read(newer.as_bytes()).unwrap();
         assert_eq!(route, serde_json::from_str(FULL).unwrap());
         let conditions = FULL.replace(r#""host":"a""#, r#""host":"a","query":"b""#);
-        let error = read::<RouteSpec>(conditions.as_bytes()).unwrap_err().to_string();
+        let error = read::<RouteSpec>(conditions.as_bytes()).unwrap_err();
         assert!(error.contains("unknown field `query`"), "{error}");
     }
 }

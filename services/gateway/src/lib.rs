@@ -24,6 +24,7 @@ mod gateway;
 mod handlers;
 mod later;
 
+mod cause;
 mod compress;
 mod cors;
 mod grpc;
@@ -65,4 +66,4 @@ mod upstream;
 mod metrics;
 
 pub use config::{AccessLog, Breaker, Callbacks, Config, Endpoints, Pool, RetryBudget};
-pub use start::start;
+pub use start::{run, start};

@@ -86,9 +86,9 @@ fn tell(missing: &mut BTreeSet<Authority>, answers: &[(Answer, Authority)]) -> u
     for (answer, name) in answers {
         match answer {
             Err(error) if missing.insert(name.clone()) => {
-                tracing::warn!(name, %error, "a name is not found; its known addresses stay");
+                tracing::warn!(name, %error, "DNS lookup failed; keeping the last known addresses");
             }
-            Ok(_) if missing.remove(name) => tracing::info!(name, "a name is found again"),
+            Ok(_) if missing.remove(name) => tracing::info!(name, "DNS lookup succeeded again"),
             _ => continue,
         }
         said += 1;

@@ -54,17 +54,17 @@ pub(crate) struct Tasks {
 /// Why there is no connection. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CheckoutError {
-    #[error("all {max} connections are in use and {waiting} requests wait already")]
+    #[error("connection pool exhausted: {max} connections in use, {waiting} requests waiting")]
     Busy { max: usize, waiting: usize },
-    #[error("no connection within {0:?}")]
+    #[error("connect timed out after {0:?}")]
     ConnectTimeout(Duration),
-    #[error("cannot connect")]
+    #[error("connect failed")]
     Connect(#[source] io::Error),
-    #[error("there is no agreement on TLS")]
+    #[error("TLS handshake failed")]
     Tls(#[source] io::Error),
-    #[error("the endpoint does not speak the protocol that is configured for it")]
+    #[error("the endpoint does not support the configured protocol")]
     Handshake(#[source] hyper::Error),
-    #[error("the endpoint closed the connection instead of speaking HTTP/2")]
+    #[error("the endpoint closed the connection during the HTTP/2 handshake")]
     NotHttp2,
 }
 

@@ -13,7 +13,9 @@ pub(crate) struct Proxies(Vec<IpNet>);
 
 /// A network or address that is none.
 #[derive(Debug, thiserror::Error)]
-#[error("trusted_proxies: `{0}` is not an address or a network; write 10.0.0.7 or 10.0.0.0/8")]
+#[error(
+    "trusted_proxies: invalid entry `{0}`; use an IP address such as 10.0.0.7 or a CIDR range such as 10.0.0.0/8"
+)]
 pub(crate) struct InvalidNetwork(String);
 
 impl Proxies {

@@ -23,7 +23,7 @@ pub(crate) fn nothing_at(gateway: &Gateway, path: &str) -> Problem {
         return not_yet_known(&format!("a route for {path}"));
     }
     let detail = format!(
-        "nothing is routed at {path}; use /coordinator/…, /broker/…, /replica/…, or add a \
+        "no route matches {path}; use /coordinator/…, /broker/… or /replica/…, or add a \
          route with PUT /v1/routes/{{name}}"
     );
     Problem::new(Code::RouteNotFound, detail)
@@ -31,8 +31,8 @@ pub(crate) fn nothing_at(gateway: &Gateway, path: &str) -> Problem {
 
 fn not_yet_known(what: &str) -> Problem {
     let detail = format!(
-        "the coordinator has not answered this gateway yet, so nobody knows whether there is \
-         {what}; repeat shortly"
+        "cannot look up {what}: the gateway has not yet loaded its state from the coordinator; \
+         retry shortly, or see GET /v1/routes for the cause"
     );
     Problem::new(Code::Unavailable, detail)
 }
@@ -41,19 +41,19 @@ pub(crate) fn refuse_loop(gateway: &Gateway, head: &Parts) -> Result<(), Problem
     if !gateway.shared.us.is_in(&head.headers) {
         return Ok(());
     }
-    let detail = "this request has come back to the gateway that passed it on: a route or an \
-                  endpoint leads to the gateway itself; correct it";
+    let detail = "routing loop detected: a route or an endpoint points to this gateway; change its \
+                  target";
     Err(Problem::new(Code::BadGateway, detail))
 }
 
 /// An endpoint that was reached, and with which the gateway cannot talk. To repeat this changes nothing.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "`{service}` and this gateway do not agree on {on}, nothing was sent; GET /v1/upstreams says why"
+    "cannot connect to `{service}` ({}); nothing was sent, see GET /v1/upstreams for details",
+    .source.public_cause()
 )]
 struct NoAgreement {
     service: String,
-    on: &'static str,
     #[source]
     source: AttemptError,
 }
@@ -88,20 +88,18 @@ fn no_endpoint(gateway: &Gateway, service: &str, error: &CallError) -> Problem {
         return Problem::from_error(Code::NoEndpoint, error);
     };
     let detail = format!(
-        "the name under `dns` of the route `{route}` has no address; correct it, or add it where \
-         this gateway looks names up"
+        "the `dns` name of route `{route}` does not resolve to any address; check the name and the \
+         DNS records"
     );
     Problem::new(Code::NoEndpoint, detail)
 }
 
 fn unreachable(service: String, source: AttemptError) -> Problem {
-    let on = match &source {
-        AttemptError::Checkout { source: CheckoutError::Tls(_), .. } => "TLS",
-        AttemptError::Checkout { source: CheckoutError::Handshake(_), .. } => "a protocol",
-        _ => {
-            let error = CallError::Unreachable { service, source };
-            return Problem::from_error(Code::Unreachable, &error);
-        }
-    };
-    Problem::from_error(Code::Unreachable, &NoAgreement { service, on, source })
+    match &source {
+        AttemptError::Checkout {
+            source: CheckoutError::Tls(_) | CheckoutError::Handshake(_),
+            ..
+        } => Problem::from_error(Code::Unreachable, &NoAgreement { service, source }),
+        _ => Problem::from_error(Code::Unreachable, &CallError::Unreachable { service, source }),
+    }
 }

@@ -11,10 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::Name;
+use chassis::extract::MergePatch;
+use chassis::problem::{Problem, chain};
 use client::Outcome;
-use client::etcd::{DeleteRequest, Etcd, Mirror, PutRequest, Snapshot};
+use client::etcd::{Compare, DeleteRequest, Etcd, Mirror, PutRequest, Snapshot, TxnOp, TxnRequest};
+use http::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use telemetry::metrics::Gauge;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -26,6 +30,8 @@ use crate::lenient;
 const VISIBLE_WITHIN: Duration = Duration::from_secs(2);
 /// How long a first reader waits for the coordinator's first answer.
 const FIRST_WITHIN: Duration = Duration::from_secs(2);
+/// Compare-and-swap attempts of one patch. Each lost attempt means that another write succeeded.
+const PATCH_ATTEMPTS: usize = 100;
 /// Most documents of one kind.
 pub(crate) const MAX_DOCUMENTS: usize = 10_000;
 
@@ -65,18 +71,26 @@ impl<T> Clone for Registry<T> {
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     #[error(
-        "methods and routes are kept in the coordinator, and this gateway has none: set \
-         coordinator.endpoints (QUARTET_COORDINATOR__ENDPOINTS) and start it again"
+        "routes and methods are stored in the coordinator, but none is configured; set \
+         coordinator.endpoints and restart the gateway (routes can also be defined in routes_file)"
     )]
     NoCoordinator,
-    #[error("the coordinator cannot be reached, nothing was changed; repeat shortly")]
-    Unreachable(#[source] client::Error),
-    #[error("the coordinator has not answered yet; repeat shortly")]
+    #[error("cannot reach the coordinator, so nothing was changed: {}", chain(.0))]
+    Unreachable(client::Error),
+    #[error("the coordinator rejected the gateway's request{}: {}", credentials_hint(.0), chain(.0))]
+    Rejected(client::Error),
+    #[error("the gateway has not yet loaded its state from the coordinator; retry shortly")]
     NotYetKnown,
-    #[error("the coordinator may or may not have stored this; repeat it")]
-    Indeterminate(#[source] client::Error),
-    #[error("there are {MAX_DOCUMENTS} of these already; delete some first")]
+    #[error("the coordinator may or may not have stored the change; retry it: {}", chain(.0))]
+    Indeterminate(client::Error),
+    #[error("the limit of {MAX_DOCUMENTS} routes or methods is reached; delete unused ones first")]
     TooMany,
+    #[error("the stored definition is invalid ({0}); replace it with PUT")]
+    Undecodable(String),
+    #[error("too many concurrent updates, so nothing was changed; retry the request")]
+    Contended,
+    #[error(transparent)]
+    Patch(Problem),
     #[error("{0}")]
     Invalid(String),
 }
@@ -145,15 +159,23 @@ impl<T: Document> Registry<T> {
     ///
     /// When it has not, and nobody can say whether there are any.
     pub(crate) async fn known(&self) -> Result<Arc<Documents<T>>, RegistryError> {
-        if self.etcd.is_none() {
-            return Ok(self.now());
-        }
+        let Some(etcd) = &self.etcd else { return Ok(self.now()) };
         let mut documents = self.documents.clone();
         let known = documents.wait_for(|documents| documents.revision > 0);
-        match tokio::time::timeout(FIRST_WITHIN, known).await {
-            Ok(Ok(known)) => Ok(known.clone()),
-            _ => Err(RegistryError::NotYetKnown),
-        }
+        // The mirror only logs its failures, so a direct read finds the cause to report.
+        let mut cause = None;
+        let probe = async {
+            cause = Box::pin(etcd.get(self.prefix.as_bytes())).await.err();
+            std::future::pending().await
+        };
+        let known = tokio::select! {
+            biased;
+            known = tokio::time::timeout(FIRST_WITHIN, known) => {
+                known.ok().and_then(|known| Some(known.ok()?.clone()))
+            }
+            never = probe => never,
+        };
+        known.ok_or_else(|| cause.map_or(RegistryError::NotYetKnown, not_applied))
     }
 
     /// Stores a document. It is durable, and visible here, when this returns.
@@ -169,11 +191,43 @@ impl<T: Document> Registry<T> {
         if !existed && MAX_DOCUMENTS <= known.entries.len() {
             return Err(RegistryError::TooMany);
         }
-        let text = serde_json::to_vec(document).expect("names, texts and numbers always encode");
+        let text = serde_json::to_vec(document).expect("documents serialize to JSON");
         let request = PutRequest::new(self.key(name), text);
         let header = etcd.put(&request).await.map_err(failed)?;
         self.visible(header.revision).await;
         Ok(if existed { Written::Replaced } else { Written::Created })
+    }
+
+    /// Applies a merge patch atomically and returns the result, or `None` if the document does not
+    /// exist. If another writer gets in between, the patch is applied again to its version.
+    ///
+    /// # Errors
+    ///
+    /// See [`RegistryError`].
+    pub(crate) async fn patch(
+        &self,
+        name: &Name,
+        patch: &MergePatch,
+    ) -> Result<Option<T>, RegistryError> {
+        let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
+        let key = self.key(name);
+        for _ in 0..PATCH_ATTEMPTS {
+            let Some(stored) = etcd.get(key.as_bytes()).await.map_err(not_applied)? else {
+                return Ok(None);
+            };
+            let (document, json) = patched(&stored.value, patch)?;
+            let request = TxnRequest {
+                compare: vec![Compare::unchanged(key.as_str(), stored.mod_revision)],
+                success: vec![TxnOp::Put(PutRequest::new(key.as_str(), json.to_string()))],
+                failure: Vec::new(),
+            };
+            let reply = etcd.txn(&request).await.map_err(failed)?;
+            if reply.succeeded {
+                self.visible(reply.header.revision).await;
+                return Ok(Some(document));
+            }
+        }
+        Err(RegistryError::Contended)
     }
 
     /// Deletes a document. `false`: there was none.
@@ -202,15 +256,46 @@ impl<T: Document> Registry<T> {
         let mut documents = self.documents.clone();
         let seen = documents.wait_for(|documents| revision <= documents.revision);
         if tokio::time::timeout(VISIBLE_WITHIN, seen).await.is_err() {
-            tracing::warn!(revision, "a change was stored but is not visible here yet");
+            tracing::warn!(
+                revision,
+                "the coordinator stored a change, but its watch event has not arrived"
+            );
         }
     }
 }
 
+/// Returns the patched document and the JSON to store. The JSON is patched separately so that it
+/// keeps the fields that a newer version has written.
+fn patched<T: Document>(stored: &[u8], patch: &MergePatch) -> Result<(T, Value), RegistryError> {
+    let current: T = lenient::read(stored).map_err(RegistryError::Undecodable)?;
+    let document: T = patch.apply(&current).map_err(RegistryError::Patch)?;
+    document.check_new().map_err(RegistryError::Invalid)?;
+    let json: Value = lenient::read(stored).map_err(RegistryError::Undecodable)?;
+    Ok((document, patch.apply(&json).map_err(RegistryError::Patch)?))
+}
+
+/// Classifies a failed write.
 fn failed(error: client::Error) -> RegistryError {
     match error.outcome {
-        Outcome::NotDone => RegistryError::Unreachable(error),
+        Outcome::NotDone => not_applied(error),
         Outcome::Unknown => RegistryError::Indeterminate(error),
+    }
+}
+
+/// Classifies a failed read, or a write that certainly had no effect.
+fn not_applied(error: client::Error) -> RegistryError {
+    match error.status {
+        Some(_) => RegistryError::Rejected(error),
+        None => RegistryError::Unreachable(error),
+    }
+}
+
+fn credentials_hint(error: &client::Error) -> &'static str {
+    match error.status {
+        Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+            " (check the gateway's coordinator.token_file or coordinator.user)"
+        }
+        _ => "",
     }
 }
 
@@ -254,7 +339,7 @@ fn read<T: Document>(
             }
             Some(Err(fault)) => {
                 let has_old = known.entries.contains_key(&*name);
-                tracing::error!(%name, fault, has_old, "a document under {prefix} has no effect");
+                tracing::error!(prefix, %name, error = fault, keeps_previous = has_old, "ignoring an invalid definition");
                 Some(fault)
             }
             None => known.refused.get(&*name).cloned(),
@@ -268,7 +353,7 @@ fn read<T: Document>(
 
 fn document<T: Document>(name: &str, text: &[u8]) -> Result<T, String> {
     name.parse::<Name>().map_err(|error| error.to_string())?;
-    let document: T = lenient::read(text).map_err(|error| error.to_string())?;
+    let document: T = lenient::read(text)?;
     document.check()?;
     Ok(document)
 }

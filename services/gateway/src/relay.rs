@@ -74,8 +74,8 @@ impl Relay {
 
     fn fail(&mut self, error: &BoxError) {
         let Some(mut exchange) = self.exchange.take() else { return };
-        let reason = format!("the response was cut off: {error}");
-        tracing::warn!(endpoint = %exchange.endpoint.key.address.authority, %error, "response cut off");
+        let reason = format!("the response was truncated: {error}");
+        tracing::warn!(endpoint = %exchange.endpoint.key.address.authority, %error, "upstream response was truncated");
         exchange.endpoint.value.failed(reason);
         exchange.span.fail("response_cut_off");
         exchange.span.end();

@@ -18,23 +18,30 @@ use crate::target::{TargetError, normal, unambiguous};
 /// Why a route cannot be stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidRoute {
-    #[error("name exactly one of `service`, `endpoints`, `dns` and `redirect`")]
+    #[error("a route needs exactly one of `service`, `endpoints`, `dns` and `redirect`")]
     OneTarget,
-    #[error("at most {MAX_ENDPOINTS} endpoints; register them as a service instead")]
+    #[error(
+        "endpoints: at most {MAX_ENDPOINTS} are allowed; register more as instances of a service"
+    )]
     TooManyEndpoints,
     #[error(transparent)]
     Endpoint(#[from] InvalidEndpoint),
-    #[error("match needs a `host` or a `path_prefix`, else the route would take everything")]
+    #[error("match needs a `host` or a `path_prefix`; use the prefix `/` to match all requests")]
     MatchesAll,
-    #[error("`host` must be a host name; in `match` without a port, or `*.` and one")]
+    #[error("match.host must be a host name without a port, optionally starting with `*.`")]
     Host,
-    #[error("`path_prefix` must begin with `/` and have no query")]
-    Path,
-    #[error("`path_prefix`: {0}")]
-    AmbiguousPath(#[from] TargetError),
+    #[error("{field} must be `host` or `host:port`")]
+    Authority { field: &'static str },
     #[error(
-        "match.path_prefix: `{0}` belongs to the gateway; choose another one, or give the route a \
-         `host` of its own"
+        "{field} must start with `/`, have at most {MAX_PATH_BYTES} bytes, and contain only visible \
+         ASCII characters other than `?`, `#` and `{{`"
+    )]
+    Path { field: &'static str },
+    #[error("{field}: {cause}")]
+    AmbiguousPath { field: &'static str, cause: TargetError },
+    #[error(
+        "match.path_prefix: `{0}` is reserved by the gateway; choose another prefix, or set \
+         match.host to an exact host name"
     )]
     Reserved(&'static str),
     #[error("`{field}` has no effect {why}")]
@@ -43,33 +50,34 @@ pub(crate) enum InvalidRoute {
     Timeout { field: &'static str },
     #[error("policy.retries must be 0 to {MAX_RETRIES}")]
     Retries,
-    #[error("{field}: `{name}` is not the name of a header field")]
+    #[error("{field}: `{name}` is not a valid header name")]
     FieldName { field: &'static str, name: String },
-    #[error("{field}: the value of `{name}` cannot stand in a header")]
+    #[error("{field}: the value of `{name}` is not a valid header value")]
     FieldValue { field: &'static str, name: String },
-    #[error("{field}: `{name}` belongs to the connection and cannot be changed")]
+    #[error("{field}: the gateway manages the `{name}` header, so a route cannot change it")]
     FieldOfConnection { field: &'static str, name: String },
-    #[error("{field}: at most {MAX_FIELDS} header fields")]
+    #[error("{field}: at most {MAX_FIELDS} headers are allowed")]
     TooManyFields { field: &'static str },
-    #[error("rewrite.path_prefix and strip_prefix contradict each other; leave one out")]
+    #[error("rewrite.path_prefix and strip_prefix are mutually exclusive; remove one")]
     TwoPrefixes,
-    #[error("redirect needs a `scheme`, `host` or `path_prefix`, else it leads back here")]
+    #[error("redirect needs a `scheme`, `host` or `path_prefix`; otherwise it would loop")]
     Circle,
     #[error("redirect.{0}")]
     Redirect(&'static str),
-    #[error("cors.origins must be one or more like https://shop.example, or `*`")]
-    Origins,
     #[error(
-        "cors.credentials needs origins by name: with `*` every page could use a user's cookies"
+        "cors.origins must list at least one origin, each `*` or a URL without a path, such as \
+         https://shop.example"
     )]
+    Origins,
+    #[error("cors.credentials cannot be combined with the origin `*`; list the origins explicitly")]
     Credentials,
     #[error(
-        "policy.rate_limit: `requests`, `burst` and `per_seconds` must be at least 1, the last at most 86400"
+        "policy.rate_limit: `requests` and `burst` must be at least 1, and `per_seconds` 1 to 86400"
     )]
     Rate,
     #[error(
-        "policy.breaker needs `endpoints` or `dns`: the endpoints of a service are shared by its routes, \
-         and the gateway's settings have their breakers, under [breaker]"
+        "policy.breaker requires `endpoints` or `dns`; configure the breakers of named services in \
+         the gateway's [breaker] settings"
     )]
     SharedBreaker,
     #[error("policy.breaker.{field} must be {least} to {most}")]
@@ -97,9 +105,9 @@ impl Document for RouteSpec {
 /// Refuses what a route would be taken with and not do. Only of new ones: others may have been stored so, and
 /// serve.
 pub(crate) fn has_effect(spec: &RouteSpec) -> Result<(), InvalidRoute> {
-    const SHARED: &str = "without `endpoints` or `dns`: the endpoints of a service are shared by its routes, \
-                          and say this in the `meta` that they register with";
-    const REDIRECT: &str = "with `redirect`: such requests reach no service";
+    const SHARED: &str = "without `endpoints` or `dns`; for a named service, set it under [upstreams] or \
+                          in the `meta` of each registered instance";
+    const REDIRECT: &str = "with `redirect`, because redirected requests are not proxied";
     let (policy, breaker) = (&spec.policy, spec.policy.breaker.unwrap_or_default());
     let has_own = !spec.endpoints.is_empty() || spec.dns.is_some();
     let is_redirect = spec.redirect.is_some();
@@ -155,7 +163,7 @@ pub(crate) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
         path_prefix(prefix, own_host(&spec.matches).is_some())?;
     }
     fields("match.headers", &spec.matches.headers)?;
-    spec.health_path.as_deref().map_or(Ok(()), path)?;
+    spec.health_path.as_deref().map_or(Ok(()), |text| path("health_path", text))?;
     spec.rewrite.as_ref().map_or(Ok(()), |rewrite| check_rewrite(rewrite, spec.strip_prefix))?;
     spec.redirect.as_ref().map_or(Ok(()), check_redirect)?;
     spec.cors.as_ref().map_or(Ok(()), check_cors)?;
@@ -228,9 +236,9 @@ fn check_rewrite(rewrite: &Rewrite, strip_prefix: bool) -> Result<(), InvalidRou
         if strip_prefix {
             return Err(InvalidRoute::TwoPrefixes);
         }
-        path(prefix)?;
+        path("rewrite.path_prefix", prefix)?;
     }
-    rewrite.host.as_deref().map_or(Ok(()), authority)?;
+    rewrite.host.as_deref().map_or(Ok(()), |text| authority("rewrite.host", text))?;
     changes("rewrite.request_headers", &rewrite.request_headers)?;
     changes("rewrite.response_headers", &rewrite.response_headers)
 }
@@ -246,8 +254,8 @@ fn check_redirect(redirect: &Redirect) -> Result<(), InvalidRoute> {
     if !matches!(status, None | Some(301..=303 | 307 | 308)) {
         return Err(InvalidRoute::Redirect("status must be 301, 302, 303, 307 or 308"));
     }
-    host.as_deref().map_or(Ok(()), authority)?;
-    path_prefix.as_deref().map_or(Ok(()), path)
+    host.as_deref().map_or(Ok(()), |text| authority("redirect.host", text))?;
+    path_prefix.as_deref().map_or(Ok(()), |text| path("redirect.path_prefix", text))
 }
 
 fn check_cors(cors: &Cors) -> Result<(), InvalidRoute> {
@@ -273,9 +281,13 @@ fn check_cors(cors: &Cors) -> Result<(), InvalidRoute> {
 }
 
 /// A host with or without a port.
-fn authority(text: &str) -> Result<(), InvalidRoute> {
+fn authority(field: &'static str, text: &str) -> Result<(), InvalidRoute> {
     let parsed = text.parse::<http::uri::Authority>();
-    if parsed.is_ok() && !text.contains('@') { Ok(()) } else { Err(InvalidRoute::Host) }
+    if parsed.is_ok() && !text.contains('@') {
+        Ok(())
+    } else {
+        Err(InvalidRoute::Authority { field })
+    }
 }
 
 fn changes(field: &'static str, changes: &HeaderChanges) -> Result<(), InvalidRoute> {
@@ -321,22 +333,23 @@ fn host(host: &str) -> Result<(), InvalidRoute> {
 }
 
 fn path_prefix(prefix: &str, has_own_host: bool) -> Result<(), InvalidRoute> {
-    path(prefix)?;
-    let prefix = normal(prefix)?;
+    let field = "match.path_prefix";
+    path(field, prefix)?;
+    let prefix = normal(prefix).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;
     match RESERVED.iter().find(|reserved| is_below(&prefix, reserved)) {
         Some(reserved) if !has_own_host => Err(InvalidRoute::Reserved(reserved)),
         _ => Ok(()),
     }
 }
 
-fn path(path: &str) -> Result<(), InvalidRoute> {
+fn path(field: &'static str, path: &str) -> Result<(), InvalidRoute> {
     let plain = path.bytes().all(|c| c.is_ascii_graphic()) && !path.contains(['?', '#', '{']);
     if !path.starts_with('/') || path.len() > MAX_PATH_BYTES || !plain {
-        return Err(InvalidRoute::Path);
+        return Err(InvalidRoute::Path { field });
     }
-    unambiguous(path)?;
+    unambiguous(path).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;
     if path.split('/').any(|segment| matches!(segment, "." | "..")) {
-        return Err(InvalidRoute::AmbiguousPath(TargetError::DotSegment));
+        return Err(InvalidRoute::AmbiguousPath { field, cause: TargetError::DotSegment });
     }
     Ok(())
 }
@@ -404,6 +417,22 @@ mod tests {
             r#"{"match":{"host":"a"},"service":"s","policy":{"mirror":{"service":"t","percent":101}}}"#,
         ] {
             assert!(check_json(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn invalid_path_or_host_error_names_its_field() {
+        for (rest, field) in [
+            (r#""dns":"s:1","health_path":"healthz""#, "health_path "),
+            (r#""dns":"s""#, "dns: "),
+            (r#""endpoints":["s:1"]"#, "endpoints: "),
+            (r#""service":"s","rewrite":{"path_prefix":"/a//b"}"#, "rewrite.path_prefix: "),
+            (r#""service":"s","rewrite":{"host":"a b"}"#, "rewrite.host "),
+            (r#""redirect":{"path_prefix":"new"}"#, "redirect.path_prefix "),
+            (r#""redirect":{"host":"a@b"}"#, "redirect.host "),
+        ] {
+            let error = check_json(&format!(r#"{{"match":{{"host":"a"}},{rest}}}"#)).unwrap_err();
+            assert!(error.to_string().starts_with(field), "{rest}: {error}");
         }
     }
 

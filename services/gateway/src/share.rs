@@ -144,7 +144,7 @@ pub(crate) async fn tell(
         if last.unwrap_or_default() != wants
             && let Err(error) = say(&etcd, &node, &wants).await
         {
-            tracing::debug!(%error, "the other gateways do not know yet what is wanted here");
+            tracing::debug!(%error, "cannot publish the demand for shared rate limits");
         }
     }
 }
@@ -153,7 +153,7 @@ pub(crate) async fn tell(
 async fn say(etcd: &Etcd, node: &str, wants: &Wants) -> Result<(), Error> {
     let registration = format!("{SERVICE_PREFIX}{}/{node}", Config::SERVICE);
     let Some(registration) = etcd.get(registration.as_bytes()).await? else { return Ok(()) };
-    let text = serde_json::to_vec(wants).expect("names and numbers always encode");
+    let text = serde_json::to_vec(wants).expect("demand figures serialize to JSON");
     etcd.put(&PutRequest::new(key(node), text).lease(registration.lease)).await.map(|_| ())
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,12 @@ use crate::rpc::schema::Schemas;
 use crate::share::{self, Shares};
 use crate::table::SERVICES;
 use crate::upstream::{Parts, Upstreams};
+
+/// Runs `quartet-gateway` with the arguments and environment of this process.
+#[must_use]
+pub fn run() -> ExitCode {
+    chassis::run(start)
+}
 
 /// Starts the gateway. It serves at once: what it does not know yet it answers with 503, and
 /// learns from the coordinator as soon as that answers.
@@ -113,6 +120,17 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     })
 }
 
+/// Validates every file that [`start`] opens, for `check-config`.
+pub(crate) fn check_files(config: &Config) -> Result<(), StartError> {
+    trust("pool.ca_file", &config.pool.ca_file)?;
+    AccessLog::check(&config.access_log)?;
+    if !config.routes_file.is_empty() {
+        open_routes_file(&config.routes_file)?;
+    }
+    trust("callbacks.ca_file", &config.callbacks.ca_file)?;
+    chassis::bearer("service_token_file", &config.service_token_file).map(drop)
+}
+
 /// Follows these keys of the coordinator, if there is one.
 fn mirror(etcd: Option<&Etcd>, prefix: &'static str, context: &Context<Config>) -> Option<Mirror> {
     let (directory, tasks) = (&context.config.base.data_dir, &context.tasks);
@@ -124,7 +142,7 @@ fn documents(
     etcd: Option<&Etcd>,
     context: &Context<Config>,
 ) -> (Registry<MethodSpec>, Registry<RouteSpec>) {
-    let help = "Documents in the coordinator that cannot be used; older ones may still count";
+    let help = "Routes or methods in the coordinator that this gateway rejected as invalid";
     let refused = context.metrics.gauges("gateway_documents_refused", help, &["kind"]);
     let from = |prefix| (etcd.cloned(), mirror(etcd, prefix, context));
     let (tasks, stop) = (&context.tasks, &context.stop);
@@ -141,7 +159,8 @@ fn documents(
 fn discover(mirror: &Mirror, context: &Context<Config>) -> watch::Receiver<Arc<Services>> {
     let (tasks, stop) = (&context.tasks, context.stop.clone());
     let discovery = Discovery::of(mirror, tasks, stop.clone());
-    let check = context.health.check("coordinator", "the coordinator has not answered yet");
+    let check =
+        context.health.check("coordinator", "waiting for the first response from the coordinator");
     let services = discovery.watch();
     tasks.spawn(async move {
         if stop.run_until_cancelled(discovery.ready()).await.is_some() {
@@ -214,6 +233,11 @@ fn trust(key: &'static str, file: &str) -> Result<Trust, StartError> {
     Trust::with_file(Path::new(file)).map_err(|error| StartError::with_source(key, error))
 }
 
+fn open_routes_file(name: &str) -> Result<(RoutesFile, Known), StartError> {
+    RoutesFile::open(Path::new(name))
+        .map_err(|error| StartError::with_source(format!("routes_file: `{name}`"), error))
+}
+
 /// What the file of this name says, now and later.
 fn follow(
     name: &str,
@@ -222,10 +246,9 @@ fn follow(
     if name.is_empty() {
         return Ok(watch::channel(Arc::default()).1);
     }
-    let (file, known) = RoutesFile::open(Path::new(name))
-        .map_err(|error| StartError::with_source(format!("routes_file: `{name}`"), error))?;
+    let (file, known) = open_routes_file(name)?;
     let (publish, known) = watch::channel(Arc::new(known));
-    let help = "Whether the routes file could be read and used when it changed last";
+    let help = "1 if the last load of the routes file succeeded, otherwise 0";
     let valid = context.metrics.gauge("gateway_routes_file_valid", help);
     let stop = context.stop.clone();
     context.tasks.spawn(async move {

@@ -14,21 +14,23 @@ use http::{Uri, Version};
 /// Why a request is refused before it is routed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TargetError {
-    #[error("the request has no Host header; HTTP/1.1 needs exactly one")]
+    #[error("the request has no Host header; HTTP/1.1 requires exactly one")]
     HostMissing,
     #[error("the request has {count} Host headers; send exactly one")]
     HostRepeated { count: usize },
-    #[error("the Host header is not `host` or `host:port`; correct it")]
+    #[error("invalid Host header; use `host` or `host:port`")]
     HostInvalid,
-    #[error("the Host header contradicts the request's target; send the same host in both")]
+    #[error(
+        "the Host header differs from the :authority pseudo-header; send the same host in both"
+    )]
     HostContradicts,
     #[error(
-        "the header name `{name}` has an underscore, which servers confuse with a dash; rename it"
+        "the header name `{name}` contains an underscore, which some servers treat as a dash; use dashes"
     )]
     Underscore { name: String },
-    #[error("the path has a `.` or `..` segment; send the path that it stands for")]
+    #[error("the path contains a `.` or `..` segment; send the normalized path")]
     DotSegment,
-    #[error("the path has {what}, which servers resolve differently; send a plain path")]
+    #[error("the path contains {what}, which servers interpret inconsistently; remove it")]
     Ambiguous { what: &'static str },
 }
 
@@ -139,11 +141,11 @@ pub(crate) fn normal(path: &str) -> Result<Cow<'_, str>, TargetError> {
     for part in escapes.split('%') {
         let code = part.get(..2).filter(|code| code.bytes().all(|c| c.is_ascii_hexdigit()));
         let byte = code.and_then(|code| u8::from_str_radix(code, 16).ok());
-        match byte.ok_or(TargetError::Ambiguous { what: "a `%` that begins no escape" })? {
+        match byte.ok_or(TargetError::Ambiguous { what: "an invalid percent-encoding" })? {
             byte @ (b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~') => {
                 normal.push(char::from(byte));
             }
-            byte => write!(normal, "%{byte:02X}").expect("a string takes everything"),
+            byte => write!(normal, "%{byte:02X}").expect("writing to a string cannot fail"),
         }
         normal.push_str(&part[2..]);
     }

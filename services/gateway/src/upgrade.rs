@@ -67,7 +67,7 @@ async fn tunnel(
     let (client, upstream) = match tokio::try_join!(client, upstream) {
         Ok(ends) => ends,
         Err(error) => {
-            tracing::debug!(%error, "the upgrade was not completed");
+            tracing::debug!(%error, "protocol upgrade failed");
             return;
         }
     };
@@ -82,7 +82,7 @@ async fn tunnel(
     };
     tokio::select! {
         () = both => (),
-        () = silence(&moved, idle) => tracing::debug!("an idle tunnel was closed"),
+        () = silence(&moved, idle) => tracing::debug!("closed an idle tunnel"),
     }
 }
 

@@ -5,7 +5,7 @@ use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use axum::routing::get;
-use chassis::extract::{Json, Path};
+use chassis::extract::{Json, MergePatch, Path};
 use chassis::problem::Problem;
 use http::StatusCode;
 
@@ -16,11 +16,20 @@ use crate::rpc::builtin::Builtin;
 pub(super) fn router() -> Router<super::State> {
     Router::new()
         .route(api::gateway::METHODS, get(list))
-        .route(api::gateway::METHOD, get(get_one).put(put).delete(delete))
+        .route(api::gateway::METHOD, get(get_one).put(put).patch(patch).delete(delete))
 }
 
-/// Lists all methods, built-in ones first.
-#[utoipa::path(get, path = "/v1/methods", tag = "rpc", responses((status = 200, body = MethodList)))]
+/// List RPC methods
+///
+/// Returns the built-in methods, followed by the registered ones.
+#[utoipa::path(
+    get,
+    path = "/v1/methods",
+    tag = "rpc",
+    responses(
+        (status = 200, description = "All methods", body = MethodList),
+    )
+)]
 pub(super) async fn list(
     State(methods): State<Registry<MethodSpec>>,
 ) -> Result<Json<MethodList>, Problem> {
@@ -31,13 +40,18 @@ pub(super) async fn list(
     Ok(Json(MethodList { methods, refused: known.refused.clone() }))
 }
 
-/// Shows one method.
+/// Get an RPC method
 #[utoipa::path(
     get,
     path = "/v1/methods/{name}",
     tag = "rpc",
-    params(("name" = String, Path)),
-    responses((status = 200, body = MethodView), (status = 404, description = "method-not-found"))
+    params(
+        ("name" = String, Path, description = "Name of the method", example = "price"),
+    ),
+    responses(
+        (status = 200, description = "The method", body = MethodView),
+        (status = 404, description = "The method does not exist (`method-not-found`)"),
+    )
 )]
 pub(super) async fn get_one(
     State(methods): State<Registry<MethodSpec>>,
@@ -50,19 +64,28 @@ pub(super) async fn get_one(
     Ok(Json(registered(name.into(), spec)))
 }
 
-/// Registers a method, or replaces it. It is stored in the coordinator when this answers, and
-/// every gateway of that coordinator takes it up.
+/// Register or replace an RPC method
+///
+/// Stores the definition in the coordinator, from which every gateway loads it. Omitted fields take
+/// their defaults; use `PATCH` to change individual fields.
 #[utoipa::path(
     put,
     path = "/v1/methods/{name}",
     tag = "rpc",
-    params(("name" = String, Path)),
-    request_body = MethodSpec,
+    params(
+        ("name" = String, Path, description = "Name of the method", example = "price"),
+    ),
+    request_body(
+        content = MethodSpec,
+        description = "The complete definition of the method",
+        example = json!({"service": "pricing", "path": "/v1/price/{sku}", "http_method": "GET"})
+    ),
     responses(
-        (status = 201, description = "registered", body = MethodView),
-        (status = 200, description = "replaced", body = MethodView),
-        (status = 409, description = "the name belongs to a built-in method"),
-        (status = 503, description = "no coordinator is configured or reachable"),
+        (status = 201, description = "The method was registered", body = MethodView),
+        (status = 200, description = "The method was replaced", body = MethodView),
+        (status = 400, description = "The definition is invalid"),
+        (status = 409, description = "The name belongs to a built-in method"),
+        (status = 503, description = "No coordinator is configured or reachable"),
     )
 )]
 pub(super) async fn put(
@@ -75,15 +98,53 @@ pub(super) async fn put(
     Ok((status, Json(registered(name.into(), spec))))
 }
 
-/// Removes a registered method.
+/// Update an RPC method
+///
+/// Applies a JSON merge patch (RFC 7396) atomically. Fields that the patch omits keep their values.
+#[utoipa::path(
+    patch,
+    path = "/v1/methods/{name}",
+    tag = "rpc",
+    params(
+        ("name" = String, Path, description = "Name of the method", example = "price"),
+    ),
+    request_body(
+        content = Object,
+        content_type = "application/merge-patch+json",
+        description = "The fields of `MethodSpec` to change. `null` restores a field's default.",
+        example = json!({"timeout_ms": 2000})
+    ),
+    responses(
+        (status = 200, description = "The updated method", body = MethodView),
+        (status = 400, description = "The patched definition is invalid; nothing was changed"),
+        (status = 404, description = "The method does not exist (`method-not-found`)"),
+        (status = 409, description = "The name belongs to a built-in method"),
+        (status = 503, description = "No coordinator is configured or reachable"),
+    )
+)]
+pub(super) async fn patch(
+    State(methods): State<Registry<MethodSpec>>,
+    Path(name): Path<Name>,
+    patch: MergePatch,
+) -> Result<Json<MethodView>, Problem> {
+    refuse_built_in(&name)?;
+    let spec = methods.patch(&name, &patch).await?.ok_or_else(|| not_found(&name))?;
+    Ok(Json(registered(name.into(), spec)))
+}
+
+/// Delete an RPC method
 #[utoipa::path(
     delete,
     path = "/v1/methods/{name}",
     tag = "rpc",
-    params(("name" = String, Path)),
+    params(
+        ("name" = String, Path, description = "Name of the method", example = "price"),
+    ),
     responses(
-        (status = 204, description = "removed"),
-        (status = 404, description = "method-not-found"),
+        (status = 204, description = "The method was deleted"),
+        (status = 404, description = "The method does not exist (`method-not-found`)"),
+        (status = 409, description = "The name belongs to a built-in method"),
+        (status = 503, description = "No coordinator is configured or reachable"),
     )
 )]
 pub(super) async fn delete(
@@ -98,12 +159,12 @@ fn refuse_built_in(name: &Name) -> Result<(), Problem> {
     if Builtin::find(name.as_str()).is_none() {
         return Ok(());
     }
-    let detail = format!("`{name}` is built in and cannot be changed; choose another name");
+    let detail = format!("method `{name}` is built in and cannot be changed; choose another name");
     Err(Problem::new(Code::Conflict, detail))
 }
 
 fn not_found(name: &Name) -> Problem {
-    let detail = format!("method {name} not found; GET /v1/methods lists them");
+    let detail = format!("method {name} not found; list the methods with GET /v1/methods");
     Problem::new(Code::MethodNotFound, detail)
 }
 

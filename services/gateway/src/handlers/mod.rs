@@ -29,6 +29,7 @@ use tokio::sync::watch;
 use utoipa::OpenApi;
 
 use crate::availability::Availability;
+use crate::cause;
 use crate::edge::Edge;
 use crate::file::Known;
 use crate::gateway::Gateway;
@@ -147,10 +148,13 @@ async fn remove<T: Document>(
 
 impl From<RegistryError> for Problem {
     fn from(error: RegistryError) -> Self {
-        let code = match &error {
+        let code = match error {
+            RegistryError::Patch(problem) => return problem,
             RegistryError::NoCoordinator
             | RegistryError::Unreachable(_)
             | RegistryError::NotYetKnown => Code::Unavailable,
+            RegistryError::Rejected(ref error) => rejection_code(error),
+            RegistryError::Undecodable(_) | RegistryError::Contended => Code::Conflict,
             RegistryError::Indeterminate(_) => Code::Indeterminate,
             RegistryError::TooMany => Code::LimitReached,
             RegistryError::Invalid(_) => Code::InvalidRequest,
@@ -159,15 +163,30 @@ impl From<RegistryError> for Problem {
     }
 }
 
+/// The code under which an error response of the coordinator is relayed.
+fn rejection_code(error: &client::Error) -> Code {
+    match error.status {
+        // `coordinator.endpoints` is wrong; a 404 would read as "no such route".
+        Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) | None => Code::BadGateway,
+        Some(StatusCode::SERVICE_UNAVAILABLE) => Code::Unavailable,
+        Some(status) => error.known_code().unwrap_or_else(|| cause::code_of(status)),
+    }
+}
+
 /// The API's description.
 #[derive(OpenApi)]
 #[openapi(
     info(
         title = "quartet-gateway",
-        description = "One entry point to all services. Besides the paths listed here, \
-                       /coordinator/…, /broker/… and /replica/… pass requests on to a healthy \
-                       endpoint of that service, with the prefix removed, and user routes to \
-                       wherever they say. Bodies stream in both directions."
+        description = "API gateway and reverse proxy. Besides the operations listed here, it proxies \
+                       `/coordinator/…`, `/broker/…` and `/replica/…` to a healthy endpoint of that \
+                       service with the prefix removed, and all other paths according to the \
+                       configured routes. Request and response bodies are streamed."
+    ),
+    tags(
+        (name = "routes", description = "Reverse-proxy routes and their traffic policies"),
+        (name = "rpc", description = "Synchronous and asynchronous RPC calls, and method registration"),
+        (name = "upstreams", description = "Endpoint health, service discovery and availability"),
     ),
     paths(
         rpc::call,
@@ -175,10 +194,12 @@ impl From<RegistryError> for Problem {
         methods::list,
         methods::get_one,
         methods::put,
+        methods::patch,
         methods::delete,
         routes::list,
         routes::get_one,
         routes::put,
+        routes::patch,
         routes::delete,
         upstreams::upstreams,
         upstreams::services,

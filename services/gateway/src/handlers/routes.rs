@@ -7,7 +7,7 @@ use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use axum::routing::get;
-use chassis::extract::{Json, Path};
+use chassis::extract::{Json, MergePatch, Path};
 use chassis::problem::Problem;
 use http::StatusCode;
 
@@ -17,11 +17,20 @@ use crate::registry::Registry;
 pub(super) fn router() -> Router<super::State> {
     Router::new()
         .route(api::gateway::ROUTES, get(list))
-        .route(api::gateway::ROUTE, get(get_one).put(put).delete(delete))
+        .route(api::gateway::ROUTE, get(get_one).put(put).patch(patch).delete(delete))
 }
 
-/// Lists the user routes.
-#[utoipa::path(get, path = "/v1/routes", tag = "routes", responses((status = 200, body = RouteList)))]
+/// List routes
+///
+/// Returns the routes stored in the coordinator and those in this gateway's routes file.
+#[utoipa::path(
+    get,
+    path = "/v1/routes",
+    tag = "routes",
+    responses(
+        (status = 200, description = "All routes", body = RouteList),
+    )
+)]
 pub(super) async fn list(
     State(routes): State<Registry<RouteSpec>>,
     State(file): State<InFile>,
@@ -41,13 +50,18 @@ pub(super) async fn list(
     Ok(Json(RouteList { routes: by_name.into_values().collect(), refused }))
 }
 
-/// Shows one route.
+/// Get a route
 #[utoipa::path(
     get,
     path = "/v1/routes/{name}",
     tag = "routes",
-    params(("name" = String, Path)),
-    responses((status = 200, body = RouteView), (status = 404, description = "route-not-found"))
+    params(
+        ("name" = String, Path, description = "Name of the route", example = "shop"),
+    ),
+    responses(
+        (status = 200, description = "The route", body = RouteView),
+        (status = 404, description = "The route does not exist (`route-not-found`)"),
+    )
 )]
 pub(super) async fn get_one(
     State(routes): State<Registry<RouteSpec>>,
@@ -62,18 +76,32 @@ pub(super) async fn get_one(
     Ok(Json(RouteView { name: name.into(), source, spec }))
 }
 
-/// Adds a route, or replaces it. It takes effect without a restart and without cutting a request.
+/// Create or replace a route
+///
+/// Stores the route in the coordinator, from which every gateway loads it without interrupting
+/// requests. Omitted fields take their defaults; use `PATCH` to change individual fields.
 #[utoipa::path(
     put,
     path = "/v1/routes/{name}",
     tag = "routes",
-    params(("name" = String, Path)),
-    request_body = RouteSpec,
+    params(
+        ("name" = String, Path, description = "Name of the route", example = "shop"),
+    ),
+    request_body(
+        content = RouteSpec,
+        description = "The complete definition of the route",
+        example = json!({
+            "match": {"path_prefix": "/shop"},
+            "endpoints": ["http://127.0.0.1:9000"],
+            "strip_prefix": true
+        })
+    ),
     responses(
-        (status = 201, description = "added", body = RouteView),
-        (status = 200, description = "replaced", body = RouteView),
-        (status = 409, description = "it is in this gateway's routes file"),
-        (status = 503, description = "no coordinator is configured or reachable"),
+        (status = 201, description = "The route was created", body = RouteView),
+        (status = 200, description = "The route was replaced", body = RouteView),
+        (status = 400, description = "The definition is invalid"),
+        (status = 409, description = "The route is defined in this gateway's routes file"),
+        (status = 503, description = "No coordinator is configured or reachable"),
     )
 )]
 pub(super) async fn put(
@@ -88,16 +116,55 @@ pub(super) async fn put(
     Ok((status, Json(RouteView { name: name.into(), source, spec })))
 }
 
-/// Removes a route.
+/// Update a route
+///
+/// Applies a JSON merge patch (RFC 7396) atomically. Fields that the patch omits keep their values,
+/// objects are merged, and arrays are replaced.
+#[utoipa::path(
+    patch,
+    path = "/v1/routes/{name}",
+    tag = "routes",
+    params(
+        ("name" = String, Path, description = "Name of the route", example = "shop"),
+    ),
+    request_body(
+        content = Object,
+        content_type = "application/merge-patch+json",
+        description = "The fields of `RouteSpec` to change. `null` restores a field's default.",
+        example = json!({"policy": {"timeout_ms": 2000}})
+    ),
+    responses(
+        (status = 200, description = "The updated route", body = RouteView),
+        (status = 400, description = "The patched definition is invalid; nothing was changed"),
+        (status = 404, description = "The route does not exist (`route-not-found`)"),
+        (status = 409, description = "The route is defined in this gateway's routes file"),
+        (status = 503, description = "No coordinator is configured or reachable"),
+    )
+)]
+pub(super) async fn patch(
+    State(routes): State<Registry<RouteSpec>>,
+    State(file): State<InFile>,
+    Path(name): Path<Name>,
+    patch: MergePatch,
+) -> Result<Json<RouteView>, Problem> {
+    file.refuse(&name)?;
+    let spec = routes.patch(&name, &patch).await?.ok_or_else(|| not_found(&name))?;
+    Ok(Json(RouteView { name: name.into(), source: RouteSource::Coordinator, spec }))
+}
+
+/// Delete a route
 #[utoipa::path(
     delete,
     path = "/v1/routes/{name}",
     tag = "routes",
-    params(("name" = String, Path)),
+    params(
+        ("name" = String, Path, description = "Name of the route", example = "shop"),
+    ),
     responses(
-        (status = 204, description = "removed"),
-        (status = 404, description = "route-not-found"),
-        (status = 409, description = "it is in this gateway's routes file"),
+        (status = 204, description = "The route was deleted"),
+        (status = 404, description = "The route does not exist (`route-not-found`)"),
+        (status = 409, description = "The route is defined in this gateway's routes file"),
+        (status = 503, description = "No coordinator is configured or reachable"),
     )
 )]
 pub(super) async fn delete(
@@ -116,13 +183,13 @@ impl InFile {
             return Ok(());
         }
         let detail = format!(
-            "route `{name}` is in this gateway's routes file; change it there, or choose another name"
+            "route `{name}` is defined in this gateway's routes file; edit the file, or use another name"
         );
         Err(Problem::new(Code::Conflict, detail))
     }
 }
 
 fn not_found(name: &Name) -> Problem {
-    let detail = format!("route `{name}` does not exist; GET /v1/routes lists them");
+    let detail = format!("route `{name}` does not exist; list the routes with GET /v1/routes");
     Problem::new(Code::RouteNotFound, detail)
 }

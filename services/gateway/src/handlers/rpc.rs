@@ -24,35 +24,43 @@ pub(super) fn router() -> Router<super::State> {
     Router::new().route(api::gateway::RPC, post(call)).route(api::gateway::RPC_CALL, get(answer))
 }
 
-/// Calls a method by its name.
+/// Call a method
 ///
-/// The answer is always the envelope once the call could be read; its HTTP status says the same
-/// as `status` in more detail.
+/// Calls a built-in or registered method. If the request is well-formed, the response is an
+/// `RpcResponse` whose HTTP status reflects the outcome.
 ///
-/// An `Idempotency-Key` is passed on to the service, and the gateway repeats a call that has one when its
-/// answer is lost. Each repeat reaches the service, which has to answer it with the first result: those of
-/// Quartet do for five minutes at least, so built-in methods may be called again under their key. For a
-/// registered method it is up to its service; or call it asynchronously, where the gateway keeps the answer.
+/// **Retries.** The gateway forwards the `Idempotency-Key` header and retries such a call if its
+/// response is lost. The service must deduplicate the retries. Quartet's services, and therefore
+/// the built-in methods, do so for at least 5 minutes.
 ///
-/// An array of up to 100 calls is answered 200 with the array of their answers, in the same order; they run
-/// at the same time. Each has the `Idempotency-Key` of the batch with its place, such as `key.0`.
+/// **Batches.** An array of 1 to 100 calls returns 200 with an array of results in the same order.
+/// Up to 16 calls run concurrently. Each call gets the batch's `Idempotency-Key` with its index
+/// appended, such as `key.0`.
 ///
-/// With `Prefer: respond-async` the call is stored and answered 202 with the `Location` of its
-/// answer, which is kept for an hour. It is carried out at least once, by any gateway; the method
-/// gets the same `Idempotency-Key` each time. What a caller repeats under the key of a method is the same call;
-/// with other data it is refused.
+/// **Asynchronous calls.** With `Prefer: respond-async`, the gateway stores the call in the broker
+/// and returns 202 with the `Location` of the result, which is retained for 1 hour. Any gateway may
+/// execute the call, at least once and always with the same `Idempotency-Key`. Resending a call
+/// with the same key returns the same ID; reusing the key with different data fails with 422.
 #[utoipa::path(
     post,
     path = "/v1/rpc",
     tag = "rpc",
-    request_body = RpcRequest,
+    params(
+        ("Prefer" = Option<String>, Header, description = "`respond-async` makes the call asynchronous"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Unique key that makes the call safe to retry"),
+    ),
+    request_body(
+        content = RpcRequest,
+        description = "One call, or an array of 1 to 100 calls",
+        example = json!({"id": "42", "method": "echo", "data": {"greeting": "hello"}})
+    ),
     responses(
-        (status = 200, description = "the method answered", body = RpcResponse),
-        (status = 202, description = "asynchronous: stored", body = RpcPending),
-        (status = 400, description = "the call cannot be read", body = ProblemDetails, content_type = "application/problem+json"),
-        (status = 404, description = "no such method: `status` is `error`", body = RpcResponse),
-        (status = 422, description = "asynchronous: the key was used with other data", body = ProblemDetails, content_type = "application/problem+json"),
-        (status = "default", description = "the method failed, or the call could not be read", body = RpcResponse),
+        (status = 200, description = "The method succeeded. A batch returns an array of results.", body = RpcResponse),
+        (status = 202, description = "The asynchronous call was stored", body = RpcPending),
+        (status = 400, description = "The request is malformed", body = ProblemDetails, content_type = "application/problem+json"),
+        (status = 404, description = "The method does not exist, or the service returned 404", body = RpcResponse),
+        (status = 422, description = "The key of an asynchronous call was reused with different data", body = ProblemDetails, content_type = "application/problem+json"),
+        (status = "default", description = "The call failed; see `error` and `code`", body = RpcResponse),
     )
 )]
 pub(super) async fn call(
@@ -79,8 +87,7 @@ pub(super) async fn call(
             Ok(respond(rpc.call(call, Caller { headers, deadline }, &clock).await))
         }
         OneOrMany::Many(_) if is_async => {
-            let detail =
-                "asynchronous calls are stored one by one; send each in a request of its own";
+            let detail = "a batch cannot be asynchronous; send each call in a separate request";
             Err(Problem::new(Code::InvalidRequest, detail))
         }
         OneOrMany::Many(calls) => batch(&rpc, calls, Caller { headers, deadline }, &clock).await,
@@ -98,7 +105,10 @@ async fn batch(
     clock: &Clock,
 ) -> Result<Response, Problem> {
     if !(1..=MAX_CALLS).contains(&calls.len()) {
-        let detail = format!("a batch has 1 to {MAX_CALLS} calls, not {}", calls.len());
+        let detail = format!(
+            "a batch must contain 1 to {MAX_CALLS} calls, but this one has {}",
+            calls.len()
+        );
         return Err(Problem::new(Code::InvalidJson, detail));
     }
     calls.iter().try_for_each(refuse_callback)?;
@@ -124,20 +134,24 @@ fn refuse_callback(call: &RpcRequest) -> Result<(), Problem> {
     if call.callback.is_none() && call.callback_secret.is_none() {
         return Ok(());
     }
-    let detail = "a callback is for asynchronous calls; add the header `Prefer: respond-async`";
+    let detail = "a callback requires an asynchronous call; add the header `Prefer: respond-async`";
     Err(Problem::new(Code::InvalidRequest, detail))
 }
 
-/// The answer of an asynchronous call, once there is one: 202 until then. It is kept for an hour.
+/// Get the result of an asynchronous call
+///
+/// Returns 202 until the call has completed. Results are retained for 1 hour.
 #[utoipa::path(
     get,
     path = "/v1/rpc/{id}",
     tag = "rpc",
-    params(("id" = String, Path)),
+    params(
+        ("id" = String, Path, description = "ID from the 202 response to the call: 32 hexadecimal digits"),
+    ),
     responses(
-        (status = 200, description = "the answer, whatever it is", body = RpcResponse),
-        (status = 202, description = "it is not answered yet", body = RpcPending),
-        (status = 404, description = "there is no such call, or not any more"),
+        (status = 200, description = "The call has completed; `status` shows whether it succeeded", body = RpcResponse),
+        (status = 202, description = "The call is queued or running", body = RpcPending),
+        (status = 404, description = "The call does not exist or has expired (`call-not-found`)"),
     )
 )]
 pub(super) async fn answer(
@@ -152,7 +166,8 @@ pub(super) async fn answer(
         Known::Answered(envelope) => Ok(Json(envelope).into_response()),
         Known::Pending => Ok(pending(id, None)),
         Known::Nothing => {
-            let detail = "there is no such call; answers are kept for an hour";
+            let id: String = id.chars().take(64).collect();
+            let detail = format!("asynchronous call `{id}` not found; results expire after 1 hour");
             Err(Problem::new(Code::CallNotFound, detail))
         }
     }
@@ -175,13 +190,16 @@ async fn store(
         // The gateway carries it out as itself: whoever may call less must not gain by that.
         who.may_all(Role::Write)?;
     } else if headers.contains_key(AUTHORIZATION) {
-        let detail = "asynchronous calls are stored, and credentials are not: leave out \
-                      `Prefer: respond-async`, or call without an Authorization";
+        let detail = "the gateway does not store credentials with an asynchronous call; remove either \
+                      `Prefer: respond-async` or the Authorization header";
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
     let key = headers.get(IDEMPOTENCY_KEY).map(|key| key.to_str()).transpose();
     let key = key.map_err(|_| {
-        Problem::new(Code::InvalidRequest, "the Idempotency-Key must be visible ASCII")
+        Problem::new(
+            Code::InvalidRequest,
+            "Idempotency-Key must contain only visible ASCII characters",
+        )
     })?;
     later.check(&call)?;
     let Receipt { id, drawn } = later.store(call, key, who.name()).await?;

@@ -18,26 +18,30 @@ pub(super) fn router() -> Router<super::State> {
         .route(api::gateway::AVAILABILITY, get(availability))
 }
 
-/// Shows every endpoint and what this gateway thinks of it.
+/// List upstreams
+///
+/// Returns every endpoint with its health, circuit breaker state, latency and connection pool, as
+/// observed by this gateway.
 #[utoipa::path(
     get,
     path = "/v1/upstreams",
     tag = "upstreams",
-    responses((status = 200, body = UpstreamList))
+    responses((status = 200, description = "All upstreams", body = UpstreamList))
 )]
 pub(super) async fn upstreams(State(gateway): State<Gateway>) -> Json<UpstreamList> {
     let upstreams = gateway.upstreams().all().iter().map(|upstream| upstream.view()).collect();
     Json(UpstreamList { upstreams })
 }
 
-/// Shows what is registered in the coordinator.
+/// List registered services
 ///
-/// Without a coordinator the list is empty and `connected` is false.
+/// Returns the gateway's copy of the coordinator's service registry. Without a coordinator, the
+/// list is empty and `connected` is false.
 #[utoipa::path(
     get,
     path = "/v1/services",
     tag = "upstreams",
-    responses((status = 200, body = ServiceList))
+    responses((status = 200, description = "All registered services", body = ServiceList))
 )]
 pub(super) async fn services(
     State(Registered(registered)): State<Registered>,
@@ -46,12 +50,15 @@ pub(super) async fn services(
     Json(list(&known))
 }
 
-/// Shows how reliable each service was, as seen from this gateway.
+/// Get availability statistics
+///
+/// Returns the availability, MTBF, MTTR and recent outages of each upstream service, as observed by
+/// this gateway.
 #[utoipa::path(
     get,
     path = "/v1/availability",
     tag = "upstreams",
-    responses((status = 200, body = AvailabilityList))
+    responses((status = 200, description = "Statistics per service", body = AvailabilityList))
 )]
 pub(super) async fn availability(
     State(availability): State<Availability>,

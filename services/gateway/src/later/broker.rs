@@ -2,7 +2,7 @@
 
 use api::broker::{Deliveries, Delivery, PeekedMessage, Sent};
 use api::headers::{CORRELATION_ID, DEDUP_ID};
-use api::problem::{Code, ProblemDetails};
+use api::problem::Code;
 use bytes::Bytes;
 use chassis::problem::Problem;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{CALLBACKS, CALLS, KEPT_SECONDS, RESULTS};
+use crate::cause;
 use crate::gateway::{Gateway, Outbound};
 use crate::rpc::fetch;
 
@@ -158,27 +159,22 @@ fn read<T: DeserializeOwned>(
 ) -> Result<Result<T, Missing>, Problem> {
     if status.is_success() {
         return serde_json::from_slice(&body).map(Ok).map_err(|error| {
-            let detail = format!("the broker's answer cannot be read: {error}");
+            let detail = format!("invalid response from the broker: {error}");
             Problem::new(Code::BadGateway, detail)
         });
     }
-    let problem: Option<ProblemDetails> = serde_json::from_slice(&body).ok();
-    let code = problem.as_ref().map(|problem| &*problem.code);
-    if code == Some(&*Code::QueueNotFound.to_string()) {
-        return Ok(Err(Missing));
-    }
-    let detail = problem.map_or_else(|| status.to_string(), |problem| problem.detail);
-    let detail = format!("the broker, which carries asynchronous calls, refused: {detail}");
-    let code = match status {
-        StatusCode::TOO_MANY_REQUESTS => Code::Overloaded,
-        StatusCode::GATEWAY_TIMEOUT => Code::Indeterminate,
-        StatusCode::PAYLOAD_TOO_LARGE => Code::TooLarge,
-        _ => Code::Unavailable,
+    let problem = cause::of_response(SERVICE, status, &body);
+    let code = problem.known_code().unwrap_or_else(|| cause::code_of(status));
+    let hint = match code {
+        Code::QueueNotFound => return Ok(Err(Missing)),
+        Code::Unauthenticated | Code::Forbidden => " (check the gateway's service_token_file)",
+        _ => "",
     };
-    Err(Problem::new(code, detail))
+    let detail = format!("the broker, which stores asynchronous calls, returned an error{hint}");
+    Err(Problem::new(code, format!("{detail}: {}", problem.detail)))
 }
 
 fn gone(queue: &str) -> Problem {
-    let detail = format!("queue `{queue}` is being deleted; repeat shortly");
+    let detail = format!("the internal queue `{queue}` is being deleted; retry shortly");
     Problem::new(Code::Unavailable, detail)
 }

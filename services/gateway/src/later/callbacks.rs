@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::broker::Delivery;
 use api::gateway::RpcResponse;
 use chassis::clock::Clock;
-use chassis::problem::Problem;
+use chassis::problem::{Problem, chain};
 use client::Url;
 use client::webhook::{Letter, sign};
 use http::header::CONTENT_TYPE;
@@ -38,10 +38,10 @@ struct Parcel {
 
 /// Reads where an answer is to be sent.
 pub(super) fn url(text: &str) -> Result<Url, &'static str> {
-    let url: Url = text.parse().map_err(|_| "it is no URL; write https://host/path")?;
+    let url: Url = text.parse().map_err(|_| "not a valid URL; use https://host/path")?;
     let is_web = matches!(url.scheme(), "http" | "https") && url.has_host();
     if !is_web || !url.username().is_empty() || url.password().is_some() {
-        return Err("it must be https://host/path, without a user");
+        return Err("must be an http or https URL without a user name or password");
     }
     Ok(url)
 }
@@ -82,10 +82,10 @@ impl Later {
         let posted = self.poster.post(Letter { url, headers, body, timeout: TIMEOUT }).await;
         let reason = match posted {
             Ok(answered) if (200..300).contains(&answered.status) => return true,
-            Ok(answered) => format!("it answered {}", answered.status),
-            Err(error) => error.to_string(),
+            Ok(answered) => format!("the receiver returned {}", answered.status),
+            Err(error) => chain(&error),
         };
-        tracing::info!(id, reason, "an answer was not taken yet");
+        tracing::info!(id, reason, "callback delivery failed; it will be retried");
         false
     }
 }

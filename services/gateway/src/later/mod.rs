@@ -98,20 +98,19 @@ impl Later {
 
     /// Whether the callback of a call, if it has one, can be sent.
     pub(crate) fn check(&self, call: &RpcRequest) -> Result<(), Problem> {
-        let refused = |why: String| {
-            let detail = format!("callback: {why}");
-            Problem::new(Code::InvalidRequest, detail)
+        let invalid = |field: &str, why: &dyn std::fmt::Display| {
+            Problem::new(Code::InvalidRequest, format!("{field}: {why}"))
         };
         let (callback, secret) = match (&call.callback, &call.callback_secret) {
             (Some(callback), secret) => (callback, secret),
-            (None, Some(_)) => return Err(refused("there is none to sign".to_owned())),
+            (None, Some(_)) => return Err(invalid("callback_secret", &"requires `callback`")),
             (None, None) => return Ok(()),
         };
         if let Some(secret) = secret {
-            sign::parse(secret).map_err(|error| refused(error.to_string()))?;
+            sign::parse(secret).map_err(|error| invalid("callback_secret", &error))?;
         }
-        let url = callbacks::url(callback).map_err(|why| refused(why.to_owned()))?;
-        self.poster.check(&url).map_err(|error| refused(error.to_string()))
+        let url = callbacks::url(callback).map_err(|why| invalid("callback", &why))?;
+        self.poster.check(&url).map_err(|error| invalid("callback", &error))
     }
 
     /// Stores a call. What `caller` repeats under the same key is the same call.
@@ -156,8 +155,8 @@ impl Later {
         let Some((_, known)) = self.find(id).await? else { return Ok(false) };
         // Older gateways do not note it.
         if known.attributes.get(TOLD).is_some_and(|before| before != told) {
-            let detail = "this Idempotency-Key was used for a call of the same method with other data; \
-                          take a new key for each call, and the same only to repeat one";
+            let detail = "this Idempotency-Key was already used for this method with different data; use a \
+                          new key for each call, and reuse a key only to retry";
             return Err(Problem::new(Code::IdempotencyMismatch, detail));
         }
         Ok(true)
@@ -186,7 +185,7 @@ impl Later {
 
 fn answered(message: PeekedMessage) -> Result<Known, Problem> {
     message.data.map(Known::Answered).ok_or_else(|| {
-        let detail = "the stored answer is no JSON: something else wrote to its queue";
+        let detail = format!("the stored result is not JSON; another client wrote to `{RESULTS}`");
         Problem::new(Code::BadGateway, detail)
     })
 }

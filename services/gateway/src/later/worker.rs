@@ -48,7 +48,8 @@ impl Worker {
         let places = Arc::new(Semaphore::new(MAX_RUNNING));
         self.pause(queue, FIRST_LOOK).await;
         loop {
-            let first = places.clone().acquire_owned().await.expect("it is never closed");
+            let first =
+                places.clone().acquire_owned().await.expect("the semaphore is never closed");
             let max = 1 + places.available_permits();
             match self.later.broker.receive(queue, max).await {
                 Ok(Some(deliveries)) => {
@@ -62,7 +63,11 @@ impl Worker {
                 Ok(None) => self.pause(queue, LOOK).await,
                 Err(problem) => {
                     let detail = &problem.details().detail;
-                    tracing::debug!(queue, detail, "nothing was received");
+                    tracing::debug!(
+                        queue,
+                        detail,
+                        "cannot receive asynchronous calls from the broker"
+                    );
                     self.pause(queue, PAUSE).await;
                 }
             }
@@ -94,7 +99,7 @@ impl Worker {
                     id = delivery.id,
                     detail,
                     queue,
-                    "what an asynchronous call needs is not done yet"
+                    "cannot complete an asynchronous call; the broker will redeliver it"
                 );
             }
             drop(place);
@@ -117,7 +122,11 @@ impl Later {
                 self.keep_callback(&id, (url, secret), &reply.envelope).await?;
             }
         } else {
-            tracing::warn!(id = delivery.id, queue = CALLS, "what is in it is no call; dropped");
+            tracing::warn!(
+                id = delivery.id,
+                queue = CALLS,
+                "dropped a message that is not a valid asynchronous call"
+            );
         }
         self.broker.settle(CALLS, "ack", &delivery.ack_id).await
     }
@@ -139,7 +148,7 @@ impl Later {
                 () = tokio::time::sleep(KEEP) => {
                     if let Err(problem) = self.broker.settle(CALLS, "extend", &delivery.ack_id).await {
                         let detail = problem.details().detail.clone();
-                        tracing::debug!(detail, "a call was not extended");
+                        tracing::debug!(detail, "cannot extend the ack deadline of an asynchronous call");
                     }
                 }
             }

@@ -6,8 +6,10 @@ use api::headers::{NDJSON, SESSION};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use chassis::extract::decode_json;
 use http::header::{CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -40,22 +42,27 @@ impl Builtin {
 
     pub(crate) const fn summary(self) -> &'static str {
         match self {
-            Self::Echo => "answers its data",
+            Self::Echo => "Returns `data` unchanged",
             Self::KvGet => {
-                "reads from the replicated store: {key, consistency?, max_lag_ms?, session?}"
+                "Reads a key from the replica service: {key, consistency?, max_lag_ms?, session?}"
             }
             Self::KvPut => {
-                "writes to the replicated store: {key, value | value_base64, content_type?, ack?, \
+                "Writes a key to the replica service: {key, value | value_base64, content_type?, ack?, \
                  ttl_seconds?, if_match?, if_none_match?}"
             }
             Self::QueueSend => {
-                "sends to a queue: {queue, data | data_base64, priority?, delay_ms?, ttl_ms?, \
+                "Sends a message to a queue: {queue, data | data_base64, priority?, delay_ms?, ttl_ms?, \
                  dedup_id?, group?, attributes?}"
             }
             Self::TopicPublish => {
-                "publishes to a topic: {topic, data | data_base64, key?, attributes?}"
+                "Publishes a message to a topic: {topic, data | data_base64, key?, attributes?}"
             }
         }
+    }
+
+    /// The input fields, as listed at the end of the summary.
+    fn fields(self) -> &'static str {
+        self.summary().split_once(": ").map_or("any JSON value", |(_, fields)| fields)
     }
 
     pub(crate) fn find(name: &str) -> Option<Self> {
@@ -75,17 +82,17 @@ impl Builtin {
 /// Why `data` does not fit a built-in method.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataError {
-    #[error("data is missing; send {}", .0.summary())]
+    #[error("`data` is missing; {} expects {}", .0.name(), .0.fields())]
     Missing(Builtin),
-    #[error("data does not fit, {cause}; {}", .method.summary())]
+    #[error("invalid data: {cause}; {} expects {}", .method.name(), .method.fields())]
     Unfit { method: Builtin, cause: String },
-    #[error("`{0}` is empty; name one")]
+    #[error("data.{0} must not be empty")]
     NoName(&'static str),
     #[error("data needs exactly one of `value` and `value_base64`")]
     OneValue,
-    #[error("`{0}` is not a header value; use printable ASCII")]
+    #[error("data.{0} must contain only printable ASCII characters")]
     NotAHeader(&'static str),
-    #[error("`value_base64` is not standard base64")]
+    #[error("data.value_base64 is not valid base64 (standard alphabet, padded)")]
     NotBase64,
 }
 
@@ -121,7 +128,7 @@ struct Put {
 pub(crate) fn build(method: Builtin, data: Option<&RawValue>) -> Result<BuiltinRequest, DataError> {
     let data = data.ok_or(DataError::Missing(method))?;
     match method {
-        Builtin::Echo => unreachable!("the gateway answers it itself"),
+        Builtin::Echo => unreachable!("echo sends no upstream request"),
         Builtin::KvGet => get(read(method, data)?),
         Builtin::KvPut => put(read(method, data)?),
         Builtin::QueueSend => line(method, data, ("queue", "/v1/queues/")),
@@ -129,8 +136,16 @@ pub(crate) fn build(method: Builtin, data: Option<&RawValue>) -> Result<BuiltinR
     }
 }
 
-fn read<'a, T: Deserialize<'a>>(method: Builtin, data: &'a RawValue) -> Result<T, DataError> {
-    serde_json::from_str(data.get()).map_err(|error| unfit(method, &error.to_string()))
+fn read<T: DeserializeOwned>(method: Builtin, data: &RawValue) -> Result<T, DataError> {
+    if !data.get().starts_with('{') {
+        return Err(unfit(method, "not an object"));
+    }
+    decode_json(data.get().as_bytes()).map_err(|problem| {
+        // Positions are relative to `data`, not to the request body.
+        let detail = &problem.details().detail;
+        let detail = detail.rsplit_once(" at line ").map_or(&**detail, |(cause, _)| cause);
+        unfit(method, detail.trim_start_matches("invalid JSON document: "))
+    })
 }
 
 fn unfit(method: Builtin, cause: &str) -> DataError {
@@ -153,8 +168,12 @@ fn get(get: Get) -> Result<BuiltinRequest, DataError> {
     if let Some(session) = get.session {
         headers.insert(HeaderName::from_static(SESSION), header("session", &session)?);
     }
-    let built =
-        Built { method: Method::GET, uri: query.finish()?, content_type: None, body: Bytes::new() };
+    let built = Built {
+        method: Method::GET,
+        uri: query.finish(Builtin::KvGet)?,
+        content_type: None,
+        body: Bytes::new(),
+    };
     Ok(BuiltinRequest { built, headers })
 }
 
@@ -181,7 +200,7 @@ fn put(put: Put) -> Result<BuiltinRequest, DataError> {
     if let Some(if_none_match) = put.if_none_match {
         headers.insert(http::header::IF_NONE_MATCH, header("if_none_match", &if_none_match)?);
     }
-    let (uri, content_type) = (query.finish()?, Some(content_type));
+    let (uri, content_type) = (query.finish(Builtin::KvPut)?, Some(content_type));
     Ok(BuiltinRequest { built: Built { method: Method::PUT, uri, content_type, body }, headers })
 }
 
@@ -200,8 +219,9 @@ fn line(
     data: &RawValue,
     (field, prefix): (&'static str, &str),
 ) -> Result<BuiltinRequest, DataError> {
-    let mut fields: BTreeMap<&str, &RawValue> = read(method, data)?;
-    let name = fields.remove(field).ok_or_else(|| unfit(method, "a name is missing"))?;
+    let mut fields: BTreeMap<String, Box<RawValue>> = read(method, data)?;
+    let name =
+        fields.remove(field).ok_or_else(|| unfit(method, &format!("missing field `{field}`")))?;
     let name: String = serde_json::from_str(name.get())
         .map_err(|_| unfit(method, &format!("`{field}` must be a string")))?;
     let text = serde_json::to_string(&fields).map_err(|error| unfit(method, &error.to_string()))?;
@@ -210,7 +230,7 @@ fn line(
     let uri = format!("{}/messages", path_of(prefix, field, &name)?).parse();
     let built = Built {
         method: Method::POST,
-        uri: uri.map_err(|_| unfit(method, "the name is too long"))?,
+        uri: uri.map_err(|_| unfit(method, &format!("`{field}` is too long")))?,
         content_type: Some(HeaderValue::from_static(NDJSON)),
         body: text.into(),
     };
@@ -240,8 +260,8 @@ impl Query {
         }
     }
 
-    fn finish(self) -> Result<http::Uri, DataError> {
-        let long = |_| unfit(Builtin::KvGet, "the key is too long");
+    fn finish(self, method: Builtin) -> Result<http::Uri, DataError> {
+        let long = |_| unfit(method, "`key` is too long");
         self.target.parse().map_err(long)
     }
 }
@@ -282,7 +302,8 @@ pub(crate) fn read_value(data: &RawValue, headers: &HeaderMap, body: &Bytes) -> 
         (None, Some(text)) => Value::Text(text),
         (None, None) => Value::Bytes(STANDARD.encode(body)),
     };
-    let asked: Get = serde_json::from_str(data.get()).expect("it was read before");
+    let asked: Get = serde_json::from_str(data.get())
+        .expect("the data was validated when the request was built");
     let read = Read {
         key: &asked.key,
         value,
@@ -290,13 +311,14 @@ pub(crate) fn read_value(data: &RawValue, headers: &HeaderMap, body: &Bytes) -> 
         etag: text(ETAG),
         session: text(HeaderName::from_static(SESSION)),
     };
-    to_raw_value(&read).expect("texts and JSON always encode")
+    to_raw_value(&read).expect("the result serializes to JSON")
 }
 
 /// What `kv.put` answers.
 pub(crate) fn written(data: &RawValue, headers: &HeaderMap) -> Box<RawValue> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let asked: Put = serde_json::from_str(data.get()).expect("it was read before");
+    let asked: Put = serde_json::from_str(data.get())
+        .expect("the data was validated when the request was built");
     let acked_by = text(HeaderName::from_static(api::headers::ACKED_BY));
     let written = serde_json::json!({
         "key": asked.key,
@@ -304,7 +326,7 @@ pub(crate) fn written(data: &RawValue, headers: &HeaderMap) -> Box<RawValue> {
         "session": text(HeaderName::from_static(SESSION)),
         "acked_by": acked_by.and_then(|count| count.parse::<u64>().ok()),
     });
-    to_raw_value(&written).expect("texts and numbers always encode")
+    to_raw_value(&written).expect("the result serializes to JSON")
 }
 
 /// Whether a content type is JSON.
@@ -359,6 +381,15 @@ mod tests {
         assert!(read("text/plain", b"1").contains(r#""value":"1""#));
         assert!(read("application/json", b"not").contains(r#""value":"not""#));
         assert!(read("x/y", b"\xff").contains(r#""value_base64":"/w==""#));
+    }
+
+    #[test]
+    fn invalid_data_error_names_field() {
+        let error = built(Builtin::KvPut, r#"{"key":"k","ttl_seconds":"1"}"#).unwrap_err();
+        let error = error.to_string();
+        assert!(error.starts_with("invalid data: invalid field `ttl_seconds`"), "{error}");
+        let error = built(Builtin::QueueSend, r#"{"data":1}"#).unwrap_err().to_string();
+        assert!(error.contains("missing field `queue`; queue.send expects {queue,"), "{error}");
     }
 
     #[test]

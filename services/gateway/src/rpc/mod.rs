@@ -21,9 +21,10 @@ use resilience::retry::Repeat;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::body::BoxBody;
+use crate::cause;
 use crate::gateway::{Gateway, Outbound};
 use crate::refusals;
-use crate::registry::{Registry, RegistryError};
+use crate::registry::Registry;
 use crate::table::{Policy, SERVICE_POLICY};
 
 use self::builtin::Builtin;
@@ -99,14 +100,15 @@ impl Rpc {
                     }
                     None => Prepared::Done(Outcome::unknown_method(&call.method)),
                 },
-                Err(error) => Prepared::Done(Outcome::registry(&error)),
+                Err(error) => Prepared::Done(Outcome::problem(&error.into())),
             },
         };
         let outcome = match prepared {
             Prepared::Done(outcome) => outcome,
             Prepared::Send { outbound, shape } => {
+                let service = outbound.upstream.clone();
                 match fetch(self.gateway.clone(), *outbound).await {
-                    Ok((head, body)) => answer(&head, &body, &shape),
+                    Ok((head, body)) => answer(&service, &head, &body, &shape),
                     Err(problem) => Outcome::problem(&problem),
                 }
             }
@@ -147,7 +149,7 @@ pub(crate) fn fetch(
             gather(&service, response).await
         };
         tokio::time::timeout(timeout, fetched).await.unwrap_or_else(|_| {
-            let detail = format!("`{service}` did not finish its answer in time");
+            let detail = format!("`{service}` did not complete its response within {timeout:?}; the request may have been applied");
             Err(Problem::new(Code::Indeterminate, detail))
         })
     })
@@ -210,7 +212,8 @@ async fn gather(service: &str, response: Response<BoxBody>) -> Fetched {
     let mut gathered = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
-            let detail = format!("the answer of `{service}` was cut off: {error}; repeat the call");
+            let detail =
+                format!("the response from `{service}` was truncated: {error}; retry the call");
             Problem::new(Code::BadGateway, detail)
         })?;
         if let Ok(data) = frame.into_data() {
@@ -218,8 +221,8 @@ async fn gather(service: &str, response: Response<BoxBody>) -> Fetched {
         }
         if ANSWER_MAX_BYTES < gathered.len() {
             let detail = format!(
-                "the answer of `{service}` is larger than {ANSWER_MAX_BYTES} bytes; ask for less, \
-                 or ask the service itself"
+                "the response from `{service}` exceeds {ANSWER_MAX_BYTES} bytes; request less data, \
+                 or call the service through a route"
             );
             return Err(Problem::new(Code::BadGateway, detail));
         }
@@ -247,7 +250,7 @@ fn outbound(
 }
 
 /// What a service's answer means to the caller.
-fn answer(head: &http::response::Parts, body: &Bytes, shape: &Shape) -> Outcome {
+fn answer(service: &str, head: &http::response::Parts, body: &Bytes, shape: &Shape) -> Outcome {
     let data = as_json(&head.headers, body);
     if head.status.is_success() {
         return Outcome::ok(match shape {
@@ -256,32 +259,13 @@ fn answer(head: &http::response::Parts, body: &Bytes, shape: &Shape) -> Outcome 
             Shape::Written(asked) => Some(builtin::written(asked, &head.headers)),
         });
     }
-    let problem: Option<ProblemDetails> = serde_json::from_slice(body).ok();
-    let (error, code) = match problem.filter(|problem| !problem.code.is_empty()) {
-        Some(problem) => (problem.detail, problem.code),
-        None => (format!("the service answered {}", head.status), said_by(head.status).to_string()),
-    };
+    let ProblemDetails { detail: error, code, .. } = cause::of_response(service, head.status, body);
     // A redirect or an informational answer is nothing that a caller of a method could use.
     let is_error = head.status.is_client_error() || head.status.is_server_error();
     Outcome {
         status: if is_error { head.status } else { StatusCode::BAD_GATEWAY },
         retry_after: head.headers.get(RETRY_AFTER).cloned(),
         result: Err(Failed { error, code, data }),
-    }
-}
-
-/// What a status says by itself, for services that say no more.
-fn said_by(status: StatusCode) -> Code {
-    match status.as_u16() {
-        401 => Code::Unauthenticated,
-        403 => Code::Forbidden,
-        404 | 410 => Code::NotFound,
-        409 => Code::Conflict,
-        412 => Code::PreconditionFailed,
-        413 => Code::TooLarge,
-        429 => Code::RateLimited,
-        400..500 => Code::InvalidRequest,
-        _ => Code::BadGateway,
     }
 }
 
@@ -293,7 +277,7 @@ fn as_json(headers: &HeaderMap, body: &Bytes) -> Option<Box<RawValue>> {
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let text = std::str::from_utf8(body).ok();
     if let Some(text) = text.filter(|_| content_type.is_some_and(builtin::is_json))
-        && let Ok(raw) = RawValue::from_string(text.to_owned())
+        && let Ok(raw) = RawValue::from_string(text.trim_start_matches('\u{feff}').to_owned())
     {
         return Some(raw);
     }
@@ -314,22 +298,19 @@ impl Outcome {
 
     fn failed(code: Code, error: String) -> Self {
         let failed = Failed { error, code: code.to_string(), data: None };
-        let status = StatusCode::from_u16(code.status()).expect("codes have statuses of HTTP");
+        let status =
+            StatusCode::from_u16(code.status()).expect("problem codes have valid HTTP statuses");
         Self { status, retry_after: None, result: Err(failed) }
     }
 
     fn unknown_method(name: &str) -> Self {
         let name: String = name.chars().take(NAME_MAX_BYTES).collect();
-        let detail = format!("method {name} not found; GET /v1/methods lists them");
+        let detail = format!("method {name} not found; list the methods with GET /v1/methods");
         Self::failed(Code::MethodNotFound, detail)
     }
 
     fn problem(problem: &Problem) -> Self {
         Self::failed(problem.code(), problem.details().detail.clone())
-    }
-
-    fn registry(error: &RegistryError) -> Self {
-        Self::failed(Code::Unavailable, error.to_string())
     }
 }
 
@@ -387,6 +368,7 @@ mod tests {
         };
         assert_eq!(json("application/json", b"{\"a\": 1.0}").unwrap(), "{\"a\": 1.0}");
         assert_eq!(json("application/json", b"{").unwrap(), "\"{\"");
+        assert_eq!(json("application/json", b"\xEF\xBB\xBF[1]\r\n").unwrap(), "[1]");
         assert_eq!(json("text/plain", b"hi").unwrap(), "\"hi\"");
         assert_eq!(json("x/y", b"\xff").unwrap(), "{\"base64\":\"/w==\"}");
         assert_eq!(json("application/json", b""), None);

@@ -26,13 +26,13 @@ pub(crate) struct Built {
 pub(crate) enum BuildError {
     #[error(transparent)]
     Fill(#[from] FillError),
-    #[error("data must be an object, because its fields go into the path or the query")]
+    #[error("data must be an object, because its fields fill the method's path or query string")]
     NotAnObject,
     #[error(
-        "the field `{0}` of data goes into the query and must be text, a number or a list of them"
+        "data.{0} becomes a query parameter and must be a string, number, boolean or array of those"
     )]
     NotForQuery(String),
-    #[error("the path and query that data makes are too long")]
+    #[error("the path and query string built from data are too long")]
     TooLong,
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn build(
         append_query(&mut target, template, &fields)?;
     }
     let uri = target.parse().map_err(|_| BuildError::TooLong)?;
-    let method = spec.http_method.as_str().parse().expect("these are methods of HTTP");
+    let method = spec.http_method.as_str().parse().expect("HttpMethod names are valid methods");
     let body = data.filter(|_| has_body).map(|data| Bytes::from(data.get().to_owned()));
     Ok(Built {
         method,

@@ -20,28 +20,30 @@ enum Piece {
 /// A path that cannot be a method's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidTemplate {
-    #[error("the path must begin with `/`")]
+    #[error("path must start with `/`")]
     NoSlash,
-    #[error("the path must be at most {} bytes", api::gateway::MAX_PATH_BYTES)]
+    #[error("path must be at most {} bytes", api::gateway::MAX_PATH_BYTES)]
     TooLong,
-    #[error("the path must not have `.` or `..` segments")]
+    #[error("path must not contain `.` or `..` segments")]
     DotSegment,
     #[error(
-        "the path has `{0}`, which a path cannot have; percent-encode it, and leave out `?` and `#`"
+        "path contains the invalid character `{0}`; percent-encode it (a query string is not allowed)"
     )]
     Character(char),
-    #[error("a `{{` in the path must begin a field such as `{{sku}}`")]
+    #[error(
+        "path has an invalid placeholder; use letters, digits and `_` in braces, such as `{{sku}}`"
+    )]
     Brace,
 }
 
 /// Why a path cannot be filled in.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FillError {
-    #[error("data has no field `{0}`, which the method's path needs")]
+    #[error("data.{0} is missing; the method's path requires it")]
     Missing(String),
-    #[error("the field `{0}` of data must be a string that is not empty, or a number")]
+    #[error("data.{0} must be a non-empty string, a number or a boolean")]
     NotPlain(String),
-    #[error("the field `{0}` of data cannot be `.` or `..`")]
+    #[error("data.{0} must not be `.` or `..`")]
     DotSegment(String),
 }
 

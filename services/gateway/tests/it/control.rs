@@ -335,7 +335,7 @@ async fn a_route_to_the_gateway_itself_does_not_go_round_forever() {
     assert_eq!(send(&gateway, "PUT", "/v1/routes/loop", &route).await.status(), 201);
     let answer = send(&gateway, "POST", "/loop", "x").await;
     assert_eq!(answer.status(), 502);
-    assert!(problem(answer).await.detail.contains("come back"));
+    assert!(problem(answer).await.detail.contains("routing loop"));
 }
 
 #[tokio::test]

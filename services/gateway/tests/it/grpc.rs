@@ -305,7 +305,7 @@ async fn a_refusal_is_a_grpc_status() {
         (200, &"12".parse().unwrap())
     );
     let reason = answer.headers()["grpc-message"].to_str().unwrap();
-    assert!(reason.starts_with("nothing is routed at /nowhere"), "{reason}");
+    assert!(reason.starts_with("no route matches /nowhere"), "{reason}");
     let plain = http().post(format!("{}/nowhere", gateway.url)).send().await.unwrap();
     assert_eq!(plain.status(), 404);
 }

@@ -183,7 +183,7 @@ async fn a_key_is_for_one_call_of_one_caller() {
         assert_eq!(refused.status(), 422);
         let problem = problem(refused).await;
         assert_eq!(problem.code, "idempotency-mismatch");
-        assert!(problem.detail.contains("other data"), "{}", problem.detail);
+        assert!(problem.detail.contains("different data"), "{}", problem.detail);
     };
     refuse().await;
     for other in [call("ann", "none", 2).await, call("bob", "echo", 2).await] {

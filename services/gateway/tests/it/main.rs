@@ -8,6 +8,8 @@ mod support;
 
 mod balance;
 mod bodies;
+mod causes;
+mod check_config;
 mod control;
 mod discovery;
 mod file;
@@ -18,6 +20,7 @@ mod health;
 mod hosts;
 mod later;
 mod measured;
+mod patch;
 mod replaced;
 mod retries;
 mod routes;

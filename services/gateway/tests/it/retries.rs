@@ -1,4 +1,5 @@
-//! What is sent again, where, and what never is. Row P1, §3 of the checklist.
+//! What is sent again, where, and what never is. Rows P1, P2 and P5 of
+//! `docs/design/proxy-checklist.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -339,6 +340,8 @@ async fn nobody_listens_is_a_bad_gateway() {
     let problem = problem(answer).await;
     assert_eq!(problem.code, "unreachable");
     assert!(problem.detail.contains("nothing was sent"), "{}", problem.detail);
+    assert!(problem.detail.contains("Connection refused"), "{}", problem.detail);
+    assert!(!problem.detail.contains("127.0.0.1"), "{}", problem.detail);
     let view = upstream(&gateway, "broker").await;
     assert!(view.endpoints[0].last_failure.as_deref().unwrap().contains("reached"), "{view:?}");
 }
@@ -399,7 +402,7 @@ async fn p5_an_endpoint_that_takes_no_connection_is_given_up_in_time() {
     assert_eq!(problem(answer).await.code, "unreachable");
     let view = upstream(&gateway, "broker").await;
     let failure = view.endpoints[0].last_failure.clone().unwrap();
-    assert!(failure.contains("no connection within 100ms"), "{failure}");
+    assert!(failure.contains("connect timed out after 100ms"), "{failure}");
 
     let alive = Backend::always("alive").await;
     let gateway = gateway_with(&[&crowded, &alive], soon).await;

@@ -134,13 +134,13 @@ async fn an_endpoint_that_does_not_prove_who_it_is_gets_nothing() {
     assert_eq!(answer.status(), 502);
     let told = answer.into_body().collect().await.unwrap().to_bytes();
     let told = String::from_utf8_lossy(&told);
-    assert!(told.contains("TLS") && !told.contains("repeat"), "{told}");
+    assert!(told.contains("TLS") && !told.contains("retry"), "{told}");
     assert_eq!(backend.seen().len(), 0);
     // Why is the operator's business.
     let known = ask(&outer, &certificate, (Version::HTTP_11, "/v1/upstreams")).await;
     let known = known.into_body().collect().await.unwrap().to_bytes();
     let known = String::from_utf8_lossy(&known);
-    assert!(known.contains("there is no agreement on TLS: invalid peer certificate"), "{known}");
+    assert!(known.contains("TLS handshake failed: invalid peer certificate"), "{known}");
 }
 
 #[tokio::test]

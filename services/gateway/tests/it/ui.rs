@@ -45,7 +45,7 @@ async fn a_page_shows_what_services_say_and_is_no_way_into_a_browser() {
     assert!(text.contains("1\u{202f}234\u{202f}567"), "{text}");
     // What is not there is said on a page, too.
     let missing = http().get(format!("{}/ui/queues/none", gateway.url)).send().await.unwrap();
-    assert_eq!(missing.status(), 502);
+    assert_eq!(missing.status(), 404);
     assert!(missing.headers()[CONTENT_TYPE].to_str().unwrap().starts_with("text/html"));
 }
 
@@ -61,6 +61,23 @@ async fn only_a_form_of_ours_that_is_meant_changes_something() {
     let purged = purge("sure=yes").header("sec-fetch-site", "same-origin").send().await.unwrap();
     assert_eq!((purged.status().as_u16(), backend.seen().len()), (303, 1));
     assert_eq!(purged.headers()[LOCATION], "/ui/queues/jobs?done=purged&count=7");
+}
+
+#[tokio::test]
+async fn create_form_leaves_existing_queue_unchanged() {
+    let backend = Backend::start(|seen| match seen.request_line() {
+        "GET /v1/queues/new HTTP/1.1" => Reply::status("404 Not Found", "{}"),
+        _ => Reply::ok("{}"),
+    })
+    .await;
+    let gateway = gateway(&[&backend]).await;
+    let existing = post(&gateway, "/ui/queues", "name=jobs").send().await.unwrap();
+    assert_eq!(existing.headers()[LOCATION], "/ui/queues/jobs?done=exists&count=0");
+    let created = post(&gateway, "/ui/queues", "name=new").send().await.unwrap();
+    assert_eq!(created.headers()[LOCATION], "/ui/queues/new?done=created&count=0");
+    let seen = backend.seen();
+    let puts = seen.iter().map(|seen| seen.request_line()).filter(|line| line.starts_with("PUT"));
+    assert_eq!(puts.collect::<Vec<_>>(), ["PUT /v1/queues/new HTTP/1.1"]);
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ pub(super) fn over_time(title: &str, lines: &[Line<'_>]) -> Markup {
             }
             @match draw(title, lines).filter(|_| drawn) {
                 Some(svg) => (PreEscaped(svg)),
-                None => p.quiet { "Drawn from what is seen while this page is open." },
+                None => p.quiet { "The chart appears after data has been collected while this page is open." },
             }
         }
     }
@@ -37,7 +37,7 @@ fn draw(title: &str, lines: &[Line<'_>]) -> Option<String> {
     let mut svg = String::new();
     let drawn = draw_into(&mut svg, lines);
     if let Err(error) = drawn {
-        tracing::warn!(%error, title, "a chart cannot be drawn");
+        tracing::warn!(%error, title, "cannot render a chart");
         return None;
     }
     let label = maud::html! { (title) }.into_string();

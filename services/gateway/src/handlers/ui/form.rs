@@ -26,7 +26,10 @@ impl Form {
         if self.get("sure") == "yes" {
             return Ok(());
         }
-        Err(Problem::new(Code::InvalidRequest, "nothing was done: tick the box beside the button"))
+        Err(Problem::new(
+            Code::InvalidRequest,
+            "nothing was changed; select the confirmation checkbox and submit again",
+        ))
     }
 }
 
@@ -35,7 +38,8 @@ impl FromRequest<State> for Form {
 
     async fn from_request(request: Request, state: &State) -> Result<Self, Problem> {
         if !is_ours(&request) {
-            let detail = "this form was sent by a page of another site; use the one here";
+            let detail =
+                "cross-site form submissions are not allowed; submit the form from the dashboard";
             return Err(Problem::new(Code::Forbidden, detail));
         }
         let Body(body) = Body::from_request(request, state).await?;

@@ -38,7 +38,7 @@ async function look() {
     state.textContent = "live";
     state.className = "quiet";
   } catch (error) {
-    state.textContent = `Not up to date: ${error.message}`;
+    state.textContent = `Refresh failed: ${error.message}`;
     state.className = "bad";
   }
 }

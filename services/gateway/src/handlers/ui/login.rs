@@ -20,16 +20,15 @@ pub(super) fn entrance() -> Markup {
     html! {
         form method="post" action="/ui/login" {
             label { "Token" input type="password" name="token" autocomplete="current-password" required; }
-            button { "Enter" }
+            button { "Sign in" }
         }
-        p.quiet { "`quartet token new` makes one; a server's file of tokens says what it may do." }
+        p.quiet { "Create a token with " code { "quartet token new" } ". Each service grants it the roles in its tokens file." }
     }
 }
 
 pub(super) async fn form() -> Response {
-    let leave =
-        html! { form method="post" action="/ui/logout" { button { "Forget the token here" } } };
-    page("Token", &Query::default(), &html! { h1 { "Token" } (entrance()) (leave) })
+    let leave = html! { form method="post" action="/ui/logout" { button { "Sign out" } } };
+    page("Sign in", &Query::default(), &html! { h1 { "Sign in" } (entrance()) (leave) })
 }
 
 /// Keeps a token. Whether it is worth something shows on the next page.
@@ -40,7 +39,7 @@ pub(super) async fn enter(is_secure: Secure, form: Form) -> Result<Response, Pro
     {
         return Err(Problem::new(
             Code::InvalidRequest,
-            "that is no token; `quartet token new` makes one",
+            "invalid token format; create a token with `quartet token new`",
         ));
     }
     Ok(keep(token, KEPT_SECONDS, is_secure))

@@ -15,9 +15,9 @@ pub(super) enum Health {
 impl Health {
     const fn name(self) -> &'static str {
         match self {
-            Self::Well => "well",
-            Self::Ill => "ill",
-            Self::Silent => "silent",
+            Self::Well => "healthy",
+            Self::Ill => "degraded",
+            Self::Silent => "unreachable",
         }
     }
 }
@@ -44,19 +44,19 @@ pub(super) fn map(gateway: &str, services: &[(&str, &[Dot])]) -> Markup {
     let middle = height / 2 + STEP / 4;
     let column = |at: usize| 200 + at * 160;
     html! {
-        svg.map viewBox={ "0 0 " (WIDTH) " " (height) } role="img" aria-label="Nodes and who leads" {
+        svg.map viewBox={ "0 0 " (WIDTH) " " (height) } role="img" aria-label="Nodes and leaders" {
             @for (at, (_, dots)) in services.iter().enumerate() {
                 @for number in 0..dots.len() {
                     line x1="60" y1=(middle) x2=(column(at)) y2=(y(number)) {}
                 }
             }
-            circle.well cx="60" cy=(middle) r="14" { title { "This gateway" } }
+            circle.healthy cx="60" cy=(middle) r="14" { title { "This gateway" } }
             text x="60" y=(middle + 30) text-anchor="middle" { (gateway) }
             @for (at, (service, dots)) in services.iter().enumerate() {
                 text.service x=(column(at)) y="16" text-anchor="middle" { (service) }
                 @for (number, dot) in dots.iter().enumerate() {
                     g data-testid={ "node-" (dot.name) } {
-                        title { (dot.name) ": " (dot.health.name()) @if dot.leads { ", leads" } ". " (dot.note) }
+                        title { (dot.name) ": " (dot.health.name()) @if dot.leads { ", leader" } ". " (dot.note) }
                         @if dot.leads { circle.leads cx=(column(at)) cy=(y(number)) r="14" {} }
                         circle.(dot.health.name()) cx=(column(at)) cy=(y(number)) r="9" {}
                         text x=(column(at)) y=(y(number) + 26) text-anchor="middle" { (dot.name) }

@@ -38,8 +38,8 @@ impl Dashboard {
             table {
                 thead {
                     tr {
-                        th { "Id" } th { "Sent" } th.number { "Priority" } th.number { "Deliveries" } th { "Data" } th { "Attributes" }
-                        @if are_dead { th { "Why it is here" } }
+                        th { "ID" } th { "Sent" } th.number { "Priority" } th.number { "Deliveries" } th { "Data" } th { "Attributes" }
+                        @if are_dead { th { "Dead-letter reason" } }
                         th { "Trace" }
                     }
                 }
@@ -65,7 +65,7 @@ impl Dashboard {
     fn trace(&self, attributes: &BTreeMap<String, String>) -> Markup {
         let trace = attributes.get(TRACEPARENT).and_then(|context| context.split('-').nth(1));
         match trace.filter(|_| !self.jaeger.is_empty()) {
-            Some(trace) => html! { a href={ (self.jaeger) "/trace/" (trace) } { "open" } },
+            Some(trace) => html! { a href={ (self.jaeger) "/trace/" (trace) } { "View trace" } },
             None => html! { "–" },
         }
     }

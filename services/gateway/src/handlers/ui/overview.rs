@@ -33,7 +33,7 @@ pub(super) async fn page(visitor: Visitor, ended: Ended) -> Response {
     let services = [("coordinator", &c[..]), ("broker", &b[..]), ("replica", &r[..])];
     let picture = html! {
         (map(&visitor.dashboard.node, &services))
-        p.quiet { "A ring: it leads, or is the primary. " a href="/ui/upstreams" { "How this gateway finds them" } }
+        p.quiet { "A ring marks the leader or primary. " a href="/ui/upstreams" { "View upstream health" } }
     };
     let main = html! {
         h1 { "Overview" }
@@ -84,7 +84,7 @@ fn dots<T>(
             Ok(said) => match fault(said) {
                 Some(fault) => (leads(said, name), Health::Ill, fault),
                 None if ejected => {
-                    (leads(said, name), Health::Ill, "The gateway avoids it.".to_owned())
+                    (leads(said, name), Health::Ill, "Ejected by the gateway.".to_owned())
                 }
                 None => (leads(said, name), Health::Well, String::new()),
             },
@@ -96,7 +96,7 @@ fn dots<T>(
 
 fn silent<T>(nodes: &[Node<T>]) -> Markup {
     html! {
-        @if nodes.is_empty() { p.quiet { "None is known to this gateway." } }
+        @if nodes.is_empty() { p.quiet { "This gateway has no endpoints for the service." } }
         @for node in nodes {
             @if let Err(why) = &node.said { p.problem { (name(node)) ": " (why) } }
         }
@@ -106,15 +106,15 @@ fn silent<T>(nodes: &[Node<T>]) -> Markup {
 fn coordinators_table(cluster: &Coordinators) -> Markup {
     html! {
         dl {
-            (show::fact("Leader", &html! { (cluster.leader.as_deref().unwrap_or("nobody")) }))
+            (show::fact("Leader", &html! { (cluster.leader.as_deref().unwrap_or("none")) }))
             (show::fact("Term", &html! { (cluster.term) }))
             (show::fact("Revision", &html! { (show::count(cluster.revision)) }))
             (show::fact("Keys", &html! { (show::count(cluster.keys)) }))
             (show::fact("Leases", &html! { (show::count(cluster.leases)) }))
-            (show::fact("Store", &html! { (show::bytes(cluster.store_bytes)) " of " (show::bytes(cluster.quota_bytes)) }))
+            (show::fact("Store size", &html! { (show::bytes(cluster.store_bytes)) " of " (show::bytes(cluster.quota_bytes)) }))
         }
         table {
-            thead { tr { th { "Member" } th { "Role" } th { "Reachable" } th.number { "Applied" } th.number { "Behind" } th.number { "Log" } } }
+            thead { tr { th { "Member" } th { "Role" } th { "Reachable" } th.number { "Applied" } th.number { "Lag (entries)" } th.number { "Log size" } } }
             tbody {
                 @for member in &cluster.members {
                     tr {
@@ -148,17 +148,17 @@ fn brokers_table(cluster: &broker::Cluster, nodes: &[Node<broker::Cluster>]) -> 
     };
     html! {
         dl {
-            (show::fact("Leads the catalog", &html! { (cluster.leader.as_deref().unwrap_or("nobody")) }))
+            (show::fact("Catalog leader", &html! { (cluster.leader.as_deref().unwrap_or("none")) }))
             (show::fact("Partitions and queues", &html! { (show::count(cluster.groups)) }))
-            (show::fact("Moving", &html! { (show::count(cluster.moving)) }))
+            (show::fact("Reassignments", &html! { (show::count(cluster.moving)) }))
         }
         table {
-            thead { tr { th { "Broker" } th { "State" } th.number { "Copies" } th.number { "Should lead" } th.number { "Behind" } th { "Zone" } } }
+            thead { tr { th { "Broker" } th { "State" } th.number { "Replicas" } th.number { "Preferred leader of" } th.number { "Lag (entries)" } th { "Zone" } } }
             tbody {
                 @for broker in &cluster.brokers {
                     tr {
                         td { (broker.name) }
-                        td.bad[!broker.up] { (match (broker.up, broker.draining) { (false, _) => "away", (_, true) => "draining", _ => "up" }) }
+                        td.bad[!broker.up] { (match (broker.up, broker.draining) { (false, _) => "down", (_, true) => "draining", _ => "up" }) }
                         td.number { (broker.replicas) }
                         td.number { (broker.preferred) }
                         td.number { (show::maybe(lag(&broker.id), show::count)) }
@@ -180,7 +180,7 @@ fn replicas_table(nodes: &[Node<ReplicationStatus>]) -> Markup {
         said(nodes).find_map(told).or_else(|| status.primary.as_ref()?.lag_ms)
     };
     html! {
-        @if nodes.is_empty() { p.quiet { "None is known to this gateway." } } @else {
+        @if nodes.is_empty() { p.quiet { "This gateway has no endpoints for the service." } } @else {
             table {
                 thead { tr { th { "Node" } th { "Role" } th.number { "Epoch" } th.number { "Applied" } th.number { "Committed" } th.number { "Lag" } th { "Digest" } } }
                 tbody {

@@ -32,6 +32,7 @@ const MENU: [(&str, &str); 5] = [
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Done {
     Created,
+    Exists,
     Sent,
     Stored,
     Deleted,
@@ -50,12 +51,13 @@ impl Ending {
     fn show(&self) -> Option<Markup> {
         let count = self.count.unwrap_or_default();
         let text = match self.done? {
-            Done::Created => "It is there, or was already.".to_owned(),
-            Done::Sent => "The message is on disk.".to_owned(),
-            Done::Stored => "The key is stored.".to_owned(),
-            Done::Deleted => "The key is deleted.".to_owned(),
-            Done::Purged => format!("{} messages removed.", show::count(count)),
-            Done::Redriven => format!("{} messages sent back.", show::count(count)),
+            Done::Created => "Created.".to_owned(),
+            Done::Exists => "This name already exists. Its settings were not changed.".to_owned(),
+            Done::Sent => "Message stored.".to_owned(),
+            Done::Stored => "Key stored.".to_owned(),
+            Done::Deleted => "Key deleted.".to_owned(),
+            Done::Purged => format!("Messages purged: {}.", show::count(count)),
+            Done::Redriven => format!("Messages redriven: {}.", show::count(count)),
         };
         Some(html! { p.done role="status" { (text) } })
     }
@@ -97,7 +99,7 @@ fn respond(status: StatusCode, title: &str, main: &Markup) -> Response {
                 script src="/ui/live.js" defer {}
             }
             body {
-                a.skip href="#main" { "To the content" }
+                a.skip href="#main" { "Skip to content" }
                 header {
                     strong { "Quartet" }
                     nav aria-label="Pages" {

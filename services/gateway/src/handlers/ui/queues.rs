@@ -49,7 +49,7 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
                 }
             }
         }
-        @if queues.is_empty() { p.quiet { "There is no queue yet." } }
+        @if queues.is_empty() { p.quiet { "No queues." } }
     };
     let create = html! {
         form.row method="post" {
@@ -60,7 +60,7 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
     Ok(page(
         "Queues",
         &ended,
-        &html! { h1 { "Queues" } (live("queues", "What is in them", &table)) (create) },
+        &html! { h1 { "Queues" } (live("queues", "All queues", &table)) (create) },
     ))
 }
 
@@ -78,16 +78,16 @@ pub(super) async fn one(
     let queue = queue?;
     let course = visitor.dashboard.course(&queue);
     let messages = match &peeked {
-        Ok(Peeked { messages }) if messages.is_empty() => html! { p.quiet { "Nothing waits." } },
+        Ok(Peeked { messages }) if messages.is_empty() => html! { p.quiet { "No messages." } },
         Ok(Peeked { messages }) => visitor.dashboard.peeked(messages),
         // Who may only write sees the rest of the page.
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     let main = html! {
         h1 { "Queue " (queue.name) }
-        (live("depth", "Now", &now(&queue, &course)))
-        (live("waiting", "What waits, in the order of delivery", &messages))
-        h2 { "Do" }
+        (live("depth", "Statistics", &now(&queue, &course)))
+        (live("waiting", "Messages in delivery order", &messages))
+        h2 { "Actions" }
         (forms(&queue))
     };
     Ok(page(&format!("Queues: {name}"), &ended, &main))
@@ -102,17 +102,17 @@ fn now(queue: &QueueView, course: &Course) -> Markup {
             (show::fact("In flight", &html! { (show::count(stats.in_flight)) }))
             (show::fact("Delayed", &html! { (show::count(stats.delayed)) }))
             (show::fact("Oldest", &html! { (show::maybe(stats.oldest_age_seconds, show::seconds)) }))
-            (show::fact("Delivered again", &html! { (show::count(stats.redelivered)) }))
+            (show::fact("Redelivered", &html! { (show::count(stats.redelivered)) }))
             (show::fact("Dead-lettered", &html! { (show::count(stats.dead_lettered)) }))
-            (show::fact("Refused as full", &html! { (show::count(stats.refused)) }))
+            (show::fact("Rejected (queue full)", &html! { (show::count(stats.refused)) }))
             @if let Some(leader) = queue.placement.as_ref().and_then(|group| group.leader.as_ref()) {
-                (show::fact("Led by", &html! { (leader) }))
+                (show::fact("Leader", &html! { (leader) }))
             }
             @if let Some(term) = queue.placement.as_ref().and_then(|group| group.term) {
                 (show::fact("Term", &html! { (term) }))
             }
             @if let Some(dead) = &queue.config.dead_letter {
-                (show::fact("Dead letters in", &html! { a href={ "/ui/queues/" (encode(dead)) } { (dead) } }))
+                (show::fact("Dead-letter queue", &html! { a href={ "/ui/queues/" (encode(dead)) } { (dead) } }))
             }
         }
         @if 1 < stats.by_priority.len() {
@@ -130,7 +130,7 @@ fn now(queue: &QueueView, course: &Course) -> Markup {
         }
         div.charts {
             (chart::over_time("Messages", &[("all", course.values(MESSAGES))]))
-            (chart::over_time("Messages each second", &[("in", course.rates(SENT)), ("out", course.rates(ACKED))]))
+            (chart::over_time("Messages per second", &[("in", course.rates(SENT)), ("out", course.rates(ACKED))]))
         }
     }
 }
@@ -149,22 +149,22 @@ fn forms(queue: &QueueView) -> Markup {
         form.row method="post" action=(at("redrive")) {
             button {
                 @match &queue.config.dead_letter {
-                    Some(dead) => { "Bring back what " (dead) " has of this queue" }
-                    None => { "Send dead letters back to where they came from" }
+                    Some(dead) => { "Redrive this queue's dead letters from " (dead) }
+                    None => { "Redrive dead letters to their sources" }
                 }
             }
         }
         form.row method="post" action=(at("purge")) {
-            label.check { input type="checkbox" name="sure" value="yes" required; "I mean it" }
-            button.danger { "Remove all messages" }
+            label.check { input type="checkbox" name="sure" value="yes" required; "Confirm" }
+            button.danger { "Purge all messages" }
         }
     }
 }
 
 pub(super) async fn create(visitor: Visitor, form: Form) -> Result<Response, Problem> {
     let name = form.get("name").trim();
-    visitor.act(SERVICE, (Method::PUT, &path_of(name)), as_json("{}")).await?;
-    Ok(then(&page_of(name), Done::Created, 0))
+    let done = visitor.create(SERVICE, &path_of(name), as_json("{}")).await?;
+    Ok(then(&page_of(name), done, 0))
 }
 
 pub(super) async fn send(

@@ -42,18 +42,18 @@ pub(super) async fn page(
     let main = html! {
         h1 { "Store" }
         form.row method="get" {
-            label { "Keys that begin with" input name="prefix" value=(asked.prefix) autocomplete="off"; }
-            button { "Show" }
+            label { "Key prefix" input name="prefix" value=(asked.prefix) autocomplete="off"; }
+            button { "Filter" }
         }
         (live("keys", "Keys", &table(&keys)))
         @if let Some(next) = &keys.next {
-            p { a href={ (PATH) "?prefix=" (encode(&asked.prefix)) "&start=" (encode(next)) } { "More" } }
+            p { a href={ (PATH) "?prefix=" (encode(&asked.prefix)) "&start=" (encode(next)) } { "Next page" } }
         }
         h2 { "Set a key" }
         form method="post" {
             label { "Key" input name="key" required autocomplete="off"; }
             label { "Value" textarea name="data" rows="3" {} }
-            button { "Store" }
+            button { "Save" }
         }
     };
     Ok(paged("Store", &ended, &main))
@@ -61,7 +61,7 @@ pub(super) async fn page(
 
 fn table(keys: &Page) -> Markup {
     if keys.items.is_empty() {
-        return html! { p.quiet { "There is no such key." } };
+        return html! { p.quiet { "No matching keys." } };
     }
     html! {
         table {
@@ -77,7 +77,7 @@ fn table(keys: &Page) -> Markup {
                         td {
                             form.row method="post" action="/ui/store/delete" {
                                 input type="hidden" name="key" value=(key);
-                                label.check { input type="checkbox" name="sure" value="yes" required aria-label={ "I mean to delete " (key) }; }
+                                label.check { input type="checkbox" name="sure" value="yes" required aria-label={ "Confirm deletion of " (key) }; }
                                 button.danger { "Delete" }
                             }
                         }

@@ -52,7 +52,7 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
                 }
             }
         }
-        @if topics.is_empty() { p.quiet { "There is no topic yet." } }
+        @if topics.is_empty() { p.quiet { "No topics." } }
     };
     let create = html! {
         form.row method="post" {
@@ -64,7 +64,7 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
     Ok(page(
         "Topics",
         &ended,
-        &html! { h1 { "Topics" } (live("topics", "What is in them", &table)) (create) },
+        &html! { h1 { "Topics" } (live("topics", "All topics", &table)) (create) },
     ))
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn one(
     );
     let messages = match &messages {
         Ok(Messages { messages, .. }) if messages.is_empty() => {
-            html! { p.quiet { "There is none here." } }
+            html! { p.quiet { "No messages in this range." } }
         }
         Ok(Messages { messages, .. }) => visitor.dashboard.messages(messages),
         Err(problem) => html! { p.problem { (problem.details().detail) } },
@@ -96,7 +96,7 @@ pub(super) async fn one(
         h1 { "Topic " (topic.name) }
         (live("partitions", "Partitions", &partitions(&topic, &course)))
         (live("subscriptions", "Subscriptions", &subscriptions))
-        (live("messages", "Messages, the newest first", &messages))
+        (live("messages", "Messages, newest first", &messages))
         nav.row aria-label="Messages" {
             @if 0 < back { a href={ (page_of(&name)) "?back=" (back.saturating_sub(SHOWN)) } { "Newer" } }
             a href={ (page_of(&name)) "?back=" (back + SHOWN) } { "Older" }
@@ -133,7 +133,7 @@ fn partitions(topic: &TopicView, course: &Course) -> Markup {
         }
         table {
             thead {
-                tr { th.number { "Partition" } th { "Led by" } th.number { "Term" } th { "Copies" } th.number { "First" } th.number { "Next" } th.number { "Messages" } th.number { "Size" } }
+                tr { th.number { "Partition" } th { "Leader" } th.number { "Term" } th { "Replicas" } th.number { "Earliest offset" } th.number { "Next offset" } th.number { "Messages" } th.number { "Size" } }
             }
             tbody {
                 @for partition in &topic.partition_stats {
@@ -149,18 +149,18 @@ fn partitions(topic: &TopicView, course: &Course) -> Markup {
                 }
             }
         }
-        (chart::over_time("Messages each second", &[("in", course.rates(0))]))
+        (chart::over_time("Messages per second", &[("in", course.rates(0))]))
     }
 }
 
 fn consumers(list: &SubscriptionList) -> Markup {
     if list.subscriptions.is_empty() {
-        return html! { p.quiet { "Nobody has subscribed." } };
+        return html! { p.quiet { "No subscriptions." } };
     }
     html! {
         table {
             thead {
-                tr { th { "Subscription" } th.number { "Behind" } th.number { "In flight" } th.number { "Oldest" } th.number { "Delivered again" } th.number { "Dead-lettered" } th { "Push" } }
+                tr { th { "Subscription" } th.number { "Lag" } th.number { "In flight" } th.number { "Oldest" } th.number { "Redelivered" } th.number { "Dead-lettered" } th { "Delivery" } }
             }
             tbody {
                 @for subscription in &list.subscriptions {
@@ -173,7 +173,7 @@ fn consumers(list: &SubscriptionList) -> Markup {
                         td.number.bad[0 < stats.dead_lettered] { (show::count(stats.dead_lettered)) }
                         td {
                             @match (&subscription.config.push, &subscription.push_paused, &subscription.push_failing) {
-                                (None, ..) => "pulled",
+                                (None, ..) => "pull",
                                 (Some(push), Some(_), _) => { span.bad { "paused" } " " (push.url) }
                                 (Some(push), None, Some(_)) => { span.bad { "failing" } " " (push.url) }
                                 (Some(push), None, None) => { (push.url) }
@@ -191,8 +191,8 @@ pub(super) async fn create(visitor: Visitor, form: Form) -> Result<Response, Pro
     let partitions: u32 = form.get("partitions").parse().unwrap_or(1);
     let (headers, _) = as_json("");
     let spec = format!("{{\"partitions\":{partitions}}}").into();
-    visitor.act(SERVICE, (Method::PUT, &path_of(name)), (headers, spec)).await?;
-    Ok(then(&page_of(name), Done::Created, 0))
+    let done = visitor.create(SERVICE, &path_of(name), (headers, spec)).await?;
+    Ok(then(&page_of(name), done, 0))
 }
 
 pub(super) async fn publish(

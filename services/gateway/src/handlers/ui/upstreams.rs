@@ -24,7 +24,7 @@ pub(super) async fn page(
     let main = html! {
         h1 { "Upstreams" }
         (live("endpoints", "Endpoints", &endpoints(&upstreams)))
-        (live("availability", "Availability, as seen from here", &reliability(&availability.view())))
+        (live("availability", "Availability observed by this gateway", &reliability(&availability.view())))
     };
     Ok(paged("Upstreams", &ended, &main))
 }
@@ -42,7 +42,7 @@ fn endpoints(upstreams: &[UpstreamView]) -> Markup {
                 @for upstream in upstreams {
                     @for endpoint in &upstream.endpoints { (row(&upstream.service, endpoint)) }
                     @if upstream.endpoints.is_empty() {
-                        tr { td { (upstream.service) } td.quiet colspan="9" { "No endpoint is known." } }
+                        tr { td { (upstream.service) } td.quiet colspan="9" { "No endpoints." } }
                     }
                 }
             }
@@ -61,10 +61,10 @@ fn row(service: &str, endpoint: &EndpointView) -> Markup {
                 (match endpoint.breaker {
                     BreakerState::Closed => "closed",
                     BreakerState::Open => "open",
-                    BreakerState::HalfOpen => "half open",
+                    BreakerState::HalfOpen => "half-open",
                     BreakerState::Recovering => "recovering",
                 })
-                @if let Some(wait) = endpoint.retry_after_ms { ", asks again in " (show::seconds(wait as f64 / 1e3)) }
+                @if let Some(wait) = endpoint.retry_after_ms { ", next probe in " (show::seconds(wait as f64 / 1e3)) }
             }
             td.number { (show::maybe(endpoint.latency_ewma_ms, |ms| format!("{ms:.1} ms"))) }
             td.number { (endpoint.in_flight) }
@@ -82,15 +82,15 @@ fn reliability(services: &[AvailabilityView]) -> Markup {
         table {
             thead {
                 tr {
-                    th { "Service" } th { "Now" } th.number { "Available" } th.number { "Outages" }
-                    th.number { "Between failures" } th.number { "To repair" } th.number { "Watched" } th { "Last outage" }
+                    th { "Service" } th { "Status" } th.number { "Availability" } th.number { "Outages" }
+                    th.number { "MTBF" } th.number { "MTTR" } th.number { "Observed for" } th { "Last outage" }
                 }
             }
             tbody {
                 @for service in services {
                     tr {
                         td { (service.service) }
-                        td.bad[!service.available] { (if service.available { "available" } else { "not available" }) }
+                        td.bad[!service.available] { (if service.available { "available" } else { "unavailable" }) }
                         td.number { (show::maybe(service.availability, |share| format!("{:.3} %", share * 100.0))) }
                         td.number { (service.outages) }
                         td.number { (long(service.mtbf_seconds)) }
@@ -98,7 +98,7 @@ fn reliability(services: &[AvailabilityView]) -> Markup {
                         td.number { (show::seconds(service.observed_seconds)) }
                         td {
                             @if let Some(outage) = service.last_outages.first() {
-                                time { (outage.from) } " – " (outage.until.as_deref().unwrap_or("now"))
+                                time { (outage.from) } " – " (outage.until.as_deref().unwrap_or("ongoing"))
                             }
                         }
                     }

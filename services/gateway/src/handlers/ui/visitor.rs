@@ -9,14 +9,16 @@ use axum::extract::FromRequestParts;
 use bytes::Bytes;
 use chassis::Caller;
 use chassis::auth::shown;
-use chassis::problem::Problem;
+use chassis::problem::{Problem, chain};
 use client::http::{Client, Config};
 use futures_util::future::join_all;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Request};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use serde::de::DeserializeOwned;
 
 use super::Dashboard;
+use super::page::Done;
+use crate::cause;
 use crate::gateway::{Gateway, Outbound};
 use crate::handlers::State;
 use crate::rpc::fetch;
@@ -67,7 +69,7 @@ impl Visitor {
     ) -> Result<T, Problem> {
         let body = self.act(service, (Method::GET, path), Default::default()).await?;
         serde_json::from_slice(&body).map_err(|error| {
-            let detail = format!("the answer of `{service}` cannot be read: {error}");
+            let detail = format!("invalid response from `{service}`: {error}");
             Problem::new(Code::BadGateway, detail)
         })
     }
@@ -85,7 +87,7 @@ impl Visitor {
         let mut request = Request::new(body);
         *request.method_mut() = method;
         *request.uri_mut() = path.parse().map_err(|_| {
-            let detail = "that name cannot be part of an address; choose a shorter one";
+            let detail = "the name is too long or not valid in a URL";
             Problem::new(Code::InvalidRequest, detail)
         })?;
         *request.headers_mut() = headers;
@@ -95,13 +97,27 @@ impl Visitor {
         if head.status.is_success() {
             return Ok(body);
         }
-        Err(match serde_json::from_slice::<ProblemDetails>(&body) {
-            Ok(details) if details.known_code().is_some() => details.into(),
-            _ => {
-                let detail = format!("`{service}` answered {}", head.status);
-                Problem::new(Code::BadGateway, detail)
+        let is_error = head.status.is_client_error() || head.status.is_server_error();
+        let status = if is_error { head.status } else { StatusCode::BAD_GATEWAY };
+        let details = cause::of_response(service, head.status, &body);
+        Err(ProblemDetails { status: status.as_u16(), ..details }.into())
+    }
+
+    /// Creates a resource unless it exists: a `PUT` would reset the settings of an existing one.
+    pub(super) async fn create(
+        &self,
+        service: &str,
+        path: &str,
+        definition: (HeaderMap, Bytes),
+    ) -> Result<Done, Problem> {
+        match self.act(service, (Method::GET, path), Default::default()).await {
+            Ok(_) => Ok(Done::Exists),
+            Err(problem) if problem.details().status == StatusCode::NOT_FOUND => {
+                self.act(service, (Method::PUT, path), definition).await?;
+                Ok(Done::Created)
             }
-        })
+            Err(problem) => Err(problem),
+        }
     }
 
     /// What each node of a service says itself, side by side.
@@ -114,13 +130,14 @@ impl Visitor {
         let endpoints = upstream.map(|upstream| upstream.view().endpoints).unwrap_or_default();
         let asked = endpoints.into_iter().map(async |endpoint| {
             let said = self.ask(&endpoint.endpoint, path).await;
-            Node { said: said.map_err(|error| error.to_string()), endpoint }
+            Node { said: said.map_err(|error| chain(&error)), endpoint }
         });
         join_all(asked).await
     }
 
     async fn ask<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, client::Error> {
-        let url = client::Url::parse(node).map_err(|_| client::Error::invalid("no address"))?;
+        let url =
+            client::Url::parse(node).map_err(|_| client::Error::invalid("invalid endpoint URL"))?;
         let config = Config {
             timeout: NODE_PATIENCE,
             max_reply_bytes: MAX_BYTES,

@@ -1,4 +1,4 @@
-//! As much of an etcd as a gateway asks for: range, put, delete, watch over JSON.
+//! As much of an etcd as a gateway asks for: range, put, delete, compare-and-put, watch over JSON.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -94,7 +94,19 @@ impl Drop for Etcd {
 
 impl Store {
     fn put(&self, key: Vec<u8>, value: Vec<u8>) -> i64 {
+        self.put_locked(&mut self.keys.lock().unwrap(), key, value)
+    }
+
+    /// Writes only if the key was last modified at `mod_revision`.
+    fn put_if(&self, key: Vec<u8>, value: Vec<u8>, mod_revision: i64) -> (i64, bool) {
         let mut keys = self.keys.lock().unwrap();
+        if keys.entries.get(&key).map_or(0, |(.., modified)| *modified) != mod_revision {
+            return (keys.revision, false);
+        }
+        (self.put_locked(&mut keys, key, value), true)
+    }
+
+    fn put_locked(&self, keys: &mut Keys, key: Vec<u8>, value: Vec<u8>) -> i64 {
         keys.revision += 1;
         let revision = keys.revision;
         let created = keys.entries.get(&key).map_or(revision, |(_, created, _)| *created);
@@ -162,6 +174,13 @@ async fn answer(
         "/v3/kv/deleterange" => {
             let (revision, deleted) = store.delete(&bytes(&asked, "key"));
             json!({"header": header(revision), "deleted": deleted.to_string()})
+        }
+        "/v3/kv/txn" => {
+            let put = &asked["success"][0]["request_put"];
+            let expected = asked["compare"][0]["mod_revision"].as_str().unwrap().parse().unwrap();
+            let (revision, succeeded) =
+                store.put_if(bytes(put, "key"), bytes(put, "value"), expected);
+            json!({"header": header(revision), "succeeded": succeeded})
         }
         "/v3/watch" => {
             let create = &asked["create_request"];

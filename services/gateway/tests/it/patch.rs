@@ -1,0 +1,130 @@
+//! `PATCH` on routes and methods, and through the proxy.
+
+use chassis::testing::Running;
+use futures_util::future::join_all;
+use gateway::Config;
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::discovery::gateway;
+use crate::support::etcd::Etcd;
+use crate::support::{Backend, http};
+
+const ROUTE: &str = "/v1/routes/shop";
+
+async fn send(gateway: &Running<Config>, method: Method, path: &str, body: Value) -> (u16, Value) {
+    let kind = if method == Method::PATCH { "merge-patch+json" } else { "json" };
+    let request = http().request(method, format!("{}{path}", gateway.url));
+    let request = request.header("content-type", format!("application/{kind}"));
+    let response = request.body(body.to_string()).send().await.unwrap();
+    (response.status().as_u16(), response.json().await.unwrap())
+}
+
+fn route() -> Value {
+    json!({
+        "match": {"path_prefix": "/shop"}, "service": "shop", "strip_prefix": true,
+        "policy": {"retries": 1, "hedge": true},
+    })
+}
+
+fn stored(etcd: &Etcd) -> Value {
+    serde_json::from_str(&etcd.get("quartet/routes/shop").unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn route_patch_keeps_other_fields_and_put_replaces() {
+    let etcd = Etcd::start().await;
+    let gateway = gateway(&etcd).await;
+    let (_, mut expected) = send(&gateway, Method::PUT, ROUTE, route()).await;
+    let patch = json!({"policy": {"timeout_ms": 2000, "hedge": null}});
+    expected["policy"] = json!({"retries": 1, "timeout_ms": 2000});
+    assert_eq!(send(&gateway, Method::PATCH, ROUTE, patch).await, (200, expected.clone()));
+    let read = http().get(format!("{}{ROUTE}", gateway.url)).send().await.unwrap();
+    assert_eq!(read.json::<Value>().await.unwrap(), expected);
+    let (_, replaced) = send(&gateway, Method::PUT, ROUTE, route()).await;
+    assert_eq!(replaced["policy"], route()["policy"]);
+}
+
+#[tokio::test]
+async fn method_patch_keeps_other_fields() {
+    let etcd = Etcd::start().await;
+    let gateway = gateway(&etcd).await;
+    let (path, patch) = ("/v1/methods/price", json!({"timeout_ms": 500}));
+    let (status, problem) = send(&gateway, Method::PATCH, path, patch.clone()).await;
+    assert_eq!((status, &problem["code"]), (404, &json!("method-not-found")));
+    let method = json!({"service": "pricing", "path": "/p", "http_method": "GET"});
+    let (_, mut expected) = send(&gateway, Method::PUT, path, method).await;
+    expected["timeout_ms"] = json!(500);
+    assert_eq!(send(&gateway, Method::PATCH, path, patch.clone()).await, (200, expected));
+    assert_eq!(send(&gateway, Method::PATCH, "/v1/methods/echo", patch).await.0, 409);
+}
+
+#[tokio::test]
+async fn invalid_patch_names_field_and_changes_nothing() {
+    let etcd = Etcd::start().await;
+    let gateway = gateway(&etcd).await;
+    assert_eq!(send(&gateway, Method::PATCH, ROUTE, route()).await.0, 404);
+    send(&gateway, Method::PUT, ROUTE, route()).await;
+    let before = stored(&etcd);
+    for (patch, field) in [
+        (json!({"policy": {"retries": 6}}), "policy.retries"),
+        (json!({"policy": {"retries": "x"}}), "policy.retries"),
+        (json!({"compres": null}), "compres"),
+        (json!({"service": null}), "`service`"),
+    ] {
+        let (status, problem) = send(&gateway, Method::PATCH, ROUTE, patch).await;
+        assert_eq!(status, 400, "{problem}");
+        assert!(problem["detail"].as_str().unwrap().contains(field), "{problem}");
+    }
+    assert_eq!(stored(&etcd), before);
+}
+
+#[tokio::test]
+async fn concurrent_patches_on_two_gateways_all_take_effect() {
+    let etcd = Etcd::start().await;
+    let gateways = [gateway(&etcd).await, gateway(&etcd).await];
+    send(&gateways[0], Method::PUT, ROUTE, route()).await;
+    let patches = (0..12).map(|n| {
+        let patch = json!({"match": {"headers": {format!("x-{n}"): "*"}}});
+        send(&gateways[n % 2], Method::PATCH, ROUTE, patch)
+    });
+    for (status, body) in join_all(patches).await {
+        assert_eq!(status, 200, "{body}");
+    }
+    assert_eq!(stored(&etcd)["match"]["headers"].as_object().unwrap().len(), 12);
+}
+
+#[tokio::test]
+async fn patch_keeps_fields_of_newer_versions() {
+    let etcd = Etcd::start().await;
+    let gateway = gateway(&etcd).await;
+    let mut newer = route();
+    newer["policy"]["new_field"] = json!(7);
+    etcd.put("quartet/routes/shop", &newer.to_string());
+    assert_eq!(send(&gateway, Method::PATCH, ROUTE, json!({"compress": true})).await.0, 200);
+    newer["compress"] = json!(true);
+    assert_eq!(stored(&etcd), newer);
+}
+
+#[tokio::test]
+async fn proxied_patch_passes_cors_and_reaches_upstream() {
+    let (etcd, backend) = (Etcd::start().await, Backend::always("{}").await);
+    let gateway = gateway(&etcd).await;
+    let route = json!({
+        "match": {"path_prefix": "/shop", "methods": ["PATCH"]}, "endpoints": [backend.url],
+        "cors": {"origins": ["https://a.example"]},
+    });
+    send(&gateway, Method::PUT, ROUTE, route).await;
+    let allowed = crate::support::eventually("the route is active", async || {
+        let preflight = http()
+            .request(Method::OPTIONS, format!("{}/shop/1", gateway.url))
+            .header("origin", "https://a.example")
+            .header("access-control-request-method", "PATCH");
+        preflight.send().await.unwrap().headers().get("access-control-allow-methods").cloned()
+    });
+    assert_eq!(allowed.await, "PATCH");
+    assert_eq!(send(&gateway, Method::PATCH, "/shop/1", json!({"a": null})).await.0, 200);
+    let seen = backend.only();
+    assert_eq!(seen.request_line(), "PATCH /shop/1 HTTP/1.1");
+    assert_eq!(seen.header("content-type"), ["application/merge-patch+json"]);
+}
