@@ -71,7 +71,10 @@ async fn who_always_answers_500_loses_its_turn() {
     })
     .await;
     assert_eq!(out.endpoint, bad.url);
-    assert_eq!(out.last_failure.as_deref(), Some("it answered 500 Internal Server Error"));
+    assert_eq!(
+        out.last_failure.as_deref(),
+        Some("the endpoint returned 500 Internal Server Error")
+    );
     for _ in 0..10 {
         assert_eq!(get(&gateway, "/shop").send().await.unwrap().status(), 200);
     }

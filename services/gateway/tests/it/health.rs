@@ -40,7 +40,7 @@ async fn who_says_that_it_is_unwell_is_left_alone_until_it_is_well() {
     assert_eq!(found.endpoint, one.url);
     assert_eq!(
         found.last_failure.as_deref(),
-        Some("GET /healthz was answered 503 Service Unavailable")
+        Some("health check GET /healthz returned 503 Service Unavailable")
     );
     for _ in 0..10 {
         let answer = http().get(format!("{}/broker/x", gateway.url)).send().await.unwrap();
