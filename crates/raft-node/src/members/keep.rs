@@ -7,7 +7,7 @@ use consensus::{NodeId, RoleName, Status};
 use tokio::time::{Duration, Instant};
 
 use super::ask::Envelope;
-use super::{Changed, MemberError, MemberRequest, Members, info_of, others};
+use super::{Changed, MemberError, MemberList, MemberRequest, Members, info_of, others};
 use crate::member::MemberInfo;
 
 /// Between two looks at the membership.
@@ -122,10 +122,13 @@ impl Keeper {
             if !is_close {
                 continue;
             }
+            let name = info_of(&status.settled.1, node).name;
             match self.members.ask(&MemberRequest::Promote { node }).await {
-                Ok(_) => tracing::info!(member = %node, "promoted a learner to voter"),
+                Ok(_) => tracing::info!(member = name, "promoted a learner to voter"),
                 Err(error) => {
-                    tracing::info!(member = %node, %error, "cannot promote the learner yet")
+                    let members = MemberList::of(status.settled.0, &status.settled.1);
+                    let error = error.describe(&members);
+                    tracing::info!(member = name, error, "cannot promote the learner yet");
                 }
             }
         }
