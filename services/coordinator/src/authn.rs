@@ -56,11 +56,11 @@ struct Inner {
 pub(crate) enum AuthenticateError {
     #[error("authentication is not enabled")]
     NotEnabled,
-    #[error("the name or the password is wrong")]
+    #[error("invalid user name or password")]
     Failed,
-    #[error("too many wrong passwords came from this address; slow down")]
+    #[error("too many failed authentication attempts from this address; retry later")]
     TooMany,
-    #[error("the user was changed meanwhile; authenticate again")]
+    #[error("the user was changed during authentication; authenticate again")]
     Changed,
     #[error("{0}")]
     Store(#[from] Failure),
@@ -209,7 +209,7 @@ impl Authenticator {
         match hashed.await {
             Ok(Ok(hash)) => Ok(hash),
             Ok(Err(error)) => {
-                tracing::error!(%error, "a password could not be hashed");
+                tracing::error!(%error, "cannot hash a password");
                 Err(Failure::Stopped)
             }
             Err(_stopped) => Err(Failure::Stopped),
@@ -249,7 +249,7 @@ pub(crate) async fn note_uses(
         }
         let refresh = Command::Auth(AuthCommand::Refresh { tokens });
         if let Err(failure) = coordinator.command(refresh).await {
-            tracing::warn!(%failure, "uses of tokens were not noted; they may expire early");
+            tracing::warn!(%failure, "cannot record token use; tokens may expire early");
         }
     }
 }

@@ -52,11 +52,9 @@ impl Default for Backups {
 /// Why no backup was begun.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupRefused {
-    #[error(
-        "{BACKUPS_MAX} backups are being read from this node already; repeat when one has ended"
-    )]
+    #[error("this node is already streaming {BACKUPS_MAX} backups; retry when one has finished")]
     TooMany,
-    #[error("the backup could not be measured")]
+    #[error("cannot compute the size and checksum of the backup")]
     Failed(#[from] JoinError),
 }
 
@@ -68,15 +66,15 @@ pub(crate) struct Piece {
 
 /// Ends a stream so that nobody takes it for whole.
 #[derive(Debug, thiserror::Error)]
-#[error("the backup broke off")]
+#[error("the backup stream was interrupted")]
 pub(crate) struct Interrupted;
 
 /// Why a file is no backup that can be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("it is not a backup of a coordinator")]
+    #[error("the file is not a coordinator backup")]
     Foreign,
-    #[error("its checksum does not fit: it is damaged or incomplete; take another backup")]
+    #[error("checksum mismatch: the file is corrupt or incomplete; use another backup")]
     Checksum,
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),

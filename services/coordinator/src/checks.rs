@@ -212,7 +212,7 @@ async fn finish(coordinator: &Coordinator, probes: &mut BTreeMap<Bytes, Probe>, 
         && let Err(error) = write(coordinator, &probe.target, status).await
     {
         // The next check tries again.
-        tracing::warn!(%error, "the result of a health check was not stored");
+        tracing::warn!(%error, "cannot store the result of a health check");
     }
 }
 
@@ -227,7 +227,7 @@ async fn write(
     let Some(record) = record.filter(|record| record.mod_revision == target.revision) else {
         return Ok(());
     };
-    let Ok(mut value) = serde_json::from_slice::<serde_json::Value>(&record.value) else {
+    let Ok(mut value) = chassis::extract::decode_json::<serde_json::Value>(&record.value) else {
         return Ok(());
     };
     // Whoever wrote it by hand may have written an array, which has no place for it.

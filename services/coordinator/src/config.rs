@@ -3,6 +3,7 @@
 use chassis::auth::{Need, Rule, rule};
 use chassis::{Base, ServiceConfig};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 /// Every field has a default, so an empty file is a working single-node coordinator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -91,10 +92,15 @@ impl Access {
             origin == ANY || rest.is_some_and(|rest| !rest.contains(ANY) && is_host(rest))
         };
         if self.hosts.is_empty() {
-            return Err("access.hosts is empty, so nobody could ask; \"*\" is any name".into());
+            return Err(
+                "access.hosts must not be empty; list the accepted host names, or \"*\" for any"
+                    .into(),
+            );
         }
         if let Some(wrong) = self.hosts.iter().find(|host| !is_host(host)) {
-            return Err(format!("access.hosts: {wrong:?} must be a name such as etcd-1, or \"*\""));
+            return Err(format!(
+                "access.hosts: {wrong:?} must be a host name such as etcd-1, or \"*\""
+            ));
         }
         match self.origins.iter().find(|origin| !is_origin(origin)) {
             Some(wrong) => Err(format!(
@@ -157,8 +163,9 @@ impl ServiceConfig for Config {
     const SERVICE: &'static str = "coordinator";
     /// Its handlers judge key by key, and know users besides tokens.
     const RULES: &'static [Rule] = &[rule("*", Need::Own, Need::Own)];
-    const HELP: &'static str = "`quartet-coordinator restore --help`: make a data directory from a backup.\n\
-         The flags and ETCD_* variables of an etcd are understood as well.";
+    const HELP: &'static str = "To create a data directory from a backup, see `quartet-coordinator \
+        restore --help`.\nThe coordinator also accepts etcd's flags and ETCD_* environment \
+        variables.";
     /// As etcd says it: scripts wait for these words.
     const READY: &'static str = "ready to serve client requests";
 
@@ -168,6 +175,10 @@ impl ServiceConfig for Config {
 
     fn auth(&self) -> chassis::config::Auth {
         chassis::config::Auth { tokens_file: self.auth.tokens_file.clone() }
+    }
+
+    fn check_files(&self) -> Result<(), chassis::StartError> {
+        crate::member::check_data_dir(self)
     }
 
     fn validate(&self) -> Result<(), String> {
@@ -187,8 +198,8 @@ impl ServiceConfig for Config {
         }
         self.access.validate()?;
         self.cluster.validate(&self.base.node)?;
-        if self.max_waiters == 0 {
-            return Err("max_waiters must be at least 1".into());
+        if !(1..=Semaphore::MAX_PERMITS).contains(&self.max_waiters) {
+            return Err(format!("max_waiters must be between 1 and {}", Semaphore::MAX_PERMITS));
         }
         if self.max_concurrent_checks == 0 {
             return Err("max_concurrent_checks must be at least 1".into());

@@ -56,22 +56,28 @@ struct Inner {
 /// What every operation may meet, besides its own refusals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    #[error("too many requests are waiting on this node; slow down and repeat")]
+    #[error("too many requests are pending on this node; retry with backoff")]
     Overloaded,
-    #[error("the request is {len} bytes in the log, the limit is {max}; send less at once")]
+    #[error(
+        "the encoded request is {len} bytes, but the limit is {max}; split it or raise \
+         max_request_bytes"
+    )]
     TooLarge { len: usize, max: usize },
-    #[error("the disk is full; free space on this node, reads still work")]
+    #[error("the disk is full, so writes are rejected; add free space on this node")]
     DiskFull,
-    #[error("nobody leads the cluster right now; repeat shortly")]
+    #[error("the cluster has no leader; retry shortly")]
     NoLeader,
-    #[error("this node is stopping; repeat shortly or elsewhere")]
+    #[error("this node is shutting down; retry shortly or use another node")]
     Stopped,
     #[error(
-        "member {member} runs a release that does not know this yet; upgrade it, then repeat (GET \
-         /v1/cluster tells which it is)"
+        "a member runs an older release that does not support this request; upgrade all members, \
+         then retry"
     )]
     Outdated { member: NodeId },
-    #[error("the change may or may not have been made; read the key to find out")]
+    #[error(
+        "the change may or may not have been applied; read the current state, or retry with the \
+         same Idempotency-Key if you sent one"
+    )]
     Indeterminate,
     #[error(transparent)]
     NotRepeated(#[from] RepeatError),
@@ -495,7 +501,7 @@ impl<'a> Change<'a> {
 
 /// The store answers each command in its own variant.
 fn unexpected(reply: &Reply) -> ! {
-    unreachable!("a reply of another command: {reply:?}")
+    unreachable!("the reply does not match the command: {reply:?}")
 }
 
 impl Failure {

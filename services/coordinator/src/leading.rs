@@ -48,7 +48,7 @@ impl Leading {
                 // On a full disk the log looks for room before it gives out its reserve.
                 Ok(false) | Err(Failure::Overloaded) => tokio::time::sleep(START_RETRY).await,
                 Err(failure) => {
-                    return Err(StartError::with_source("the log takes no writes", failure));
+                    return Err(StartError::with_source("cannot write to the log", failure));
                 }
             }
         }

@@ -19,7 +19,7 @@
 //! in line behind; if the process ends first, the place ends with its lease.
 //! **Invariant:** with authentication on, what a request changes is judged where it is applied, and
 //! what it reads by the snapshot it reads; what forgets to say who asks may do nothing. See
-//! `docs/authentication.md`.
+//! `docs/guides/coordinator/etcd-api.md`.
 //! **Invariant:** a node serves as the member that its data directory is, or not at all: one that
 //! was removed ends, one that lost its data comes back as a new learner.
 
@@ -115,10 +115,11 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
         failed: Box::pin(async move {
             tokio::select! {
                 failure = failed => {
-                    format!("{failure}; what was acknowledged is safe, start again")
+                    format!("{failure}; acknowledged writes are safe, restart the node")
                 }
                 failure = ended => {
-                    format!("{failure}; the others go on without it, rebuild it from them")
+                    format!("{failure}; keep the data directory and restart the node, which \
+                        rebuilds corrupt data from other members if there are any")
                 }
                 Ok(removed) = removed => removed.to_string(),
             }

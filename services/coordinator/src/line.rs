@@ -69,9 +69,9 @@ pub(crate) enum TurnError {
     Refused(EnqueueError),
     #[error("{0}")]
     Failed(#[from] Failure),
-    #[error("somebody else has it; wait longer, or try again later")]
+    #[error("held by another client; retry later or raise wait_seconds")]
     Held { holder: Option<Arc<Record>> },
-    #[error("the lease of this place has ended; start again")]
+    #[error("the lease expired or was revoked while waiting; retry with a new lease")]
     Ended(LeaseId),
 }
 
@@ -277,7 +277,7 @@ impl Line {
             loop {
                 match self.renew_once(lease).await {
                     Err(TurnError::Failed(failure)) if failure != Failure::Stopped => {
-                        tracing::debug!(%failure, %lease, "a lease in line was not renewed");
+                        tracing::debug!(%failure, %lease, "cannot renew the lease of a waiter");
                         tokio::time::sleep(RENEW_RETRY).await;
                     }
                     outcome => return outcome,
@@ -326,7 +326,9 @@ impl Patience {
 
 impl Guard {
     fn place(&self) -> &Place {
-        self.place.as_ref().expect("only `keep` and `leave` take it, and they take the guard")
+        self.place
+            .as_ref()
+            .expect("only `keep` and `leave` take the entry, and both consume the guard")
     }
 
     /// The caller has it now.
@@ -365,5 +367,5 @@ async fn leave(coordinator: &Coordinator, place: Place, request: Option<Bytes>) 
             Err(_) => tokio::time::sleep(LEAVE_RETRY).await,
         }
     }
-    tracing::warn!(lease = %place.lease, "a place in line was not given up; it ends with its lease");
+    tracing::warn!(lease = %place.lease, "cannot remove a waiter; it expires with its lease");
 }

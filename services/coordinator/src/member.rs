@@ -38,7 +38,7 @@ impl Member {
     /// Opens the data directory, meets the other members if there are any, and starts the group.
     pub(crate) async fn open(context: &Context<Config>, time: &Time) -> Result<Self, StartError> {
         let config = &context.config;
-        let check = context.health.check("member", "the log is being opened");
+        let check = context.health.check("member", "opening the log");
         let waits = |what: &str| {
             tracing::info!(what, "waiting");
             check.fail(format!("waiting for {what}"));
@@ -69,7 +69,7 @@ impl Member {
             voters.len() == 1 && voters.contains(&groups.node()) && !status.membership.is_joint();
         if is_alone {
             let led = group.barrier().await;
-            led.map_err(|error| StartError::with_source("the store did not start", error))?;
+            led.map_err(|error| StartError::with_source("cannot start the store", error))?;
             check.pass();
         } else {
             context.tasks.spawn(catch_up(
@@ -120,6 +120,15 @@ fn settings(context: &Context<Config>, time: &Time) -> raft_node::Config {
     settings
 }
 
+/// Fails if the data directory was restored for another member, as startup does. Only reads.
+pub(crate) fn check_data_dir(config: &Config) -> Result<(), StartError> {
+    let base = config.base();
+    // The peer and client URLs play no part in the check.
+    Entrance::at(&base.data_dir, (GROUP, &config.cluster.members), &base.node, ("", ""))
+        .map(drop)
+        .map_err(StartError::from_error)
+}
+
 fn entrance(context: &Context<Config>) -> Result<Entrance, EntranceError> {
     let entrance = Entrance::at(
         &context.config.base().data_dir,
@@ -132,7 +141,7 @@ fn entrance(context: &Context<Config>) -> Result<Entrance, EntranceError> {
 
 /// Ready is who has everything that was acknowledged when it started, or when it was added.
 async fn catch_up(group: Group<Machine>, newest: Newest, check: Check, stop: CancellationToken) {
-    check.fail("it does not have all that the cluster holds yet");
+    check.fail("catching up with the cluster");
     let seen = async {
         // A cluster without an id has just been founded: its leader is about to give it one.
         while group.barrier().await.is_err() || newest.cluster_id() == 0 {

@@ -27,25 +27,40 @@ pub struct Metrics {
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Self {
         Self {
-            puts: registry.counter("etcd_mvcc_put", "Keys written."),
-            deletes: registry.counter("etcd_mvcc_delete", "Deletes asked for."),
-            ranges: registry.counter("etcd_mvcc_range", "Ranges read."),
-            txns: registry.counter("etcd_mvcc_txn", "Transactions with comparisons."),
-            leases_granted: registry.counter("etcd_debugging_lease_granted", "Leases asked for."),
-            leases_revoked: registry.counter("etcd_debugging_lease_revoked", "Leases given back."),
-            leases_renewed: registry.counter("etcd_debugging_lease_renewed", "Keepalives."),
-            leases_expired: registry
-                .counter("etcd_debugging_server_lease_expired", "Leases that ran out."),
+            puts: registry.counter("etcd_mvcc_put", "Put operations received by this node."),
+            deletes: registry
+                .counter("etcd_mvcc_delete", "Delete operations received by this node."),
+            ranges: registry.counter("etcd_mvcc_range", "Range reads received by this node."),
+            txns: registry
+                .counter("etcd_mvcc_txn", "Transactions with comparisons received by this node."),
+            leases_granted: registry.counter(
+                "etcd_debugging_lease_granted",
+                "Lease grant requests received by this node.",
+            ),
+            leases_revoked: registry.counter(
+                "etcd_debugging_lease_revoked",
+                "Lease revoke requests received by this node.",
+            ),
+            leases_renewed: registry.counter(
+                "etcd_debugging_lease_renewed",
+                "Lease keepalives processed by this node.",
+            ),
+            leases_expired: registry.counter(
+                "etcd_debugging_server_lease_expired",
+                "Leases that expired while this node was the leader.",
+            ),
             proposals_failed: registry
-                .counter("etcd_server_proposals_failed", "Commands that were not carried out."),
+                .counter("etcd_server_proposals_failed", "Proposals that failed or timed out."),
             places_waiting: registry.gauge(
                 "coordinator_places_waiting",
-                "Callers that wait here for a lock or for leadership.",
+                "Clients waiting on this node for a lock or an election.",
             ),
             watch_streams: registry
                 .gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams."),
-            watchers: registry.gauge("etcd_debugging_mvcc_watcher_total", "Watches in them."),
-            is_learner: registry.gauge("etcd_server_is_learner", "Whether this node is a learner."),
+            watchers: registry
+                .gauge("etcd_debugging_mvcc_watcher_total", "Active watches in all watch streams."),
+            is_learner: registry
+                .gauge("etcd_server_is_learner", "1 if this node is a learner, otherwise 0."),
         }
     }
 
@@ -57,21 +72,33 @@ impl Metrics {
         quota_bytes: u64,
     ) {
         let gauge = |name, help| registry.gauge(name, help);
-        let revision = gauge("etcd_debugging_mvcc_current_revision", "The store's revision.");
-        let compacted = gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision.");
-        let keys = gauge("etcd_debugging_mvcc_keys_total", "Keys that exist.");
-        let bytes = gauge("etcd_mvcc_db_total_size_in_bytes", "Keys, values and history.");
-        let in_use = gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "The same.");
-        let leases = gauge("coordinator_leases", "Leases that exist.");
-        let requests = gauge(
-            "coordinator_requests_remembered",
-            "Requests with an Idempotency-Key whose answer is kept.",
+        let revision =
+            gauge("etcd_debugging_mvcc_current_revision", "Current revision of the store.");
+        let compacted =
+            gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.");
+        let keys = gauge("etcd_debugging_mvcc_keys_total", "Number of keys.");
+        let bytes = gauge(
+            "etcd_mvcc_db_total_size_in_bytes",
+            "Size of all keys, values and history in bytes.",
         );
-        let request_bytes = gauge("coordinator_requests_remembered_bytes", "What these take.");
-        gauge("etcd_server_quota_backend_bytes", "What the store may take.").set_count(quota_bytes);
-        let has_leader = gauge("etcd_server_has_leader", "Whether a leader is known.");
-        let is_leader = gauge("etcd_server_is_leader", "Whether this node leads.");
-        let term = gauge("coordinator_term", "The current term.");
+        let in_use = gauge(
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Same as etcd_mvcc_db_total_size_in_bytes, because the store does not fragment.",
+        );
+        let leases = gauge("coordinator_leases", "Number of leases.");
+        let requests =
+            gauge("coordinator_requests_remembered", "Responses cached by Idempotency-Key.");
+        let request_bytes = gauge(
+            "coordinator_requests_remembered_bytes",
+            "Memory used by responses cached by Idempotency-Key, in bytes.",
+        );
+        gauge("etcd_server_quota_backend_bytes", "Size limit of the store in bytes (quota_bytes).")
+            .set_count(quota_bytes);
+        let has_leader =
+            gauge("etcd_server_has_leader", "1 if this node knows a leader, otherwise 0.");
+        let is_leader =
+            gauge("etcd_server_is_leader", "1 if this node is the leader, otherwise 0.");
+        let term = gauge("coordinator_term", "Current Raft term.");
         registry.before_encoding(move || {
             let now = *leadership.borrow();
             has_leader.set_count(u64::from(now.leader.is_some()));

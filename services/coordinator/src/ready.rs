@@ -17,7 +17,7 @@ pub(crate) fn watch(
     let health = &context.health;
     let of = coordinator.clone();
     health.probe("leader", move || match of.leader() {
-        0 => Err("nobody is known to lead: a majority of the members cannot be reached".into()),
+        0 => Err("no leader: this node cannot reach a quorum of members".into()),
         _ => Ok(()),
     });
     let wal = groups.wal().clone();
@@ -28,12 +28,17 @@ pub(crate) fn watch(
     let wal = groups.wal().clone();
     health.probe("disk", move || match wal.stats().disk_full {
         false => Ok(()),
-        true => Err("the disk is full: reads, deletes and compaction work, writes do not".into()),
+        true => {
+            Err("the disk is full: writes are rejected; reads, deletes and compaction still work"
+                .into())
+        }
     });
     let of = coordinator.clone();
     health.probe("data", move || match of.recent_blocking().has_alarm(AlarmKind::Corrupt) {
         false => Ok(()),
-        true => Err("the alarm CORRUPT is raised: writes are refused until it is down".into()),
+        true => {
+            Err("the CORRUPT alarm is active: writes are rejected until it is deactivated".into())
+        }
     });
     let upkeep = health.check("upkeep", "starting");
     upkeep.pass();

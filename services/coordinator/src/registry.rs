@@ -3,8 +3,13 @@
 //! Whoever writes such a key through any face has registered an instance; what is here keeps the
 //! lease of those that send heartbeats, and reads the keys back.
 
+mod update;
+
+pub(crate) use update::try_update;
+
 use api::coordinator::{Instance, InstanceValue, SERVICE_PREFIX};
 use bytes::Bytes;
+use chassis::extract::strip_bom;
 
 use crate::coordinator::{Change, CommandError, Coordinator, Failure};
 use crate::store::{
@@ -15,14 +20,16 @@ use crate::store::{
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RegistryError {
     #[error(
-        "instance `{instance}` of service `{service}` is not registered or its time is over; \
-         register it with PUT /v1/services/{service}/{instance}"
+        "instance `{instance}` of service `{service}` is not registered or has expired; register \
+         it with PUT /v1/services/{service}/{instance}"
     )]
     NotFound { service: String, instance: String },
-    #[error("instance `{instance}` has no TTL check, so it needs no heartbeat")]
+    #[error("instance `{instance}` has no TTL check, so it does not accept heartbeats")]
     NoHeartbeat { instance: String },
     #[error("{0}")]
     Lease(GrantError),
+    #[error("{0}")]
+    Write(TxnError),
     #[error("{0}")]
     Failed(#[from] Failure),
 }
@@ -39,7 +46,7 @@ impl InstanceName {
         format!("{SERVICE_PREFIX}{}/{}", self.service, self.instance).into()
     }
 
-    fn not_found(&self) -> RegistryError {
+    pub(crate) fn not_found(&self) -> RegistryError {
         let Self { service, instance } = self.clone();
         RegistryError::NotFound { service, instance }
     }
@@ -58,7 +65,7 @@ pub(crate) fn keys_of(service: Option<&str>) -> KeyRange {
 pub(crate) fn instance(record: &Record) -> Option<Instance> {
     let key = str::from_utf8(&record.key).ok()?;
     let (service, instance) = key.strip_prefix(SERVICE_PREFIX)?.split_once('/')?;
-    let value: InstanceValue = serde_json::from_slice(&record.value).ok()?;
+    let value: InstanceValue = serde_json::from_slice(strip_bom(&record.value)).ok()?;
     Some(Instance {
         service: service.to_owned(),
         instance: instance.to_owned(),
@@ -85,7 +92,7 @@ pub(crate) async fn register(
     name: &InstanceName,
     value: &InstanceValue,
 ) -> Result<Registered, RegistryError> {
-    let encoded = serde_json::to_vec(value).expect("plain data with string keys");
+    let encoded = serde_json::to_vec(value).expect("serializing an instance cannot fail");
     let registration = Registration {
         key: name.key(),
         value: encoded.into(),

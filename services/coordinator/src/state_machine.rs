@@ -112,9 +112,8 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, entry: &Entry) -> Reply {
         // Skipping one would give another state than the members that could read it.
-        let (stamp, caller, command) = Command::decode(&entry.payload).unwrap_or_else(|error| {
-            panic!("entry {} of the log cannot be applied: {error}", entry.index.0)
-        });
+        let (stamp, caller, command) = Command::decode(&entry.payload)
+            .unwrap_or_else(|error| panic!("cannot apply log entry {}: {error}", entry.index.0));
         let mut state = self.0.lock();
         state.snapshot = None;
         state.store.enter_term(entry.term.0, stamp);

@@ -46,7 +46,7 @@ struct Past(VecDeque<(u64, Revision)>);
 impl Past {
     /// The newest revision that is at least `seconds` old.
     fn revision(&mut self, seconds: u64, now_ms: u64, now: Revision) -> Option<Revision> {
-        let kept_ms = seconds * 1000;
+        let kept_ms = seconds.saturating_mul(1000);
         let newest = self.0.back().map(|(at_ms, _)| *at_ms);
         if newest.is_none_or(|at_ms| at_ms + kept_ms / SAMPLES <= now_ms) {
             self.0.push_back((now_ms, now));
@@ -114,8 +114,8 @@ impl Upkeep {
     /// A full disk lasts: it is said once, not twice a second.
     fn report(&self, outcome: Option<Failure>) {
         let Some(failure) = outcome else { return self.check.pass() };
-        tracing::warn!(%failure, "leases and history are not looked after");
-        self.check.fail(format!("leases and history are not looked after: {failure}"));
+        tracing::warn!(%failure, "lease expiry and compaction failed");
+        self.check.fail(format!("lease expiry and compaction failed: {failure}"));
     }
 }
 
@@ -134,10 +134,11 @@ fn warn_of_quota(store: &Store, quota_bytes: u64, warned: bool) -> bool {
         (true, false) => tracing::warn!(
             used_bytes,
             quota_bytes,
-            "more than 80 % of the quota is used; history is kept shorter, delete keys or raise quota_bytes"
+            "over 80% of the quota is used, so less history is kept; raise quota_bytes or delete \
+             unneeded keys"
         ),
         (false, true) => {
-            tracing::info!(used_bytes, quota_bytes, "less than 80 % of the quota is used")
+            tracing::info!(used_bytes, quota_bytes, "quota usage is below 80% again")
         }
         _ => {}
     }

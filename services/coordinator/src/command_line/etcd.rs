@@ -24,21 +24,23 @@ pub(super) struct Translated {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FlagError {
-    #[error("--{flag} needs a value")]
+    #[error("--{flag} requires a value")]
     NoValue { flag: String },
     #[error("--{flag}={value}: {source}")]
     Value { flag: String, value: String, source: ValueError },
     #[error(
-        "--{flag} asks for TLS, which this program does not have yet; let a proxy in front of it \
-         do that, and leave the flag out"
+        "etcd's TLS flag --{flag} is not supported; remove it and configure TLS with the tls and \
+         peer_tls settings"
     )]
     Tls { flag: String },
     #[error(
-        "--config-file is a file of an etcd; write its settings as flags, or as TOML for --config"
+        "etcd's --config-file is not supported; pass its settings as flags, or write them as TOML \
+         and use --config"
     )]
     File,
     #[error(
-        "--initial-advertise-peer-urls={own} is not what --initial-cluster says of {name}: {listed}"
+        "--initial-advertise-peer-urls={own} does not match the URL of {name} in \
+         --initial-cluster, {listed}"
     )]
     Peers { own: String, name: String, listed: String },
 }
@@ -263,7 +265,7 @@ fn settings(
         }
         let silent = KNOWN.contains(&&**flag) || value == "false";
         if !silent {
-            notes.push(format!("--{flag}={value} is taken and has no effect here"));
+            notes.push(format!("--{flag}={value} is accepted but has no effect"));
         }
     }
     Ok(settings.arguments)
@@ -304,7 +306,7 @@ impl Settings<'_> {
             let Some(listen) = self.read(flag, values::listen)? else { continue };
             beyond |= !listen.first.ip().is_loopback();
             for other in listen.others {
-                notes.push(format!("--{flag}: {other} is left out, one address is listened on"));
+                notes.push(format!("--{flag}: ignoring {other}; only the first address is used"));
             }
             self.flag(ours, listen.first.to_string());
         }
@@ -400,7 +402,9 @@ impl Settings<'_> {
             }
         }
         if let Some(other) = self.flags.get("auth-token").filter(|value| *value != "simple") {
-            notes.push(format!("--auth-token={other} has no effect here, it is always simple"));
+            notes.push(format!(
+                "--auth-token={other} has no effect; tokens are always of the type simple"
+            ));
         }
         Ok(())
     }

@@ -5,19 +5,22 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ValueError {
-    #[error("it must be a URL such as http://127.0.0.1:2379")]
+    #[error("expected a URL such as http://127.0.0.1:2379")]
     Url,
-    #[error("this program does not have TLS yet; use http:// and let a proxy do that")]
+    #[error(
+        "this flag accepts only http:// URLs; for TLS, use the listen, tls, peer_tls and \
+         cluster.initial_peers settings instead"
+    )]
     Https,
-    #[error("listen on an IP address or on localhost; names may mean several")]
+    #[error("the host must be an IP address or localhost")]
     HostName,
-    #[error("it must be a whole number")]
+    #[error("expected a non-negative integer")]
     Number,
-    #[error("it must be a list such as m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380")]
+    #[error("expected a list such as m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380")]
     Peers,
-    #[error("the mode must be periodic or revision")]
+    #[error("--auto-compaction-mode must be periodic or revision")]
     Mode,
-    #[error("it must be a number of hours or a time such as 30m or 72h")]
+    #[error("expected a number of hours or a duration such as 30m or 72h")]
     Time,
 }
 

@@ -13,34 +13,34 @@ use crate::backup::{self, BackupError};
 use crate::member::GROUP;
 use crate::store::{Restoring, Revision, Store};
 
-/// Make a new data directory from a backup that GET /v1/snapshot gave.
+/// Create a data directory from a backup downloaded with GET /v1/snapshot.
 ///
-/// The keys, users and leases are those of the backup; the cluster is a new one.
+/// The directory belongs to a new cluster that has the keys, leases and users of the backup.
 #[derive(Debug, Parser)]
 #[command(name = "restore", bin_name = "quartet-coordinator restore", version = chassis::VERSION)]
 struct Options {
-    /// The backup.
+    /// Backup file
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
-    /// Where the node shall keep its data. Must be empty or not there.
+    /// Data directory to create; it must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Add this to the revision: more than was written since the backup, such as 1000000000.
-    /// Then no client takes a new revision for one it knows. Includes --mark-compacted
+    /// Add N to the revision, so that clients never see a revision twice. Choose more than the
+    /// number of writes since the backup, such as 1000000000. Implies --mark-compacted
     #[arg(long, value_name = "N", default_value_t = 0)]
     bump_revision: u64,
-    /// This node's name among the members of the new cluster
+    /// Name of this member in the new cluster
     #[arg(long, value_name = "NAME", requires = "initial_cluster")]
     name: Option<String>,
-    /// Peer URLs of all members of the new cluster, such as
-    /// n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380. Run this on each of them with the same
-    /// backup and the same options but --name and --data-dir. Without it, a cluster of one
+    /// Names and peer URLs of all members of the new cluster, such as
+    /// n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380. Run the command on each member with the
+    /// same backup and options, except --name and --data-dir. Default: a single-node cluster
     #[arg(long, value_name = "LIST", requires = "name")]
     initial_cluster: Option<String>,
-    /// Tells clusters that were restored from one backup apart
+    /// Token that gives clusters restored from the same backup different cluster IDs
     #[arg(long, value_name = "TOKEN", default_value = "")]
     initial_cluster_token: String,
-    /// Forget the history, so that clients that watch read everything again
+    /// Discard the history, so that watching clients read all keys again
     #[arg(long)]
     mark_compacted: bool,
 }
@@ -49,19 +49,19 @@ struct Options {
 enum RestoreError {
     #[error("cannot read {}", path.display())]
     Unreadable { path: PathBuf, source: std::io::Error },
-    #[error("{} cannot be restored", path.display())]
+    #[error("cannot restore {}", path.display())]
     Backup { path: PathBuf, source: BackupError },
-    #[error("{} is not empty; name a directory that is, or remove what is in it", dir.display())]
+    #[error("{} is not empty; choose a new or empty directory for --data-dir", dir.display())]
     NotEmpty { dir: PathBuf },
-    #[error("cannot look into {}", dir.display())]
+    #[error("cannot list {}", dir.display())]
     Directory { dir: PathBuf, source: std::io::Error },
-    #[error("the data directory {} could not be made; remove it and try again", dir.display())]
+    #[error("cannot initialize {}; fix the cause and retry with an empty directory", dir.display())]
     Seed { dir: PathBuf, source: raft_node::SeedError },
     #[error("--initial-cluster: {0}")]
     Peers(#[from] ValueError),
-    #[error("--initial-cluster does not name {name}; it has to list this node too")]
+    #[error("--initial-cluster must include this node, {name}")]
     NotListed { name: String },
-    #[error("nothing can run here")]
+    #[error("cannot start the async runtime")]
     Runtime(#[source] std::io::Error),
 }
 
@@ -77,8 +77,8 @@ pub(super) fn run(arguments: Vec<String>) -> ExitCode {
         Ok((store, from)) => {
             let name = options.name.as_ref().map(|name| format!(" --node {name}"));
             telemetry::note!(
-                "restored {} keys and {} leases; the backup was made at revision {from}, the new \
-                 cluster is at {}\nstart it with: quartet-coordinator{} --data-dir {}",
+                "restored {} keys and {} leases from a backup at revision {from}; the new cluster \
+                 is at revision {}\nstart it with: quartet-coordinator{} --data-dir {}",
                 store.mvcc.live_keys(),
                 store.leases.len(),
                 store.revision(),

@@ -101,8 +101,8 @@ fn misdirected(host: &str, is_etcds: bool) -> Response {
     let host: String = host.chars().take(300).collect();
     if !is_etcds {
         let detail = format!(
-            "this node is not known as {host:?}; call it by a name it has, or add this one to \
-             access.hosts"
+            "the host name {host:?} is not allowed; use a name listed in access.hosts, or add this \
+             one"
         );
         return Problem::new(Code::Misdirected, detail).into_response();
     }

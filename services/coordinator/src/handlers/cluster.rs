@@ -7,7 +7,7 @@ use api::coordinator::{
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::{delete, get, post};
-use chassis::extract::{Json, Path, Query};
+use chassis::extract::{Json, MergePatch, Path, Query};
 use chassis::problem::Problem;
 use consensus::{NodeId, Status};
 use raft_node::{Changed, MemberError, MemberInfo, MemberList, MemberRequest, Members};
@@ -25,9 +25,14 @@ pub(super) fn router() -> Router<App> {
         .route(api::coordinator::TRANSFER, post(transfer))
 }
 
-/// Who is in the cluster, who leads it, and how full it is. While nobody leads, as this node last
-/// knew it.
-#[utoipa::path(get, path = "/v1/cluster", tag = "cluster", responses((status = 200, body = Cluster)))]
+/// Get the cluster status
+///
+/// Reports this node's local view, so it also works while the cluster has no leader.
+#[utoipa::path(get, path = "/v1/cluster", tag = "cluster",
+    responses(
+        (status = 200, body = Cluster,
+            description = "The members, the leader and the size of the store."),
+    ))]
 pub(super) async fn show(State(app): State<App>) -> Result<Json<Cluster>, Problem> {
     let coordinator = app.coordinator();
     let store = app.read(true).await?;
@@ -48,11 +53,22 @@ pub(super) async fn show(State(app): State<App>) -> Result<Json<Cluster>, Proble
     }))
 }
 
-/// Makes a place for a new member. It begins as a learner: it gets everything and does not vote.
-#[utoipa::path(post, path = "/v1/cluster/members", tag = "cluster", request_body = MemberAddRequest,
-    responses((status = 201, body = MemberAdded, description = "with the way to start it"),
-              (status = 409, description = "already-exists: the URL or the name is a member's; conflict: another change is under way"),
-              (status = 412, description = "precondition-failed: too many learners, or members that were added never came")))]
+/// Add a member
+///
+/// The member starts as a learner, which replicates the log without voting. Start the new node
+/// afterwards.
+#[utoipa::path(post, path = "/v1/cluster/members", tag = "cluster",
+    request_body = MemberAddRequest,
+    responses(
+        (status = 201, body = MemberAdded,
+            description = "The member, with instructions for starting it."),
+        (status = 409,
+            description = "`already-exists`: the name or peer URL is in use. `conflict`: another \
+            membership change is in progress."),
+        (status = 412,
+            description = "`precondition-failed`: there are too many learners, or added members \
+            have not started."),
+    ))]
 pub(super) async fn add(
     State(app): State<App>,
     Json(request): Json<MemberAddRequest>,
@@ -67,12 +83,23 @@ pub(super) async fn add(
     Ok((StatusCode::CREATED, Json(MemberAdded { member, start })))
 }
 
+/// Promote a learner
+///
 /// Makes a learner that has caught up a voter.
 #[utoipa::path(post, path = "/v1/cluster/members/{id}/promote", tag = "cluster",
-    params(("id" = String, Path, description = "id or name")),
-    responses((status = 200, body = Member), (status = 404, description = "member-not-found"),
-              (status = 409, description = "conflict: it votes already, or another change is under way"),
-              (status = 412, description = "precondition-failed: it lags, or too few voters answer")))]
+    params(
+        ("id" = String, Path, example = "coordinator-2", description = "Member name or ID."),
+    ),
+    responses(
+        (status = 200, body = Member, description = "The promoted member."),
+        (status = 404, description = "`member-not-found`: no member has this name or ID."),
+        (status = 409,
+            description = "`conflict`: the member is already a voter, or another membership change \
+            is in progress."),
+        (status = 412,
+            description = "`precondition-failed`: the learner has not caught up, or too few voters \
+            are reachable."),
+    ))]
 pub(super) async fn promote(
     State(app): State<App>,
     Path(id): Path<String>,
@@ -88,13 +115,26 @@ pub(super) struct RemoveParams {
     force: bool,
 }
 
-/// Removes a member for good: its data is of no use any more. A dead one too.
+/// Remove a member
+///
+/// Removes a running or failed member permanently. It cannot rejoin with its old data directory.
 #[utoipa::path(delete, path = "/v1/cluster/members/{id}", tag = "cluster",
-    params(("id" = String, Path, description = "id or name"),
-           ("force" = Option<bool>, Query, description = "also if those that are left could not decide anything right now")),
-    responses((status = 200, body = MemberRemoved), (status = 404, description = "member-not-found"),
-              (status = 409, description = "conflict: it is the last voter, or another change is under way"),
-              (status = 412, description = "precondition-failed: too few of the voters that are left answer")))]
+    params(
+        ("id" = String, Path, example = "coordinator-2", description = "Member name or ID."),
+        ("force" = Option<bool>, Query,
+            description = "Remove the member even if the reachable voters that remain are not a \
+            quorum. Default: false."),
+    ),
+    responses(
+        (status = 200, body = MemberRemoved, description = "The remaining members."),
+        (status = 404, description = "`member-not-found`: no member has this name or ID."),
+        (status = 409,
+            description = "`conflict`: the member is the last voter, or another membership change \
+            is in progress."),
+        (status = 412,
+            description = "`precondition-failed`: too few of the remaining voters are \
+            reachable."),
+    ))]
 pub(super) async fn remove(
     State(app): State<App>,
     Path(id): Path<String>,
@@ -107,26 +147,51 @@ pub(super) async fn remove(
     Ok(Json(MemberRemoved { id: node.to_string(), members: left.collect() }))
 }
 
-/// Says where the others reach a member from now on. Do it before the member moves.
+/// Update a member
+///
+/// Applies a JSON merge patch. The only setting is the peer URL; change it before you move the
+/// member.
 #[utoipa::path(patch, path = "/v1/cluster/members/{id}", tag = "cluster",
-    params(("id" = String, Path, description = "id or name")), request_body = MemberMoveRequest,
-    responses((status = 200, body = Member), (status = 404, description = "member-not-found"),
-              (status = 409, description = "already-exists: the URL is another member's")))]
+    request_body(content(
+        (MemberMoveRequest = "application/merge-patch+json"),
+        (MemberMoveRequest = "application/json"),
+    )),
+    params(
+        ("id" = String, Path, example = "coordinator-2", description = "Member name or ID."),
+    ),
+    responses(
+        (status = 200, body = Member, description = "The updated member."),
+        (status = 404, description = "`member-not-found`: no member has this name or ID."),
+        (status = 409, description = "`already-exists`: another member has this peer URL."),
+    ))]
 pub(super) async fn relocate(
     State(app): State<App>,
     Path(id): Path<String>,
-    Json(MemberMoveRequest { peer_url }): Json<MemberMoveRequest>,
+    patch: MergePatch,
 ) -> Result<Json<Member>, Problem> {
     let node = find(&app, &id).await?;
+    let list = app.members().list().await.map_err(|error| error.problem())?;
+    // This node may not know a member that was just added; the leader decides whether it exists.
+    let current = list.member(node).map(|member| member.info.peer_url.clone()).unwrap_or_default();
+    let MemberMoveRequest { peer_url } = patch.apply(&MemberMoveRequest { peer_url: current })?;
+    if patch.document().get("peer_url").is_none() {
+        return Ok(Json(one(&app, &list, node).await?));
+    }
     let wish = MemberRequest::Move { node, peer_urls: vec![peer_url] };
     let changed = ask(&app, &wish).await?;
     Ok(Json(one(&app, &changed.list, node).await?))
 }
 
-/// Lets another voter lead.
-#[utoipa::path(post, path = "/v1/cluster/transfer", tag = "cluster", request_body = TransferRequest,
-    responses((status = 200, body = Transferred), (status = 404, description = "member-not-found"),
-              (status = 409, description = "conflict: it does not vote, does not answer, or lags")))]
+/// Transfer leadership
+#[utoipa::path(post, path = "/v1/cluster/transfer", tag = "cluster",
+    request_body = TransferRequest,
+    responses(
+        (status = 200, body = Transferred, description = "The new leader."),
+        (status = 404, description = "`member-not-found`: no member has this name or ID."),
+        (status = 409,
+            description = "`conflict`: the member is not a voter, is unreachable or has not caught \
+            up."),
+    ))]
 pub(super) async fn transfer(
     State(app): State<App>,
     Json(TransferRequest { to }): Json<TransferRequest>,
@@ -138,7 +203,12 @@ pub(super) async fn transfer(
 }
 
 async fn ask(app: &App, wish: &MemberRequest) -> Result<Changed, Problem> {
-    app.members().ask(wish).await.map_err(|error| error.problem())
+    let error = match app.members().ask(wish).await {
+        Ok(changed) => return Ok(changed),
+        Err(error) => error,
+    };
+    let members = app.members().list().await.unwrap_or_default();
+    Err(Problem::new(super::refusal::member_code(&error), error.describe(&members)))
 }
 
 /// The member of this id or name.

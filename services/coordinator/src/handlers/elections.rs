@@ -12,7 +12,7 @@ use chassis::extract::{Json, Path};
 use chassis::problem::Problem;
 use chassis::sse;
 
-use super::idempotency::Once;
+use super::idempotency::{IdempotencyKey, Once};
 use super::line;
 use super::params::invalid;
 use super::watch::json;
@@ -30,13 +30,27 @@ pub(super) fn router() -> Router<App> {
         .route(RESIGN, post(resign))
 }
 
-/// Waits in line to lead. Whoever hangs up gives its place up.
-#[utoipa::path(post, path = "/v1/elections/{name}/campaign", tag = "elections", request_body = CampaignRequest,
-    params(("name" = String, Path),
-           ("Idempotency-Key" = Option<String>, Header, description = "a repeat gets the same candidacy, not a second one")),
-    responses((status = 200, body = Candidate, description = "the caller leads"), (status = 404, description = "lease-not-found"),
-              (status = 409, description = "held: somebody else led for all that time"),
-              (status = 422, description = "idempotency-mismatch"), (status = 503, description = "unavailable: draining")))]
+/// Campaign for leadership
+///
+/// Waits up to `wait_seconds` to become the leader. Candidates win in arrival order, and a client
+/// that disconnects while waiting withdraws.
+#[utoipa::path(post, path = "/v1/elections/{name}/campaign", tag = "elections",
+    request_body = CampaignRequest,
+    params(
+        ("name" = String, Path, example = "scheduler",
+            description = "Election name, 1 to 512 bytes."),
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = Candidate, description = "The client is the leader."),
+        (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
+        (status = 409, description = "`held`: another candidate is still the leader."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+        (status = 503,
+            description = "`unavailable`: the node is shutting down. `overloaded`: `max_waiters` \
+            clients are already waiting."),
+    ))]
 pub(super) async fn campaign(
     State(app): State<App>,
     Path(name): Path<String>,
@@ -47,21 +61,29 @@ pub(super) async fn campaign(
         request.map(|Json(request)| request).unwrap_or_default();
     let (lease, ttl_seconds) = line::lease(lease, ttl_seconds)?;
     let patience = line::patience(wait_seconds, deadline)?;
-    let said = value.map(|value| value.decode()).transpose().map_err(invalid)?.unwrap_or_default();
+    let said = value.map(|value| value.decode()).transpose();
+    let said = said.map_err(|error| invalid(format!("value: {error}")))?.unwrap_or_default();
     app.check_len(said.len())?;
     let ask = Enqueue { name: line::name(&name)?, value: said, lease, ttl_seconds, replace: true };
-    let place = app.line().turn(once, ask, patience).await?.place;
+    let problem = |error| line::problem("election", &name, &error);
+    let place = app.line().turn(once, ask, patience).await.map_err(problem)?.place;
     let key = place.key.clone();
     // This node has answered for the place, so it has the place: nothing can fail any more.
     let record = app.coordinator().recent().await.mvcc.get(&key).cloned();
     let record = record.filter(|record| record.create_revision == place.token);
-    let record = record.ok_or(TurnError::Ended(place.lease))?;
+    let record = record.ok_or_else(|| problem(TurnError::Ended(place.lease)))?;
     Ok(Json(candidate(&name, &record)))
 }
 
-/// Who leads, and who waits to.
-#[utoipa::path(get, path = "/v1/elections/{name}", tag = "elections", params(("name" = String, Path)),
-    responses((status = 200, body = Election)))]
+/// Get an election
+#[utoipa::path(get, path = "/v1/elections/{name}", tag = "elections",
+    params(
+        ("name" = String, Path, example = "scheduler",
+            description = "Election name, 1 to 512 bytes."),
+    ),
+    responses(
+        (status = 200, body = Election, description = "The leader and the waiting candidates."),
+    ))]
 pub(super) async fn show(
     State(app): State<App>,
     Path(name): Path<String>,
@@ -86,10 +108,19 @@ fn candidate(name: &str, record: &Record) -> Candidate {
     }
 }
 
-/// Who leads now, then every change: events leader (a Candidate) and vacant.
-#[utoipa::path(get, path = "/v1/elections/{name}/observe", tag = "elections", params(("name" = String, Path)),
-    responses((status = 200, content_type = "text/event-stream",
-               description = "events leader (a Candidate), and vacant while nobody leads")))]
+/// Observe an election
+///
+/// Streams the current leader and then every change as server-sent events.
+#[utoipa::path(get, path = "/v1/elections/{name}/observe", tag = "elections",
+    params(
+        ("name" = String, Path, example = "scheduler",
+            description = "Election name, 1 to 512 bytes."),
+    ),
+    responses(
+        (status = 200, content_type = "text/event-stream",
+            description = "`leader` events carry a `Candidate`. `vacant` reports that there is no \
+            leader."),
+    ))]
 pub(super) async fn observe(
     State(app): State<App>,
     Path(name): Path<String>,
@@ -109,12 +140,23 @@ pub(super) async fn observe(
     Ok(sse::response(events, app.draining()))
 }
 
-/// Gives leadership up, or a candidacy.
-#[utoipa::path(post, path = "/v1/elections/{name}/resign", tag = "elections", request_body = ResignRequest,
-    params(("name" = String, Path),
-           ("Idempotency-Key" = Option<String>, Header, description = "a repeat answers the first result")),
-    responses((status = 200, body = Released), (status = 404, description = "lock-not-found"),
-              (status = 422, description = "idempotency-mismatch")))]
+/// Resign from an election
+///
+/// Gives up leadership, or withdraws a waiting candidate.
+#[utoipa::path(post, path = "/v1/elections/{name}/resign", tag = "elections",
+    request_body = ResignRequest,
+    params(
+        ("name" = String, Path, example = "scheduler",
+            description = "Election name, 1 to 512 bytes."),
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = Released, description = "The candidate has resigned."),
+        (status = 404,
+            description = "`lock-not-found`: the lease is not a candidate in this election."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+    ))]
 pub(super) async fn resign(
     State(app): State<App>,
     Path(name): Path<String>,

@@ -18,6 +18,17 @@ use crate::store;
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(api::headers::IDEMPOTENCY_KEY);
 
+/// The `Idempotency-Key` header as an OpenAPI parameter. [`Once`] reads it.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Header)]
+#[expect(dead_code, reason = "used only for the OpenAPI document")]
+pub(super) struct IdempotencyKey {
+    /// Makes the request safe to retry: for 5 minutes, a retry with the same key returns the first
+    /// result instead of being applied again. 1 to 255 bytes.
+    #[param(rename = "Idempotency-Key", nullable = false)]
+    key: Option<String>,
+}
+
 /// The body of a request, with its name if it has one.
 pub(super) struct Once<T>(pub(super) Option<store::Request>, pub(super) T);
 
@@ -41,7 +52,7 @@ fn key(headers: &HeaderMap) -> Result<Option<Bytes>, Problem> {
     let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
     let key = value.as_bytes();
     if !(1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&key.len()) {
-        let detail = format!("Idempotency-Key must have 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes");
+        let detail = format!("Idempotency-Key must be 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes long");
         return Err(invalid(detail));
     }
     Ok(Some(Bytes::copy_from_slice(key)))

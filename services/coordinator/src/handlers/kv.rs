@@ -14,8 +14,8 @@ use chassis::problem::Problem;
 use serde::Serialize;
 
 use super::condition::Condition;
-use super::idempotency::Once;
-use super::params::{Params, encode, invalid, key};
+use super::idempotency::{IdempotencyKey, Once};
+use super::params::{Params, encode, invalid, key, quoted};
 use super::refusal::{Refusal as _, refused};
 use super::wire::{key_value, lease_id};
 use super::{App, State};
@@ -38,12 +38,32 @@ pub(super) fn router() -> Router<App> {
         .route("/v1/kv/", key)
 }
 
-/// The value of a key.
+/// Get a key
+///
+/// Returns the raw value, with the mod revision in `ETag` and the revision of the store in
+/// `x-revision`.
 #[utoipa::path(get, path = "/v1/kv/{key}", tag = "kv",
-    params(("key" = String, Path), ("meta" = Option<bool>, Query), ("revision" = Option<u64>, Query),
-           ("consistency" = Option<String>, Query, description = "linearizable (default) or serializable")),
-    responses((status = 200, description = "The value; `ETag` is its mod revision. With meta=true a KeyValue."),
-              (status = 404, description = "key-not-found"), (status = 410, description = "compacted")))]
+    params(
+        ("key" = String, Path, example = "color",
+            description = "The key, 1 to 4,096 bytes. It may contain slashes; percent-encode other \
+            special bytes."),
+        ("meta" = Option<bool>, Query,
+            description = "Return the value and its metadata as JSON. Default: false."),
+        ("revision" = Option<u64>, Query,
+            description = "Read at this revision. Default: the latest."),
+        ("consistency" = Option<String>, Query,
+            description = "`linearizable` (default), or `serializable` to read this node's local \
+            state, which may be stale."),
+        ("If-None-Match" = Option<String>, Header,
+            description = "Return 304 if the key still has this mod revision."),
+    ),
+    responses(
+        (status = 200, description = "The value, or a `KeyValue` with `meta=true`."),
+        (status = 304, description = "The key has not changed."),
+        (status = 404, description = "`key-not-found`: the key does not exist."),
+        (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
+        (status = 416, description = "The revision does not exist yet."),
+    ))]
 pub(super) async fn read(State(app): State<App>, request: Request) -> Result<Response, Problem> {
     let key = key(request.uri())?;
     let params = Params::parse(request.uri().query(), &["meta", "revision", "consistency"])?;
@@ -57,7 +77,9 @@ pub(super) async fn read(State(app): State<App>, request: Request) -> Result<Res
         None => store.mvcc.get(&key),
     };
     let Some(record) = record else {
-        let problem = Problem::new(Code::KeyNotFound, "the key does not exist; PUT creates it");
+        let at = revision.map(|revision| format!(" at revision {revision}")).unwrap_or_default();
+        let detail = format!("key {} does not exist{at}", quoted(&key));
+        let problem = Problem::new(Code::KeyNotFound, detail);
         return Ok(([(REVISION_HEADER, store.revision().to_string())], problem).into_response());
     };
     let answer = Answer { now: store.revision(), tag: Some(record.mod_revision) };
@@ -70,16 +92,39 @@ pub(super) async fn read(State(app): State<App>, request: Request) -> Result<Res
     Ok(answer.value(&record.value))
 }
 
-/// Creates or changes a key.
-#[utoipa::path(put, path = "/v1/kv/{key}", tag = "kv", request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    params(("key" = String, Path), ("lease" = Option<String>, Query),
-           ("If-Match" = Option<String>, Header, description = "mod revision, or * for any"),
-           ("If-None-Match" = Option<String>, Header, description = "* to create only"),
-           ("Idempotency-Key" = Option<String>, Header, description = "a repeat answers the first result")),
-    responses((status = 200, body = PutReply), (status = 201, body = PutReply),
-              (status = 404, description = "lease-not-found"), (status = 412, description = "precondition-failed"),
-              (status = 422, description = "idempotency-mismatch"),
-              (status = 429, description = "limit-reached: the store is full")))]
+/// Create or replace a key
+///
+/// Stores the request body unchanged as the value. Use `If-Match` for compare-and-swap.
+#[utoipa::path(put, path = "/v1/kv/{key}", tag = "kv",
+    request_body(content = String, content_type = "application/octet-stream",
+        description = "The value: any bytes, at most `max_request_bytes` (default 1.5 MiB).",
+        example = "blue"),
+    params(
+        ("key" = String, Path, example = "color",
+            description = "The key, 1 to 4,096 bytes. It may contain slashes; percent-encode other \
+            special bytes."),
+        ("lease" = Option<String>, Query,
+            description = "ID of the lease to attach the key to. Default: none."),
+        ("If-Match" = Option<String>, Header,
+            description = "Apply only if the key has this mod revision, or with `*` only if it \
+            exists."),
+        ("If-None-Match" = Option<String>, Header,
+            description = "With `*`, apply only if the key does not exist; with a revision, only \
+            if the mod revision differs."),
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = PutReply, description = "The key was replaced."),
+        (status = 201, body = PutReply, description = "The key was created."),
+        (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
+        (status = 412,
+            description = "`precondition-failed`: `current_revision` has the mod revision, or 0 \
+            for a missing key."),
+        (status = 413, description = "`too-large`: the data exceeds `max_request_bytes`."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+        (status = 429, description = "`limit-reached`: the store has reached `quota_bytes`."),
+    ))]
 pub(super) async fn write(State(app): State<App>, request: Request) -> Result<Response, Problem> {
     let key = key(request.uri())?;
     let params = Params::parse(request.uri().query(), &["lease"])?;
@@ -91,7 +136,7 @@ pub(super) async fn write(State(app): State<App>, request: Request) -> Result<Re
     let result =
         conditional(app.coordinator().once(request), &key, condition, Op::Put(put)).await?;
     let Some(OpResult::Put { record, .. }) = result.results.first() else {
-        unreachable!("a put answers as a put")
+        unreachable!("a put operation returns a put result")
     };
     let created = record.version == 1;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
@@ -104,12 +149,30 @@ pub(super) async fn write(State(app): State<App>, request: Request) -> Result<Re
     Ok(answer.json(status, &reply))
 }
 
-/// Deletes a key, or with prefix=true every key that begins with it.
+/// Delete a key or a prefix
+///
+/// Deleting a key that does not exist succeeds with `deleted: 0`.
 #[utoipa::path(delete, path = "/v1/kv/{key}", tag = "kv",
-    params(("key" = String, Path), ("prefix" = Option<bool>, Query), ("If-Match" = Option<String>, Header),
-           ("Idempotency-Key" = Option<String>, Header, description = "a repeat answers the first result")),
-    responses((status = 200, body = DeleteReply), (status = 412, description = "precondition-failed"),
-              (status = 422, description = "idempotency-mismatch")))]
+    params(
+        ("key" = String, Path, example = "color",
+            description = "The key, 1 to 4,096 bytes. It may contain slashes; percent-encode other \
+            special bytes."),
+        ("prefix" = Option<bool>, Query,
+            description = "Delete every key that starts with `key`. Cannot be combined with a \
+            condition. Default: false."),
+        ("If-Match" = Option<String>, Header,
+            description = "Apply only if the key has this mod revision, or with `*` only if it \
+            exists."),
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = DeleteReply, description = "The number of deleted keys."),
+        (status = 412,
+            description = "`precondition-failed`: `current_revision` has the mod revision, or 0 \
+            for a missing key."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+    ))]
 pub(super) async fn remove(State(app): State<App>, request: Request) -> Result<Response, Problem> {
     let key = key(request.uri())?;
     let params = Params::parse(request.uri().query(), &["prefix"])?;
@@ -117,7 +180,10 @@ pub(super) async fn remove(State(app): State<App>, request: Request) -> Result<R
     let Once(request, extract::Body(_)) = Once::from_request(request, &app).await?;
     let range = match params.flag("prefix")? {
         true if condition != Condition::None => {
-            return Err(invalid("If-Match and If-None-Match name one key; leave out prefix=true"));
+            return Err(invalid(
+                "If-Match and If-None-Match apply to a single key and cannot be combined with \
+                 prefix=true",
+            ));
         }
         true => KeyRange::prefix(key.clone()),
         false => KeyRange::One(key.clone()),
@@ -151,24 +217,43 @@ async fn conditional(
         Some(OpResult::Range(range)) => range.records.first().map(|record| record.mod_revision),
         _ => None,
     };
+    let key = quoted(key);
     Err(match current {
         Some(revision) => {
-            let detail = format!("the key is at revision {revision}; read it and decide again");
+            let detail =
+                format!("precondition failed: key {key} exists with mod revision {revision}");
             Problem::new(Code::PreconditionFailed, detail).with("current_revision", revision.0)
         }
         None => {
-            let detail = "the key does not exist; create it with If-None-Match: *";
+            let detail = format!("precondition failed: key {key} does not exist");
             Problem::new(Code::PreconditionFailed, detail).with("current_revision", 0)
         }
     })
 }
 
-/// Keys by prefix, a page at a time.
+/// List keys
+///
+/// Returns one page of keys in byte order. A page ends at `limit` keys or at about 4 MiB.
 #[utoipa::path(get, path = "/v1/kv", tag = "kv",
-    params(("prefix" = Option<String>, Query), ("start" = Option<String>, Query, description = "`next` of the page before"),
-           ("limit" = Option<u64>, Query), ("keys_only" = Option<bool>, Query), ("revision" = Option<u64>, Query),
-           ("consistency" = Option<String>, Query)),
-    responses((status = 200, body = KeyPage)))]
+    params(
+        ("prefix" = Option<String>, Query,
+            description = "List only keys with this prefix. Default: all keys."),
+        ("start" = Option<String>, Query,
+            description = "First key of the page: the `next` value of the previous page."),
+        ("limit" = Option<u64>, Query,
+            description = "Maximum number of keys, 1 to 10,000. Default: 100."),
+        ("keys_only" = Option<bool>, Query, description = "Omit the values. Default: false."),
+        ("revision" = Option<u64>, Query,
+            description = "Read at this revision. Default: the latest."),
+        ("consistency" = Option<String>, Query,
+            description = "`linearizable` (default), or `serializable` to read this node's local \
+            state, which may be stale."),
+    ),
+    responses(
+        (status = 200, body = KeyPage, description = "One page of keys."),
+        (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
+        (status = 416, description = "The revision does not exist yet."),
+    ))]
 pub(super) async fn list(State(app): State<App>, request: Request) -> Result<Response, Problem> {
     const KNOWN: &[&str] = &["prefix", "start", "limit", "keys_only", "revision", "consistency"];
     let params = Params::parse(request.uri().query(), KNOWN)?;
@@ -203,7 +288,7 @@ fn page_range(prefix: Bytes, start: Option<Bytes>) -> KeyRange {
 
 fn revision(params: &Params) -> Result<Option<Revision>, Problem> {
     match params.number("revision")? {
-        Some(0) => Err(invalid("revision must be at least 1; leave it out to read the newest")),
+        Some(0) => Err(invalid("revision must be at least 1; omit it to read the latest revision")),
         revision => Ok(revision.map(Revision)),
     }
 }
@@ -231,7 +316,7 @@ impl Answer {
     }
 
     fn json(&self, status: StatusCode, reply: &impl Serialize) -> Response {
-        let body = serde_json::to_vec(reply).expect("plain data with string keys always encodes");
+        let body = serde_json::to_vec(reply).expect("serializing a response cannot fail");
         let mut response = self.with(status, Body::from(body));
         let kind = HeaderValue::from_static("application/json");
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -247,7 +332,7 @@ impl Answer {
         headers.insert(REVISION, HeaderValue::from(self.now.0));
         if let Some(revision) = self.tag {
             let tag = HeaderValue::try_from(format!("\"{revision}\""));
-            headers.insert(header::ETAG, tag.expect("digits in quotes are a valid value"));
+            headers.insert(header::ETAG, tag.expect("the ETag is valid ASCII"));
         }
         let mut response = Response::new(body);
         *response.status_mut() = status;

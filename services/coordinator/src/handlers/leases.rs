@@ -7,8 +7,8 @@ use axum::routing::{get, post, put};
 use chassis::extract::{Body, Json, Path};
 use chassis::problem::Problem;
 
-use super::idempotency::Once;
-use super::params::invalid;
+use super::idempotency::{IdempotencyKey, Once};
+use super::params::{invalid, quoted};
 use super::refusal::{Refusal as _, refused};
 use super::wire;
 use super::{App, State};
@@ -21,11 +21,20 @@ pub(super) fn router() -> Router<App> {
         .route(api::coordinator::LEASE_KEEPALIVE, put(keep_alive).post(keep_alive))
 }
 
-/// Grants a lease.
-#[utoipa::path(post, path = "/v1/leases", tag = "leases", request_body = LeaseGrantRequest,
-    params(("Idempotency-Key" = Option<String>, Header, description = "a repeat answers the first result")),
-    responses((status = 201, body = Lease), (status = 409, description = "already-exists"),
-              (status = 422, description = "idempotency-mismatch")))]
+/// Grant a lease
+///
+/// Keys attached to the lease are deleted when it expires or is revoked.
+#[utoipa::path(post, path = "/v1/leases", tag = "leases",
+    request_body = LeaseGrantRequest,
+    params(
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 201, body = Lease, description = "The new lease."),
+        (status = 409, description = "`already-exists`: a lease with this ID exists."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+    ))]
 pub(super) async fn grant(
     State(app): State<App>,
     Once(name, Json(request)): Once<Json<LeaseGrantRequest>>,
@@ -39,8 +48,11 @@ pub(super) async fn grant(
     Ok((StatusCode::CREATED, Json(wire::renewed(&lease))))
 }
 
-/// Every lease, the one that ends first first.
-#[utoipa::path(get, path = "/v1/leases", tag = "leases", responses((status = 200, body = LeaseList)))]
+/// List leases
+#[utoipa::path(get, path = "/v1/leases", tag = "leases",
+    responses(
+        (status = 200, body = LeaseList, description = "All leases, ordered by expiry time."),
+    ))]
 pub(super) async fn list(State(app): State<App>) -> Result<Json<LeaseList>, Problem> {
     let store = app.coordinator().snapshot().await?;
     let now_ms = app.coordinator().now_ms();
@@ -48,9 +60,17 @@ pub(super) async fn list(State(app): State<App>) -> Result<Json<LeaseList>, Prob
     Ok(Json(LeaseList { leases: leases.collect() }))
 }
 
-/// A lease with its keys and what is left of it.
-#[utoipa::path(get, path = "/v1/leases/{id}", tag = "leases", params(("id" = String, Path)),
-    responses((status = 200, body = Lease), (status = 404, description = "lease-not-found")))]
+/// Get a lease
+#[utoipa::path(get, path = "/v1/leases/{id}", tag = "leases",
+    params(
+        ("id" = String, Path, example = "4503599627370497",
+            description = "Lease ID, a decimal number."),
+    ),
+    responses(
+        (status = 200, body = Lease,
+            description = "The lease with its remaining time and its keys."),
+        (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
+    ))]
 pub(super) async fn show(
     State(app): State<App>,
     Path(id): Path<String>,
@@ -62,9 +82,18 @@ pub(super) async fn show(
     Ok(Json(wire::lease(lease, app.coordinator().now_ms(), true)))
 }
 
-/// Renews a lease for its full TTL.
-#[utoipa::path(put, path = "/v1/leases/{id}/keepalive", tag = "leases", params(("id" = String, Path)),
-    responses((status = 200, body = Lease), (status = 404, description = "lease-not-found")))]
+/// Renew a lease
+///
+/// Resets the remaining time to the full TTL. `POST` is accepted as well.
+#[utoipa::path(put, path = "/v1/leases/{id}/keepalive", tag = "leases",
+    params(
+        ("id" = String, Path, example = "4503599627370497",
+            description = "Lease ID, a decimal number."),
+    ),
+    responses(
+        (status = 200, body = Lease, description = "The renewed lease."),
+        (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
+    ))]
 pub(super) async fn keep_alive(
     State(app): State<App>,
     Path(id): Path<String>,
@@ -73,12 +102,21 @@ pub(super) async fn keep_alive(
     Ok(Json(wire::renewed(&lease)))
 }
 
-/// Ends a lease now and deletes its keys.
+/// Revoke a lease
+///
+/// Ends the lease immediately and deletes its keys.
 #[utoipa::path(delete, path = "/v1/leases/{id}", tag = "leases",
-    params(("id" = String, Path),
-           ("Idempotency-Key" = Option<String>, Header, description = "a repeat answers the first result")),
-    responses((status = 200, body = LeaseRevoked), (status = 404, description = "lease-not-found"),
-              (status = 422, description = "idempotency-mismatch")))]
+    params(
+        ("id" = String, Path, example = "4503599627370497",
+            description = "Lease ID, a decimal number."),
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = LeaseRevoked, description = "The number of deleted keys."),
+        (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+    ))]
 pub(super) async fn revoke(
     State(app): State<App>,
     Path(id): Path<String>,
@@ -91,5 +129,7 @@ pub(super) async fn revoke(
 
 fn parse(id: &str) -> Result<LeaseId, Problem> {
     let parsed = id.parse::<WireLeaseId>();
-    parsed.map(|id| LeaseId(id.0)).map_err(|_| invalid("a lease id is a decimal number"))
+    parsed
+        .map(|id| LeaseId(id.0))
+        .map_err(|_| invalid(format!("lease ID {} is not a decimal number", quoted(id.as_bytes()))))
 }

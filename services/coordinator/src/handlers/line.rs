@@ -8,7 +8,7 @@ use chassis::deadline::Deadline;
 use chassis::problem::Problem;
 
 use super::App;
-use super::params::invalid;
+use super::params::{invalid, quoted};
 use super::refusal::{Refusal as _, refused};
 use super::wire;
 use crate::line::{Patience, TurnError};
@@ -27,7 +27,9 @@ const MAX_NAME_BYTES: usize = 512;
 pub(super) fn name(name: &str) -> Result<Bytes, Problem> {
     match name.len() {
         1..=MAX_NAME_BYTES => Ok(Bytes::copy_from_slice(name.as_bytes())),
-        _ => Err(invalid(format!("the name must have 1 to {MAX_NAME_BYTES} bytes"))),
+        _ => Err(invalid(format!(
+            "a lock or election name must be 1 to {MAX_NAME_BYTES} bytes long"
+        ))),
     }
 }
 
@@ -37,9 +39,9 @@ pub(super) fn lease(
     ttl_seconds: Option<u64>,
 ) -> Result<(LeaseId, u64), Problem> {
     match (lease, ttl_seconds) {
-        (Some(_), Some(_)) => {
-            Err(invalid("a lease has its ttl already; send `lease` or `ttl_seconds`, not both"))
-        }
+        (Some(_), Some(_)) => Err(invalid(
+            "send either `lease` or `ttl_seconds`, not both: an existing lease has its own TTL",
+        )),
         (lease, None) => Ok((wire::lease_id(lease.map(|lease| lease.0))?, DEFAULT_TTL_SECONDS)),
         (None, Some(ttl @ 1..=MAX_TTL_SECONDS)) => Ok((LeaseId::NONE, ttl)),
         (None, Some(_)) => {
@@ -56,7 +58,9 @@ pub(super) fn patience(
         wait @ 0..=MAX_WAIT_SECONDS => {
             Ok(Patience::Bounded { wait: Duration::from_secs(wait), deadline })
         }
-        _ => Err(invalid(format!("wait_seconds must be at most {MAX_WAIT_SECONDS}; ask again"))),
+        _ => Err(invalid(format!(
+            "wait_seconds must be at most {MAX_WAIT_SECONDS}; to wait longer, retry the request"
+        ))),
     }
 }
 
@@ -73,30 +77,37 @@ pub(super) async fn release(
     match result.results.first() {
         Some(OpResult::Delete { deleted: 1.., .. }) => Ok(result.revision),
         _ => {
-            let detail = format!("lease {lease} has no place here; its time may be over");
+            let detail = format!(
+                "lease {lease} neither holds nor waits for {}; it may have expired",
+                quoted(name)
+            );
             Err(Problem::new(Code::LockNotFound, detail))
         }
     }
 }
 
-impl From<TurnError> for Problem {
-    fn from(error: TurnError) -> Self {
-        match &error {
-            TurnError::Refused(EnqueueError::LeaseNotFound(error)) => error.problem(),
-            TurnError::Refused(EnqueueError::Grant(error)) => error.problem(),
-            TurnError::Failed(failure) => (*failure).into(),
-            TurnError::Held { holder } => {
-                let problem = Self::from_error(Code::Held, &error);
-                match holder {
-                    Some(record) => problem
-                        .with("holder", owner(record))
-                        .with("fencing_token", record.create_revision.0),
-                    None => problem,
-                }
-            }
-            TurnError::Ended(_) => Self::from_error(Code::LeaseNotFound, &error),
+/// The error response for a failed wait. `kind` is `lock` or `election`.
+pub(super) fn problem(kind: &str, name: &str, error: &TurnError) -> Problem {
+    let subject = format!("{kind} {}", quoted(name.as_bytes()));
+    match error {
+        TurnError::Refused(EnqueueError::LeaseNotFound(error)) => error.problem(),
+        TurnError::Refused(EnqueueError::Grant(error)) => error.problem(),
+        TurnError::Failed(failure) => (*failure).into(),
+        TurnError::Held { holder: Some(record) } if !record.value.is_empty() => {
+            let holder = quoted(&record.value);
+            let detail =
+                format!("{subject} is held by {holder}; retry later or raise wait_seconds");
+            held(detail, Some(record))
         }
+        TurnError::Held { holder } => held(format!("{subject} is {error}"), holder.as_deref()),
+        TurnError::Ended(_) => Problem::new(Code::LeaseNotFound, format!("{subject}: {error}")),
     }
+}
+
+fn held(detail: String, holder: Option<&crate::store::Record>) -> Problem {
+    let problem = Problem::new(Code::Held, detail);
+    let Some(record) = holder else { return problem };
+    problem.with("holder", owner(record)).with("fencing_token", record.create_revision.0)
 }
 
 /// Who a place says its owner is; one without a word is known by its lease.

@@ -11,7 +11,7 @@ use chassis::deadline::Deadline;
 use chassis::extract::{Body, Json, Path};
 use chassis::problem::Problem;
 
-use super::idempotency::Once;
+use super::idempotency::{IdempotencyKey, Once};
 use super::line;
 use super::params::{Params, invalid};
 use super::wire;
@@ -24,13 +24,29 @@ pub(super) fn router() -> Router<App> {
     Router::new().route(LOCK, post(acquire).get(show).delete(release))
 }
 
-/// Waits in line for a lock. Whoever hangs up gives its place up.
-#[utoipa::path(post, path = "/v1/locks/{name}", tag = "locks", request_body = LockRequest,
-    params(("name" = String, Path),
-           ("Idempotency-Key" = Option<String>, Header, description = "a repeat gets the same lock, not a second place in line")),
-    responses((status = 200, body = Lock), (status = 404, description = "lease-not-found"),
-              (status = 409, description = "held: not free in time; holder and fencing_token say by whom"),
-              (status = 422, description = "idempotency-mismatch"), (status = 503, description = "unavailable: draining")))]
+/// Acquire a lock
+///
+/// Waits up to `wait_seconds` for the lock. Waiters acquire it in arrival order, and a client that
+/// disconnects leaves the wait queue.
+#[utoipa::path(post, path = "/v1/locks/{name}", tag = "locks",
+    request_body = LockRequest,
+    params(
+        ("name" = String, Path, example = "nightly-report",
+            description = "Lock name, 1 to 512 bytes."),
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = Lock, description = "The client holds the lock."),
+        (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
+        (status = 409,
+            description = "`held`: the lock was not free in time. `holder` and `fencing_token` \
+            identify the holder."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+        (status = 503,
+            description = "`unavailable`: the node is shutting down. `overloaded`: `max_waiters` \
+            clients are already waiting."),
+    ))]
 pub(super) async fn acquire(
     State(app): State<App>,
     Path(name): Path<String>,
@@ -41,20 +57,27 @@ pub(super) async fn acquire(
         request.map(|Json(request)| request).unwrap_or_default();
     let owner = owner.unwrap_or_default();
     if MAX_OWNER_BYTES < owner.len() {
-        return Err(invalid(format!("owner must have at most {MAX_OWNER_BYTES} bytes")));
+        return Err(invalid(format!("owner must be at most {MAX_OWNER_BYTES} bytes long")));
     }
     let (lease, ttl_seconds) = line::lease(lease, ttl_seconds)?;
     let patience = line::patience(wait_seconds, deadline)?;
     let value = Bytes::from(owner.clone());
     let ask = Enqueue { name: line::name(&name)?, value, lease, ttl_seconds, replace: false };
-    let place = app.line().turn(once, ask, patience).await?.place;
+    let turn = app.line().turn(once, ask, patience).await;
+    let place = turn.map_err(|error| line::problem("lock", &name, &error))?.place;
     let owner = if owner.is_empty() { place.lease.to_string() } else { owner };
     Ok(Json(Lock { name, lease: WireLeaseId(place.lease.0), fencing_token: place.token.0, owner }))
 }
 
-/// Who holds a lock, and who waits for it.
-#[utoipa::path(get, path = "/v1/locks/{name}", tag = "locks", params(("name" = String, Path)),
-    responses((status = 200, body = LockState)))]
+/// Get a lock
+#[utoipa::path(get, path = "/v1/locks/{name}", tag = "locks",
+    params(
+        ("name" = String, Path, example = "nightly-report",
+            description = "Lock name, 1 to 512 bytes."),
+    ),
+    responses(
+        (status = 200, body = LockState, description = "The holder and the waiters."),
+    ))]
 pub(super) async fn show(
     State(app): State<App>,
     Path(name): Path<String>,
@@ -78,12 +101,24 @@ fn place(store: &Store, record: &Record, now_ms: u64) -> LockPlace {
     }
 }
 
-/// Gives a lock up, or a place in line for it.
+/// Release a lock
+///
+/// Releases the lock, or leaves its wait queue.
 #[utoipa::path(delete, path = "/v1/locks/{name}", tag = "locks",
-    params(("name" = String, Path), ("lease" = String, Query),
-           ("Idempotency-Key" = Option<String>, Header, description = "a repeat answers the first result")),
-    responses((status = 200, body = Released), (status = 404, description = "lock-not-found"),
-              (status = 422, description = "idempotency-mismatch")))]
+    params(
+        ("name" = String, Path, example = "nightly-report",
+            description = "Lock name, 1 to 512 bytes."),
+        ("lease" = String, Query,
+            description = "ID of the lease that holds the lock or waits for it."),
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = Released, description = "The lock was released."),
+        (status = 404,
+            description = "`lock-not-found`: the lease neither holds the lock nor waits for it."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+    ))]
 pub(super) async fn release(
     State(app): State<App>,
     Path(name): Path<String>,
@@ -91,7 +126,11 @@ pub(super) async fn release(
     Once(once, Body(_)): Once<Body>,
 ) -> Result<Json<Released>, Problem> {
     let lease = Params::parse(query.as_deref(), &["lease"])?.number("lease")?;
-    let lease = lease.ok_or_else(|| invalid("name the lease that has the lock: ?lease=ID"))?;
+    let lease = lease.ok_or_else(|| {
+        invalid(
+            "the parameter `lease` is required; add ?lease=ID with the lease that holds the lock",
+        )
+    })?;
     let lease = wire::lease_id(Some(lease))?;
     let revision = line::release(&app, once, &line::name(&name)?, lease).await?;
     Ok(Json(Released { revision: revision.0 }))

@@ -22,7 +22,7 @@ pub(super) fn of(member: &Member, list: &MemberList) -> MemberStart {
 
 /// Where it is reached is as a rule where it listens.
 fn authority(url: &str) -> &str {
-    url.trim_start_matches("http://").trim_end_matches('/')
+    url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/')
 }
 
 fn command(name: &str, peer_listen: &str, peers: &BTreeMap<&str, &str>) -> String {

@@ -189,7 +189,10 @@ impl App {
         if len <= max {
             return Ok(());
         }
-        let detail = format!("this is {len} bytes, the limit is {max}; store it elsewhere");
+        let detail = format!(
+            "the request data is {len} bytes, but the limit is {max}; send less or raise \
+             max_request_bytes"
+        );
         Err(Problem::new(Code::TooLarge, detail).with("max_bytes", max))
     }
 
@@ -246,7 +249,24 @@ pub(crate) fn front(app: &App) -> Option<Front> {
 #[openapi(
     info(
         title = "quartet-coordinator",
-        description = "Linearizable keys, watches, leases, locks, elections, services."
+        description = "The coordinator is a linearizable key-value store replicated with Raft. It \
+            provides transactions, watches, leases, locks, leader elections and service \
+            discovery.\n\n\
+            The native API is under `/v1` and reports errors as problem details (RFC 9457). The \
+            etcd-compatible JSON API is under `/v3`. Both use the same keys, and any member \
+            accepts any request.\n\n\
+            Every change to the store increments one global revision."
+    ),
+    tags(
+        (name = "kv", description = "Keys, transactions, watches and compaction."),
+        (name = "leases", description = "Leases, which delete their keys unless they are renewed."),
+        (name = "locks", description = "Distributed locks with fencing tokens."),
+        (name = "elections", description = "Leader elections for applications."),
+        (name = "services", description = "Service registration, health checks and discovery."),
+        (name = "cluster", description = "Cluster status, membership and backups."),
+        (name = "etcd", description = "The etcd v3 JSON API, also served under `/v3beta`. Keys and \
+            values are base64, 64-bit integers are strings, and responses omit fields that are \
+            zero, false or empty. gRPC is not supported."),
     ),
     paths(
         kv::read,
@@ -273,6 +293,7 @@ pub(crate) fn front(app: &App) -> Option<Front> {
         services::show,
         services::one,
         services::register,
+        services::update,
         services::heartbeat,
         services::deregister,
         services::watch,

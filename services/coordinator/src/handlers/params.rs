@@ -17,9 +17,9 @@ pub(super) fn key(uri: &Uri) -> Result<Bytes, Problem> {
 /// Refuses what cannot be a key of the native face.
 pub(super) fn check_key(key: Bytes) -> Result<Bytes, Problem> {
     match key.len() {
-        0 => Err(invalid("the key is empty; put it behind /v1/kv/")),
+        0 => Err(invalid("the key must not be empty")),
         1..=MAX_KEY_BYTES => Ok(key),
-        len => Err(invalid(format!("the key is {len} bytes, the limit is {MAX_KEY_BYTES}"))),
+        len => Err(invalid(format!("the key is {len} bytes, but the limit is {MAX_KEY_BYTES}"))),
     }
 }
 
@@ -33,11 +33,11 @@ impl Params {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             if !known.contains(&name) {
                 let shown: String = name.chars().take(60).collect();
-                let detail = format!("there is no parameter `{shown}`; {}", list(known));
+                let detail = format!("unknown parameter `{shown}`; {}", list(known));
                 return Err(invalid(detail));
             }
             if params.insert(name.to_owned(), decode(value, true)?).is_some() {
-                return Err(invalid(format!("the parameter `{name}` is given twice")));
+                return Err(invalid(format!("the parameter `{name}` is given more than once")));
             }
         }
         Ok(Self(params))
@@ -60,7 +60,7 @@ impl Params {
         let Some(value) = self.0.get(name) else { return Ok(None) };
         let number = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
         number.map(Some).ok_or_else(|| {
-            invalid(format!("the parameter `{name}` must be a whole number in its range"))
+            invalid(format!("the parameter `{name}` is not an integer or is out of range"))
         })
     }
 
@@ -75,10 +75,18 @@ impl Params {
 
 fn list(known: &[&str]) -> String {
     if known.is_empty() {
-        "this path has none".into()
+        "this endpoint takes no parameters".into()
     } else {
-        format!("known: {}", known.join(", "))
+        format!("expected one of {}", known.join(", "))
     }
+}
+
+/// A key or name as it appears in an error message: quoted, and shortened if it is long.
+pub(super) fn quoted(name: &[u8]) -> String {
+    const MAX_BYTES: usize = 200;
+    let ellipsis = if name.len() > MAX_BYTES { "..." } else { "" };
+    let shown = String::from_utf8_lossy(&name[..name.len().min(MAX_BYTES)]);
+    format!("`{shown}{ellipsis}`")
 }
 
 pub(super) fn invalid(detail: impl std::fmt::Display) -> Problem {
@@ -100,7 +108,8 @@ fn decode(text: &str, form: bool) -> Result<Bytes, Problem> {
                 let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
                 let Some(byte) = byte else {
                     return Err(invalid(
-                        "a `%` must be followed by two hexadecimal digits; write %25",
+                        "invalid percent-encoding: `%` must be followed by two hexadecimal digits; \
+                         write %25 for a literal `%`",
                     ));
                 };
                 bytes.push(byte);
@@ -149,7 +158,7 @@ mod tests {
     fn unknown_and_repeated_parameters_are_refused_by_name() {
         let known = ["limit", "prefix"];
         let error = Params::parse(Some("limt=5"), &known).err().unwrap();
-        assert!(error.details().detail.contains("known: limit, prefix"), "{error}");
+        assert!(error.details().detail.contains("expected one of limit, prefix"), "{error}");
         assert!(Params::parse(Some("limit=5&limit=6"), &known).is_err());
         let params = Params::parse(Some("limit=5&prefix=a+b%2Fc"), &known).unwrap();
         assert_eq!(params.number("limit").unwrap(), Some(5_u64));

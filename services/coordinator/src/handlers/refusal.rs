@@ -20,7 +20,10 @@ impl From<Failure> for Problem {
             Failure::DiskFull => Code::DiskFull,
             Failure::NoLeader => Code::NoLeader,
             Failure::Stopped | Failure::Denied(Denied::Corrupt) => Code::Unavailable,
-            Failure::Outdated { .. } => Code::Conflict,
+            Failure::Outdated { member } => {
+                return Self::from_error(Code::Conflict, &failure)
+                    .with("member", member.to_string());
+            }
             Failure::Indeterminate => Code::Indeterminate,
             Failure::NotRepeated(RepeatError::OtherRequest) => Code::IdempotencyMismatch,
             Failure::NotRepeated(RepeatError::AnswerTooLarge { revision }) => {
@@ -49,29 +52,32 @@ pub(super) fn refused<E: Refusal>(error: CommandError<E>) -> Problem {
 
 impl Refusal for MemberError {
     fn problem(&self) -> Problem {
-        let code = match self {
-            Self::Unknown { .. } | Self::NoSuchName { .. } => Code::MemberNotFound,
-            Self::Exists { .. } | Self::UrlTaken { .. } | Self::NameTaken { .. } => {
-                Code::AlreadyExists
-            }
-            Self::BadUrl { .. } => Code::InvalidRequest,
-            Self::TooManyLearners { .. }
-            | Self::NotStarted { .. }
-            | Self::Unhealthy { .. }
-            | Self::Behind { .. } => Code::PreconditionFailed,
-            Self::NotLearner { .. }
-            | Self::LastVoter { .. }
-            | Self::InFlight
-            | Self::NotVoter { .. }
-            | Self::NotTaken { .. }
-            | Self::NotAdded { .. }
-            | Self::Claimed { .. }
-            | Self::OtherName { .. } => Code::Conflict,
-            Self::NoLeader => Code::NoLeader,
-            Self::Stopped => Code::Unavailable,
-            Self::Indeterminate => Code::Indeterminate,
-        };
-        Problem::from_error(code, self)
+        Problem::from_error(member_code(self), self)
+    }
+}
+
+pub(super) const fn member_code(error: &MemberError) -> Code {
+    match error {
+        MemberError::Unknown { .. } | MemberError::NoSuchName { .. } => Code::MemberNotFound,
+        MemberError::Exists { .. }
+        | MemberError::UrlTaken { .. }
+        | MemberError::NameTaken { .. } => Code::AlreadyExists,
+        MemberError::BadUrl { .. } => Code::InvalidRequest,
+        MemberError::TooManyLearners { .. }
+        | MemberError::NotStarted { .. }
+        | MemberError::Unhealthy { .. }
+        | MemberError::Behind { .. } => Code::PreconditionFailed,
+        MemberError::NotLearner { .. }
+        | MemberError::LastVoter { .. }
+        | MemberError::InFlight
+        | MemberError::NotVoter { .. }
+        | MemberError::NotTaken { .. }
+        | MemberError::NotAdded { .. }
+        | MemberError::Claimed { .. }
+        | MemberError::OtherName { .. } => Code::Conflict,
+        MemberError::NoLeader => Code::NoLeader,
+        MemberError::Stopped => Code::Unavailable,
+        MemberError::Indeterminate => Code::Indeterminate,
     }
 }
 
@@ -139,6 +145,7 @@ impl From<RegistryError> for Problem {
             RegistryError::NotFound { .. } => Self::from_error(Code::ServiceNotFound, &error),
             RegistryError::NoHeartbeat { .. } => Self::from_error(Code::Conflict, &error),
             RegistryError::Lease(error) => error.problem(),
+            RegistryError::Write(error) => error.problem(),
             RegistryError::Failed(failure) => (*failure).into(),
         }
     }

@@ -10,11 +10,11 @@ use axum::extract::RawQuery;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::{get, put};
-use chassis::extract::{Body, Json, Path};
+use chassis::extract::{Body, Json, MergePatch, Path};
 use chassis::problem::Problem;
 use chassis::sse::Event;
 
-use super::idempotency::Once;
+use super::idempotency::{IdempotencyKey, Once};
 use super::params::{Params, invalid};
 use super::watch::{self, Told};
 use super::{App, State};
@@ -23,18 +23,24 @@ use crate::registry::{self, InstanceName};
 use crate::runs::{Encoding, Form};
 use crate::store::{self, KeyRange, LeaseId, WatchFilter};
 
+/// Compare-and-swap attempts of one `PATCH` before it reports a conflict.
+const MAX_UPDATE_ATTEMPTS: usize = 100;
+
 pub(super) fn router() -> Router<App> {
     Router::new()
         .route(api::coordinator::SERVICES, get(list))
         .route(api::coordinator::TARGETS, get(targets))
         .route(api::coordinator::SERVICE, get(show))
         .route(api::coordinator::SERVICE_WATCH, get(watch))
-        .route(api::coordinator::INSTANCE, put(register).get(one).delete(deregister))
+        .route(api::coordinator::INSTANCE, put(register).patch(update).get(one).delete(deregister))
         .route(api::coordinator::INSTANCE_HEARTBEAT, put(heartbeat).post(heartbeat))
 }
 
-/// Every service with the number of its instances.
-#[utoipa::path(get, path = "/v1/services", tag = "services", responses((status = 200, body = ServiceList)))]
+/// List services
+#[utoipa::path(get, path = "/v1/services", tag = "services",
+    responses(
+        (status = 200, body = ServiceList, description = "Every service with its instance counts."),
+    ))]
 pub(super) async fn list(State(app): State<App>) -> Result<Json<ServiceList>, Problem> {
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_read(&store, &registry::keys_of(None))?;
@@ -55,10 +61,18 @@ pub(super) async fn list(State(app): State<App>) -> Result<Json<ServiceList>, Pr
     Ok(Json(ServiceList { revision: store.revision().0, services }))
 }
 
-/// The instances of a service. Empty if there are none.
+/// List the instances of a service
 #[utoipa::path(get, path = "/v1/services/{service}", tag = "services",
-    params(("service" = String, Path), ("healthy" = Option<bool>, Query)),
-    responses((status = 200, body = ServiceInstances)))]
+    params(
+        ("service" = String, Path, example = "web",
+            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
+        ("healthy" = Option<bool>, Query,
+            description = "Return only instances with the status `passing`. Default: false."),
+    ),
+    responses(
+        (status = 200, body = ServiceInstances,
+            description = "The instances. The list is empty for an unknown service."),
+    ))]
 pub(super) async fn show(
     State(app): State<App>,
     Path(service): Path<String>,
@@ -73,10 +87,18 @@ pub(super) async fn show(
     Ok(Json(ServiceInstances { service, revision: store.revision().0, instances }))
 }
 
-/// Registered instances, as Prometheus asks for them (`http_sd_configs`). They need not have metrics: with
-/// `service` only those of one service.
-#[utoipa::path(get, path = "/v1/targets", tag = "services", params(("service" = Option<String>, Query)),
-    responses((status = 200, body = Vec<TargetGroup>)))]
+/// List Prometheus scrape targets
+///
+/// Returns registered instances for Prometheus's `http_sd_configs`, whether or not they expose
+/// metrics.
+#[utoipa::path(get, path = "/v1/targets", tag = "services",
+    params(
+        ("service" = Option<String>, Query,
+            description = "Return only instances of this service. Default: all services."),
+    ),
+    responses(
+        (status = 200, body = Vec<TargetGroup>, description = "One target group per instance."),
+    ))]
 pub(super) async fn targets(
     State(app): State<App>,
     RawQuery(query): RawQuery,
@@ -104,29 +126,51 @@ fn target(instance: Instance) -> TargetGroup {
     }
 }
 
-/// One instance.
+/// Get an instance
 #[utoipa::path(get, path = "/v1/services/{service}/{instance}", tag = "services",
-    params(("service" = String, Path), ("instance" = String, Path)),
-    responses((status = 200, body = Instance), (status = 404, description = "service-not-found")))]
+    params(
+        ("service" = String, Path, example = "web",
+            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
+        ("instance" = String, Path, example = "web-1",
+            description = "Instance name: 1 to 128 letters, digits and `._-:@`."),
+    ),
+    responses(
+        (status = 200, body = Instance, description = "The registration and its health."),
+        (status = 404,
+            description = "`service-not-found`: the instance is not registered or has expired."),
+    ))]
 pub(super) async fn one(
     State(app): State<App>,
     Path(path): Path<(String, String)>,
 ) -> Result<Json<Instance>, Problem> {
-    let key = instance_name(path)?.key();
+    let name = instance_name(path)?;
+    let key = name.key();
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_read(&store, &KeyRange::One(key.clone()))?;
     let found = store.mvcc.get(&key).and_then(|record| registry::instance(record));
-    found.map(Json).ok_or_else(|| {
-        Problem::new(Code::ServiceNotFound, "no such instance is registered; PUT registers it")
-    })
+    found.map(Json).ok_or_else(|| name.not_found().into())
 }
 
-/// Registers an instance, or changes its registration.
-#[utoipa::path(put, path = "/v1/services/{service}/{instance}", tag = "services", request_body = RegisterRequest,
-    params(("service" = String, Path), ("instance" = String, Path),
-           ("Idempotency-Key" = Option<String>, Header, description = "a repeat answers the first result")),
-    responses((status = 200, body = Registered), (status = 400, description = "invalid-request"),
-              (status = 413, description = "too-large"), (status = 422, description = "idempotency-mismatch")))]
+/// Register an instance
+///
+/// Creates the registration or replaces it completely. Use `PATCH` to change individual fields.
+#[utoipa::path(put, path = "/v1/services/{service}/{instance}", tag = "services",
+    request_body = RegisterRequest,
+    params(
+        ("service" = String, Path, example = "web",
+            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
+        ("instance" = String, Path, example = "web-1",
+            description = "Instance name: 1 to 128 letters, digits and `._-:@`."),
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = Registered, description = "The instance is registered."),
+        (status = 400,
+            description = "`invalid-request`: a name, the address or the check is invalid."),
+        (status = 413, description = "`too-large`: the data exceeds `max_request_bytes`."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+    ))]
 pub(super) async fn register(
     State(app): State<App>,
     Path(path): Path<(String, String)>,
@@ -134,18 +178,89 @@ pub(super) async fn register(
 ) -> Result<Json<Registered>, Problem> {
     let name = instance_name(path)?;
     let value = instance_value(body)?;
-    let texts = value.tags.iter().chain(value.meta.keys()).chain(value.meta.values());
-    app.check_len(texts.map(String::len).sum())?;
+    check_size(&app, &value)?;
     let entry = registry::register(app.coordinator().once(request), &name, &value).await?;
     let ttl_seconds = value.check.and_then(|check| check.ttl_seconds);
     Ok(Json(registered(name, entry, ttl_seconds)))
 }
 
-/// Says that an instance with a TTL check is still there.
+/// Update an instance
+///
+/// Applies a JSON merge patch (RFC 7396) to the registration atomically. Omitted fields keep their
+/// values, `null` removes a field or a `meta` entry, and `tags` is replaced as a whole.
+///
+/// The instance keeps its lease unless `check.ttl_seconds` changes, and its health unless an HTTP
+/// check is added or removed. An update does not count as a heartbeat.
+#[utoipa::path(patch, path = "/v1/services/{service}/{instance}", tag = "services",
+    request_body(content = Object, content_type = "application/merge-patch+json",
+        description = "The fields of `RegisterRequest` to change.",
+        example = json!({"tags": ["v2"], "meta": {"zone": "b"}})),
+    params(
+        ("service" = String, Path, example = "web",
+            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
+        ("instance" = String, Path, example = "web-1",
+            description = "Instance name: 1 to 128 letters, digits and `._-:@`."),
+    ),
+    responses(
+        (status = 200, body = Registered, description = "The registration was updated."),
+        (status = 400, description = "The patch or the resulting registration is invalid."),
+        (status = 404,
+            description = "`service-not-found`: the instance is not registered or has expired."),
+        (status = 409, description = "`conflict`: other clients kept changing the instance."),
+        (status = 413, description = "`too-large`: the data exceeds `max_request_bytes`."),
+    ))]
+pub(super) async fn update(
+    State(app): State<App>,
+    Path(path): Path<(String, String)>,
+    patch: MergePatch,
+) -> Result<Json<Registered>, Problem> {
+    let name = instance_name(path)?;
+    let (coordinator, key) = (app.coordinator(), name.key());
+    for _ in 0..MAX_UPDATE_ATTEMPTS {
+        let store = coordinator.snapshot().await?;
+        coordinator.may_write(&store, &KeyRange::One(key.clone()))?;
+        let record = store.mvcc.get(&key).cloned().ok_or_else(|| name.not_found())?;
+        // The store copies what it changes for as long as a snapshot is held.
+        drop(store);
+        let current = registry::instance(&record).ok_or_else(|| name.not_found())?;
+        let Instance { address, port, tags, meta, check, .. } = current.clone();
+        let value =
+            instance_value(patch.apply(&RegisterRequest { address, port, tags, meta, check })?)?;
+        check_size(&app, &value)?;
+        if let Some(entry) = registry::try_update(coordinator, &record, &current, &value).await? {
+            let ttl_seconds = value.check.and_then(|check| check.ttl_seconds);
+            return Ok(Json(registered(name, entry, ttl_seconds)));
+        }
+    }
+    let InstanceName { service, instance } = name;
+    let detail = format!(
+        "cannot update instance `{instance}` of service `{service}`: other clients keep changing \
+         it; retry"
+    );
+    Err(Problem::new(Code::Conflict, detail))
+}
+
+fn check_size(app: &App, value: &InstanceValue) -> Result<(), Problem> {
+    let texts = value.tags.iter().chain(value.meta.keys()).chain(value.meta.values());
+    app.check_len(texts.map(String::len).sum())
+}
+
+/// Send a heartbeat
+///
+/// Renews the registration of an instance that has a TTL check. `POST` is accepted as well.
 #[utoipa::path(put, path = "/v1/services/{service}/{instance}/heartbeat", tag = "services",
-    params(("service" = String, Path), ("instance" = String, Path)),
-    responses((status = 200, body = Registered), (status = 404, description = "service-not-found: register again"),
-              (status = 409, description = "conflict: it has no TTL check")))]
+    params(
+        ("service" = String, Path, example = "web",
+            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
+        ("instance" = String, Path, example = "web-1",
+            description = "Instance name: 1 to 128 letters, digits and `._-:@`."),
+    ),
+    responses(
+        (status = 200, body = Registered, description = "The registration was renewed."),
+        (status = 404,
+            description = "`service-not-found`: the instance is not registered or has expired."),
+        (status = 409, description = "`conflict`: the instance has no TTL check."),
+    ))]
 pub(super) async fn heartbeat(
     State(app): State<App>,
     Path(path): Path<(String, String)>,
@@ -155,12 +270,22 @@ pub(super) async fn heartbeat(
     Ok(Json(registered(name, entry, Some(ttl_seconds))))
 }
 
-/// Removes an instance.
+/// Deregister an instance
 #[utoipa::path(delete, path = "/v1/services/{service}/{instance}", tag = "services",
-    params(("service" = String, Path), ("instance" = String, Path),
-           ("Idempotency-Key" = Option<String>, Header, description = "a repeat answers the first result")),
-    responses((status = 200, body = DeleteReply), (status = 404, description = "service-not-found"),
-              (status = 422, description = "idempotency-mismatch")))]
+    params(
+        ("service" = String, Path, example = "web",
+            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
+        ("instance" = String, Path, example = "web-1",
+            description = "Instance name: 1 to 128 letters, digits and `._-:@`."),
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = DeleteReply, description = "The instance was removed."),
+        (status = 404,
+            description = "`service-not-found`: the instance is not registered or has expired."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+    ))]
 pub(super) async fn deregister(
     State(app): State<App>,
     Path(path): Path<(String, String)>,
@@ -171,10 +296,24 @@ pub(super) async fn deregister(
     Ok(Json(DeleteReply { revision: revision.0, deleted: 1 }))
 }
 
-/// What is registered, then every change: events put (an Instance) and delete (its names).
-#[utoipa::path(get, path = "/v1/services/{service}/watch", tag = "services", params(("service" = String, Path)),
-    responses((status = 200, content_type = "text/event-stream", description = "`data` of each event: Instance"),
-              (status = 410, description = "compacted")))]
+/// Watch a service
+///
+/// Streams the current instances and then every change as server-sent events.
+#[utoipa::path(get, path = "/v1/services/{service}/watch", tag = "services",
+    params(
+        ("service" = String, Path, example = "web",
+            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
+        ("from_revision" = Option<u64>, Query,
+            description = "Skip the current instances and report changes from this revision on."),
+        ("Last-Event-ID" = Option<u64>, Header,
+            description = "Resume after this revision. Overrides `from_revision`."),
+    ),
+    responses(
+        (status = 200, content_type = "text/event-stream",
+            description = "`put` events carry an `Instance`. `delete` events carry `service`, \
+            `instance` and `revision`."),
+        (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
+    ))]
 pub(super) async fn watch(
     State(app): State<App>,
     Path(service): Path<String>,
@@ -225,7 +364,8 @@ fn name(what: &str, name: String) -> Result<String, Problem> {
         return Ok(name);
     }
     let detail = format!(
-        "the {what} name must be 1 to {MAX_NAME_BYTES} letters, digits or . _ - : @, without slashes"
+        "the {what} name must be 1 to {MAX_NAME_BYTES} characters long and contain only letters, \
+         digits and . _ - : @"
     );
     Err(invalid(detail))
 }
@@ -251,7 +391,9 @@ fn instance_value(request: RegisterRequest) -> Result<InstanceValue, Problem> {
 fn check_check(check: &Check, address: &str, port: u16) -> Result<(), Problem> {
     match (check.ttl_seconds, &check.http) {
         (Some(1..=86_400), None) if check.interval_seconds.is_none() => Ok(()),
-        (Some(1..=86_400), None) => Err(invalid("interval_seconds belongs to an http check")),
+        (Some(1..=86_400), None) => Err(invalid(
+            "check.interval_seconds applies only to an HTTP check; remove it or use check.http",
+        )),
         (Some(_), None) => Err(invalid("check.ttl_seconds must be between 1 and 86400")),
         (None, Some(http)) => {
             checks::url(address, port, http)
@@ -261,6 +403,6 @@ fn check_check(check: &Check, address: &str, port: u16) -> Result<(), Problem> {
                 Some(_) => Err(invalid("check.interval_seconds must be between 1 and 3600")),
             }
         }
-        _ => Err(invalid("a check has either `ttl_seconds` or `http`; there are no other kinds")),
+        _ => Err(invalid("check must have exactly one of `ttl_seconds` and `http`")),
     }
 }

@@ -20,14 +20,19 @@ pub(super) fn router() -> Router<App> {
     Router::new().route(api::coordinator::SNAPSHOT, get(snapshot))
 }
 
-/// A backup of everything at one revision, for `quartet-coordinator restore`. Serving goes on.
+/// Download a backup
 ///
-/// The last 32 bytes are the SHA-256 of all before them, also in `x-checksum-sha256`. A backup
-/// that breaks off lacks them, and `restore` refuses it. It holds users and password hashes.
+/// Streams the whole store at one revision, for `quartet-coordinator restore`, without blocking
+/// writes. The backup includes users and password hashes.
+///
+/// The last 32 bytes are the SHA-256 of everything before them, which is also sent in
+/// `x-checksum-sha256`. `restore` rejects an incomplete backup.
 #[utoipa::path(get, path = "/v1/snapshot", tag = "cluster",
-    responses((status = 200, content_type = "application/octet-stream",
-               description = "The backup; `x-revision` is where the store was"),
-              (status = 503, description = "overloaded: too many are being read already")))]
+    responses(
+        (status = 200, content_type = "application/octet-stream",
+            description = "The backup. `x-revision` has its revision."),
+        (status = 503, description = "`overloaded`: this node is already streaming 4 backups."),
+    ))]
 pub(super) async fn snapshot(State(app): State<App>) -> Result<Response, Problem> {
     let store = app.coordinator().snapshot().await?;
     let backup = Backup::start(app.backups(), store).await?;

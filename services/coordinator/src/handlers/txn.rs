@@ -7,7 +7,7 @@ use axum::routing::post;
 use chassis::extract::Json;
 use chassis::problem::Problem;
 
-use super::idempotency::Once;
+use super::idempotency::{IdempotencyKey, Once};
 use super::params::invalid;
 use super::refusal::{Refusal as _, refused};
 use super::wire;
@@ -22,20 +22,36 @@ pub(super) fn compaction() -> Router<App> {
     Router::new().route(api::coordinator::COMPACT, post(compact))
 }
 
-/// Compares, then runs one of two lists of operations: all of it at once or nothing.
-#[utoipa::path(post, path = "/v1/txn", tag = "kv", request_body = TxnRequest,
-    params(("Idempotency-Key" = Option<String>, Header, description = "a repeat answers the first result")),
-    responses((status = 200, body = TxnReply), (status = 400, description = "invalid-request"),
-              (status = 413, description = "too-large"),
-              (status = 404, description = "lease-not-found"),
-              (status = 409, description = "conflict: carried out before, with an answer too large to be kept"),
-              (status = 422, description = "idempotency-mismatch"), (status = 429, description = "limit-reached")))]
+/// Run a transaction
+///
+/// Evaluates the comparisons, then runs either `then` or `else` atomically. All writes share one
+/// revision.
+#[utoipa::path(post, path = "/v1/txn", tag = "kv",
+    request_body = TxnRequest,
+    params(
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = TxnReply, description = "The results of the branch that ran."),
+        (status = 400,
+            description = "`invalid-request`: the transaction is empty, malformed or too long."),
+        (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
+        (status = 409,
+            description = "`conflict`: the request was already applied, but its response was too \
+            large to cache."),
+        (status = 413, description = "`too-large`: the data exceeds `max_request_bytes`."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+        (status = 429, description = "`limit-reached`: the store has reached `quota_bytes`."),
+    ))]
 pub(super) async fn txn(
     State(app): State<App>,
     Once(name, Json(request)): Once<Json<TxnRequest>>,
 ) -> Result<Response, Problem> {
     if request == TxnRequest::default() {
-        return Err(invalid("the transaction is empty; give it `if`, `then` or `else`"));
+        return Err(invalid(
+            "the transaction is empty; set at least one of `if`, `then` and `else`",
+        ));
     }
     let txn = wire::txn(request)?;
     app.check_len(txn.payload_bytes())?;
@@ -45,11 +61,21 @@ pub(super) async fn txn(
     Ok((now, Json(wire::txn_reply(&result))).into_response())
 }
 
-/// Drops history before a revision.
-#[utoipa::path(post, path = "/v1/compact", tag = "kv", request_body = CompactRequest,
-    params(("Idempotency-Key" = Option<String>, Header, description = "a repeat answers the first result")),
-    responses((status = 200, body = CompactReply), (status = 410, description = "compacted already"),
-              (status = 416, description = "the revision does not exist yet")))]
+/// Compact the history
+///
+/// Discards all history before a revision. The current value of every key is kept.
+#[utoipa::path(post, path = "/v1/compact", tag = "kv",
+    request_body = CompactRequest,
+    params(
+        IdempotencyKey,
+    ),
+    responses(
+        (status = 200, body = CompactReply, description = "The history was compacted."),
+        (status = 410, description = "`compacted`: this revision was already compacted."),
+        (status = 416, description = "The revision does not exist yet."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used for a different request."),
+    ))]
 pub(super) async fn compact(
     State(app): State<App>,
     Once(name, Json(request)): Once<Json<CompactRequest>>,

@@ -7,18 +7,27 @@ use serde::Serialize;
 use super::etcd::cors;
 use super::{App, ETCD_CLUSTER_VERSION, ETCD_VERSION, State};
 
+/// Version information.
 #[derive(Serialize, utoipa::ToSchema)]
 pub(super) struct Version {
-    /// The etcd whose behaviour `/v3` shows.
+    /// The etcd release whose behavior `/v3` follows.
     etcdserver: &'static str,
+    /// The etcd cluster version reported to etcd clients.
     etcdcluster: &'static str,
+    /// Program name.
     service: &'static str,
+    /// Quartet release.
     version: &'static str,
+    /// Name of this node.
     node: String,
 }
 
-/// What runs here, and which etcd its `/v3` behaves like.
-#[utoipa::path(get, path = "/version", tag = "operations", responses((status = 200, body = Version)))]
+/// Get the version
+#[utoipa::path(get, path = "/version", tag = "operations",
+    responses(
+        (status = 200, body = Version,
+            description = "The Quartet release, and the etcd release that `/v3` follows."),
+    ))]
 pub(super) async fn version(State(app): State<App>) -> Response {
     let version = Version {
         etcdserver: ETCD_VERSION,

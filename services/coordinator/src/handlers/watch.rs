@@ -29,14 +29,28 @@ pub(super) fn router() -> Router<App> {
     Router::new().route(api::coordinator::WATCH, get(watch))
 }
 
-/// Changes of a key or of all keys with a prefix, from now or from a revision on.
+/// Watch a key or a prefix
+///
+/// Streams changes as server-sent events in revision order. The last event of each revision has the
+/// revision as its `id`. Set exactly one of `key` and `prefix`.
 #[utoipa::path(get, path = "/v1/watch", tag = "kv",
-    params(("key" = Option<String>, Query), ("prefix" = Option<String>, Query, description = "empty: every key"),
-           ("from_revision" = Option<u64>, Query), ("prev" = Option<bool>, Query),
-           ("Last-Event-ID" = Option<u64>, Header, description = "resumes behind this revision")),
-    responses((status = 200, content_type = "text/event-stream",
-               description = "events put and delete (a WatchEvent), bookmark, compacted, denied"),
-              (status = 410, description = "compacted; oldest_revision says where a watch can start")))]
+    params(
+        ("key" = Option<String>, Query, description = "Key to watch."),
+        ("prefix" = Option<String>, Query,
+            description = "Prefix to watch. An empty prefix watches every key."),
+        ("from_revision" = Option<u64>, Query,
+            description = "First revision to report, at least 1. Default: only new changes."),
+        ("prev" = Option<bool>, Query,
+            description = "Include the previous state of the key in each event. Default: false."),
+        ("Last-Event-ID" = Option<u64>, Header,
+            description = "Resume after this revision. Overrides `from_revision`."),
+    ),
+    responses(
+        (status = 200, content_type = "text/event-stream",
+            description = "`put` and `delete` events carry a `WatchEvent`, and `bookmark` reports \
+            progress. `compacted` and `denied` end the stream."),
+        (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
+    ))]
 pub(super) async fn watch(
     State(app): State<App>,
     RawQuery(query): RawQuery,
@@ -46,7 +60,12 @@ pub(super) async fn watch(
     let range = match (params.bytes("key"), params.bytes("prefix")) {
         (Some(key), None) => KeyRange::One(check_key(key)?),
         (None, Some(prefix)) => KeyRange::prefix(prefix),
-        _ => return Err(invalid("name what to watch: key=K or prefix=P; prefix= is every key")),
+        _ => {
+            return Err(invalid(
+                "set exactly one of the parameters `key` and `prefix`; an empty prefix watches \
+                 every key",
+            ));
+        }
     };
     let previous = params.flag("prev")?;
     let from = start(&params, &headers)?;
@@ -66,12 +85,12 @@ pub(super) async fn watch(
 pub(super) fn start(params: &Params, headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
     let asked = params.number("from_revision")?.map(Revision);
     if asked == Some(Revision(0)) {
-        return Err(invalid("from_revision must be at least 1; leave it out to watch from now"));
+        return Err(invalid("from_revision must be at least 1; omit it to watch only new changes"));
     }
     let Some(seen) = sse::last_event_id(headers) else { return Ok(asked) };
     match seen.parse::<u64>() {
         Ok(seen) if seen < u64::MAX => Ok(Some(Revision(seen).next())),
-        _ => Err(invalid("Last-Event-ID must be a revision: the id of an event of this stream")),
+        _ => Err(invalid("Last-Event-ID must be a revision, as sent in the `id` of an event")),
     }
 }
 
@@ -189,5 +208,5 @@ fn denied() -> Event {
 }
 
 pub(super) fn json(data: &impl serde::Serialize) -> Event {
-    Event::json(data).expect("wire types are plain data with string keys")
+    Event::json(data).expect("serializing an event cannot fail")
 }

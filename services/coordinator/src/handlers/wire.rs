@@ -28,7 +28,7 @@ pub(super) fn attached(lease: LeaseId) -> Option<wire::LeaseId> {
 /// The lease a key shall have; none when not given. 0 would be none as well, so it is refused.
 pub(super) fn lease_id(id: Option<i64>) -> Result<LeaseId, Problem> {
     match id {
-        Some(0) => Err(invalid("there is no lease 0; leave it out for a key without a lease")),
+        Some(0) => Err(invalid("0 is not a valid lease ID; use another ID or omit it")),
         id => Ok(id.map_or(LeaseId::NONE, LeaseId)),
     }
 }
@@ -64,30 +64,35 @@ fn all<T, U>(list: Vec<T>, convert: fn(T) -> Result<U, Problem>) -> Result<Vec<U
     list.into_iter().map(convert).collect()
 }
 
-fn bytes(text: &Text) -> Result<Bytes, Problem> {
-    text.decode().map_err(invalid)
+fn bytes(field: &str, text: &Text) -> Result<Bytes, Problem> {
+    text.decode().map_err(|error| invalid(format!("{field}: {error}")))
 }
 
 fn key(text: &Text) -> Result<Bytes, Problem> {
-    check_key(bytes(text)?)
+    check_key(bytes("key", text)?)
 }
 
 fn range(one: Option<&Text>, prefix: Option<&Text>) -> Result<KeyRange, Problem> {
     match (one, prefix) {
         (Some(one), None) => key(one).map(KeyRange::One),
-        (None, Some(prefix)) => bytes(prefix).map(KeyRange::prefix),
-        _ => Err(invalid("an operation or comparison needs either `key` or `prefix`")),
+        (None, Some(prefix)) => bytes("prefix", prefix).map(KeyRange::prefix),
+        _ => Err(invalid("each operation and comparison needs exactly one of `key` and `prefix`")),
     }
 }
 
 fn compare(request: wire::Compare) -> Result<Compare, Problem> {
     let range = range(request.key.as_ref(), request.prefix.as_ref())?;
     let number = |number: u64| {
-        i64::try_from(number).map_err(|_| invalid("a number in a comparison is too large"))
+        i64::try_from(number).map_err(|_| {
+            invalid(
+                "`version`, `create_revision` and `mod_revision` \
+            in a comparison must be less than 2^63",
+            )
+        })
     };
     let mut operands = Vec::new();
     if let Some(value) = &request.value {
-        operands.push(Operand::Value(bytes(value)?));
+        operands.push(Operand::Value(bytes("value", value)?));
     }
     if let Some(version) = request.version {
         operands.push(Operand::Version(number(version)?));
@@ -106,7 +111,7 @@ fn compare(request: wire::Compare) -> Result<Compare, Problem> {
             operands.push(Operand::Version(0));
             if exists { Relation::NotEqual } else { Relation::Equal }
         }
-        (_, Some(_)) => return Err(invalid("`exists` is true or false; leave out `op`")),
+        (_, Some(_)) => return Err(invalid("`exists` cannot be combined with `op`")),
         (wire::CompareOp::Equal, None) => Relation::Equal,
         (wire::CompareOp::NotEqual, None) => Relation::NotEqual,
         (wire::CompareOp::Greater, None) => Relation::Greater,
@@ -126,7 +131,7 @@ fn op(request: wire::Op) -> Result<Op, Problem> {
     Ok(match request {
         wire::Op::Put(put) => Op::Put(Put {
             key: key(&put.key)?,
-            value: Some(bytes(&put.value)?),
+            value: Some(bytes("value", &put.value)?),
             lease: Some(lease_id(put.lease.map(|lease| lease.0))?),
             previous: false,
         }),

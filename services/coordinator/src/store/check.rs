@@ -9,13 +9,14 @@ use super::txn::{Op, Operand, Txn};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TxnInvalid {
-    #[error("a key is empty; name one")]
+    #[error("the transaction contains an empty key")]
     EmptyKey,
     #[error(
-        "a transaction may hold {max} comparisons and {max} operations per branch, nested ones included; split it"
+        "the transaction exceeds the limit of {max} comparisons and {max} operations per branch, \
+         including nested ones; split it or raise max_txn_ops"
     )]
     TooManyOps { max: usize },
-    #[error("the same key is changed twice; each key may change once per transaction")]
+    #[error("the transaction changes the same key twice; each key may change only once")]
     DuplicateKey,
 }
 

@@ -94,12 +94,13 @@ pub struct Stamp {
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     #[error(
-        "a command of version {0} was written by a newer program; this one knows up to {VERSION}"
+        "the command has version {0}, but this release supports only up to {VERSION}; run the \
+         release that wrote it"
     )]
     Version(u8),
-    #[error("a command is empty")]
+    #[error("the command is empty")]
     Empty,
-    #[error("a command cannot be decoded")]
+    #[error("cannot decode the command")]
     Malformed(#[source] postcard::Error),
 }
 
@@ -157,7 +158,7 @@ impl Command {
     pub fn encode(&self, stamp: Stamp, caller: Caller) -> Bytes {
         let buffer = vec![VERSION];
         postcard::to_extend(&(stamp, caller, self), buffer)
-            .expect("a command is plain data, and a Vec grows as needed")
+            .expect("serializing a command cannot fail")
             .into()
     }
 
@@ -175,8 +176,8 @@ impl Command {
         let mut buffer = Vec::with_capacity(bytes.len() + 8);
         buffer.push(*version);
         let stamp = Stamp { now_ms, ..stamp };
-        let mut buffer = postcard::to_extend(&stamp, buffer)
-            .expect("a stamp is plain data, and a Vec grows as needed");
+        let mut buffer =
+            postcard::to_extend(&stamp, buffer).expect("serializing a stamp cannot fail");
         buffer.extend_from_slice(rest);
         buffer.into()
     }

@@ -46,9 +46,9 @@ impl Lease {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GrantError {
-    #[error("lease {0} exists already; choose another id or let the server choose")]
+    #[error("lease {0} already exists; choose another ID, or omit it to let the server choose")]
     Exists(LeaseId),
-    #[error("a lease lasts at most {MAX_TTL_SECONDS} seconds")]
+    #[error("the lease TTL must be at most {MAX_TTL_SECONDS} seconds")]
     TtlTooLarge,
     #[error(transparent)]
     NoSpace(#[from] super::quota::NoSpace),

@@ -34,7 +34,11 @@ impl Log {
         if self.changes.is_empty() {
             self.first = revision;
         }
-        debug_assert_eq!(revision.0, self.first.0 + self.changes.len() as u64, "without a hole");
+        debug_assert_eq!(
+            revision.0,
+            self.first.0 + self.changes.len() as u64,
+            "revisions are contiguous"
+        );
         self.changes.push_back(changes);
     }
 

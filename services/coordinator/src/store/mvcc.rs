@@ -58,7 +58,7 @@ pub(super) const fn record_cost(key: usize, value: usize) -> u64 {
 pub enum RevisionError {
     #[error("the history before revision {oldest} has been compacted; read at {oldest} or later")]
     Compacted { oldest: Revision },
-    #[error("revision {asked} does not exist yet; the store is at {newest}")]
+    #[error("revision {asked} does not exist yet; the current revision is {newest}")]
     Future { asked: Revision, newest: Revision },
 }
 
@@ -264,7 +264,7 @@ impl Writer<'_> {
                 lease: LeaseId::NONE,
                 order: self.order(),
             });
-            let history = self.mvcc.keys.get_mut(&*record.key).expect("it was just seen");
+            let history = self.mvcc.keys.get_mut(&*record.key).expect("the key exists");
             history.push(Arc::clone(&deletion));
             self.note(&deletion, true);
         }

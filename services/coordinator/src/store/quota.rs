@@ -12,8 +12,8 @@ use super::{Reply, Store};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the store is full: {used} of {quota} bytes; delete keys and drop history with \
-     POST /v1/compact, or raise `quota_bytes`"
+    "the store is full: {used} of {quota} bytes used; raise `quota_bytes`, or delete unneeded keys \
+     and compact the history with POST /v1/compact"
 )]
 pub struct NoSpace {
     pub used: u64,

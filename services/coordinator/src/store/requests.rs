@@ -47,11 +47,14 @@ pub struct Request {
 /// A request with a known key that cannot be answered as the first one was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RepeatError {
-    #[error("this Idempotency-Key was used for another request; choose a new key for each request")]
+    #[error(
+        "this Idempotency-Key was already used for a different request; use a new key for each \
+         request"
+    )]
     OtherRequest,
     #[error(
-        "this request was carried out before, at revision {revision}, and its answer was too large \
-         to be kept; read what you need"
+        "this request was already applied at revision {revision}, but its response was too large \
+         to cache; read the keys instead"
     )]
     AnswerTooLarge { revision: Revision },
 }

@@ -58,16 +58,17 @@ struct Head {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error(
-        "a snapshot of version {0} was written by a newer program; this one knows up to {VERSION}"
+        "the snapshot has version {0}, but this release supports only up to {VERSION}; run the \
+         release that wrote it"
     )]
     Version(u8),
-    #[error("a snapshot holds a section {0} of a newer program")]
+    #[error("the snapshot has an unknown section {0}; run the release that wrote it")]
     Section(u8),
-    #[error("a snapshot is empty")]
+    #[error("the snapshot is empty")]
     Empty,
-    #[error("a snapshot cannot be decoded")]
+    #[error("cannot decode the snapshot")]
     Malformed(#[from] postcard::Error),
-    #[error("a snapshot contradicts itself: {0}")]
+    #[error("the snapshot is inconsistent: {0}")]
     Inconsistent(&'static str),
 }
 
@@ -188,7 +189,7 @@ impl Store {
 }
 
 fn write(data: &impl Serialize, buffer: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(data, buffer).expect("a snapshot is plain data, and a Vec grows as needed")
+    postcard::to_extend(data, buffer).expect("serializing a snapshot cannot fail")
 }
 
 fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SnapshotError> {

@@ -129,7 +129,7 @@ pub enum OpResult {
 pub enum TxnError {
     #[error(transparent)]
     LeaseNotFound(#[from] LeaseNotFound),
-    #[error("the key does not exist, so neither its value nor its lease can be kept")]
+    #[error("cannot keep the value or lease of a key that does not exist")]
     NothingToKeep,
     #[error(transparent)]
     Revision(#[from] RevisionError),

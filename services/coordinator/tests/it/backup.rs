@@ -135,6 +135,6 @@ async fn what_is_there_is_not_overwritten_and_what_is_damaged_not_restored() {
     damaged[20] ^= 1;
     refused(&damaged, "new", "checksum");
     refused(&backup[..backup.len() - 5], "new", "checksum");
-    refused(b"something else", "new", "not a backup");
+    refused(b"something else", "new", "not a coordinator backup");
     assert!(!dir.path().join("new").exists(), "nothing is left behind");
 }

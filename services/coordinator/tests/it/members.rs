@@ -74,7 +74,7 @@ async fn what_makes_no_sense_is_refused_and_changes_nothing() {
     }
     let promote = server.call("POST", "/v1/cluster/members/two/promote", "").await;
     promote.is_problem(412, "precondition-failed");
-    assert!(promote.text().contains("does not answer"), "{}", promote.text());
+    assert!(promote.text().contains("is unreachable"), "{}", promote.text());
     for (method, path, status, code) in [
         ("POST", "/v1/cluster/members/7/promote", 404, "member-not-found"),
         ("POST", "/v1/cluster/members/nobody/promote", 404, "member-not-found"),

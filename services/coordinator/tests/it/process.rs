@@ -95,7 +95,7 @@ async fn it_starts_where_an_etcd_is_started() {
         .args(["--quota-backend-bytes=8388608", "--pre-vote", "--logger=zap"]);
     let (_process, said) = Process::start(command);
     let said = said.join("\n");
-    assert!(said.contains("--max-wals=3 is taken and has no effect"), "{said}");
+    assert!(said.contains("--max-wals=3 is accepted but has no effect"), "{said}");
     assert!(said.contains("10.9.9.9") && !said.contains("--name"), "{said}");
     let members = post(format!("{url}/v3/cluster/member/list"), serde_json::json!({})).await;
     assert_eq!(members["members"][0]["name"], "infra0");
@@ -150,12 +150,37 @@ fn what_would_promise_too_much_is_refused() {
         (&["--config-file", "etcd.yaml"], "TOML"),
         (&["--name", "a", "--initial-cluster", "b=http://127.0.0.1:1"], "initial_peers"),
         (&["--name", "a", "--election-timeout", "100"], "cluster.election_ms"),
-        (&["--name"], "--name needs a value"),
+        (&["--name"], "--name requires a value"),
         (&["--no-such-flag"], "--no-such-flag"),
     ] {
         let output = command(dir.path()).args(arguments).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success(), "{arguments:?}");
         assert!(said.contains(text), "{arguments:?}: {said}");
+    }
+}
+
+#[test]
+fn check_config_rejects_same_settings_as_startup() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = |arguments: &[&str]| command(dir.path()).args(arguments).output().unwrap();
+    let founders = [("n1", "http://127.0.0.1:1"), ("n2", "http://127.0.0.1:2")];
+    let founders = founders.map(|(name, url)| (name.to_owned(), url.to_owned())).into();
+    let (restored, snapshot) = (dir.path().join("restored"), bytes::Bytes::from_static(b"state"));
+    raft_node::plant(&restored, consensus::GroupId(1), ("n1".to_owned(), founders), snapshot)
+        .unwrap();
+    assert!(run(&["check-config", "--data-dir", "restored", "--node", "n1"]).status.success());
+    let shared = r#"cluster.initial_peers={"n1":"http://127.0.0.1:1","n2":"http://127.0.0.1:1"}"#;
+    for (arguments, text) in [
+        (["--data-dir", "restored", "--node", "n2"], "restored for member n1"),
+        (["--set", shared, "--node", "n1"], "n1 and n2 have the same address"),
+        (["--set", "max_waiters=9223372036854775807", "--node", "n1"], "max_waiters"),
+    ] {
+        for mode in [&["check-config"][..], &["--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0"]]
+        {
+            let output = run(&[mode, &arguments].concat());
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && stderr.contains(text), "{mode:?}: {stderr}");
+        }
     }
 }

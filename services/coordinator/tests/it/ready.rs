@@ -24,7 +24,7 @@ async fn members_that_differ_are_not_ready_but_live() {
     let alarm = |action: &str| json!({ "action": action, "memberID": 1, "alarm": "CORRUPT" });
     server.post("/v3/maintenance/alarm", alarm("ACTIVATE")).await;
     let failing = server.until("/readyz?verbose", |answer| answer.status == 503).await;
-    assert!(failing.text().contains("[-]data failed: the alarm CORRUPT"), "{}", failing.text());
+    assert!(failing.text().contains("[-]data failed: the CORRUPT alarm"), "{}", failing.text());
     assert_eq!(server.get("/livez").await.status, 200);
     server.post("/v3/maintenance/alarm", alarm("DEACTIVATE")).await;
     server.until("/readyz", |answer| answer.status == 200).await;

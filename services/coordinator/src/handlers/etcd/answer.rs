@@ -41,8 +41,10 @@ impl<T: DeserializeOwned + Default> FromRequest<App> for Message<T> {
 }
 
 fn first_document<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, EtcdError> {
+    let body = chassis::extract::strip_bom(body);
     let mut documents = serde_json::Deserializer::from_slice(body).into_iter::<T>();
-    documents.next().unwrap_or_else(|| Ok(T::default())).map_err(EtcdError::malformed)
+    let first = documents.next().unwrap_or_else(|| Ok(T::default()));
+    first.map_err(|error| EtcdError::invalid_json::<T>(body, &error))
 }
 
 /// Bytes that most replies have room in, so that they are written without being moved.
@@ -127,7 +129,7 @@ pub(super) fn text(status: StatusCode, text: &'static str) -> Response {
 /// A stream's message: one document, one line, one chunk.
 pub(super) fn chunk<T: Serialize>(result: T) -> Bytes {
     let mut line = serde_json::to_vec(&super::message::Streamed { result })
-        .expect("a message is plain data with string keys");
+        .expect("serializing a message cannot fail");
     line.push(b'\n');
     line.into()
 }
@@ -170,7 +172,7 @@ impl From<Failure> for EtcdError {
             }
             Failure::Indeterminate => error::TIMED_OUT,
             Failure::NotRepeated(repeat) => {
-                unreachable!("no call of this face has a key that it could repeat: {repeat}")
+                unreachable!("the etcd-compatible API has no idempotency keys: {repeat}")
             }
             Failure::Denied(denied) => denied.into(),
         }

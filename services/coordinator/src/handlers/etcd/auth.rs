@@ -78,7 +78,7 @@ fn check_plain(request: &PasswordRequest) -> Result<(), EtcdError> {
     if request.hashed_password.is_empty() {
         return Ok(());
     }
-    Err(EtcdError::malformed("hashedPassword is not taken; send the password"))
+    Err(EtcdError::malformed("hashedPassword is not supported; send password instead"))
 }
 
 /// Whoever may not set it does not make this node hash it.
@@ -93,7 +93,7 @@ async fn new_password(
     }
     if MAX_PASSWORD_BYTES < password.len() {
         return Err(EtcdError::malformed(format_args!(
-            "a password has at most {MAX_PASSWORD_BYTES} bytes"
+            "password must be at most {MAX_PASSWORD_BYTES} bytes long"
         )));
     }
     Ok(Some(app.authenticator().hash(password).await?))

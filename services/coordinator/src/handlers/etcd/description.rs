@@ -8,6 +8,7 @@ use utoipa::openapi::{
     Responses, Schema,
 };
 
+use super::operation_docs::{OPERATION_DOCS, OperationDoc};
 use super::{calls, health};
 
 const TAG: &str = "etcd";
@@ -34,9 +35,14 @@ impl Messages {
     pub(super) fn streamed<Q: ToSchema, R: ToSchema>() -> Self {
         let Self { mut schemas, request, response: result, .. } = Self::of::<Q, R>();
         let failure = add::<StreamFailure>(&mut schemas);
+        let field = |schema: &str, description: &str| {
+            let location = format!("{SCHEMAS}{schema}");
+            Ref::builder().ref_location(location).description(Some(description)).build()
+        };
         let line = ObjectBuilder::new()
-            .property("result", Ref::from_schema_name(&result))
-            .property("error", Ref::from_schema_name(failure));
+            .description(Some("One line of a response stream: a result or an error."))
+            .property("result", field(&result, "The next message."))
+            .property("error", field(&failure, "The error that ends the stream."));
         let response = format!("{result}Line");
         schemas.push((response.clone(), line.into()));
         Self { schemas, request, response, is_stream: true }
@@ -49,27 +55,31 @@ fn add<T: ToSchema>(schemas: &mut Vec<(String, RefOr<Schema>)>) -> String {
     T::name().into_owned()
 }
 
-/// How a call fails.
+/// An error in the format of etcd's JSON gateway.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "it is written by hand, for the order of its fields")]
 struct Failure {
-    /// The same as `message`: older clients look here.
+    /// Same as `message`, for older clients.
     error: String,
-    /// A status code of gRPC.
+    /// gRPC status code.
     code: u32,
+    /// Error message. Where etcd has the same error, this is etcd's text.
     message: String,
 }
 
-/// How a stream fails, in the fields of every version.
+/// The error that ends a stream, with the fields of both etcd 3.5 and 3.6.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "it is written by hand, for the order of its fields")]
 struct StreamFailure {
-    /// A status code of gRPC.
+    /// gRPC status code.
     grpc_code: u32,
-    /// The same.
+    /// Same as `grpc_code`.
     code: u32,
+    /// Equivalent HTTP status code.
     http_code: u16,
+    /// Reason phrase of `http_code`.
     http_status: String,
+    /// Error message.
     message: String,
 }
 
@@ -78,11 +88,11 @@ pub(in super::super) fn described() -> OpenApi {
     let mut paths = PathsBuilder::new().path_from::<health::__path_health>().build();
     let mut schemas = Vec::new();
     add::<Failure>(&mut schemas);
-    for (path, summary, call) in calls() {
+    for (path, call) in calls() {
         let messages = (call.messages)();
-        let mut operation = operation(&messages);
+        let mut operation =
+            operation(&messages, OPERATION_DOCS.iter().find(|doc| doc.path == path));
         operation.operation_id = Some(path[1..].replace(['/', '-'], "_"));
-        operation.summary = Some(summary.to_owned());
         paths.add_path_operation(format!("/v3{path}"), vec![HttpMethod::Post], operation);
         schemas.extend(messages.schemas);
     }
@@ -93,24 +103,26 @@ pub(in super::super) fn described() -> OpenApi {
     document
 }
 
-fn operation(messages: &Messages) -> Operation {
+fn operation(messages: &Messages, doc: Option<&OperationDoc>) -> Operation {
     let content = |name: &str| Content::new(Some(Ref::from_schema_name(format!("{OURS}{name}"))));
     let response = |description: &str, name: &str| {
         Response::builder().description(description).content(JSON, content(name)).build()
     };
     let answer = if messages.is_stream {
-        "JSON documents, one a line, as they come: in HTTP/1.1 each is a chunk"
+        "A stream of JSON documents, one per line. In HTTP/1.1, each is one chunk."
     } else {
-        "OK"
+        "The request succeeded."
     };
     let responses = Responses::builder()
         .response("200", response(answer, &messages.response))
-        .response("default", response("`code` is that of gRPC", "Failure"));
+        .response("default", response("An error with a gRPC status code.", "Failure"));
+    let mut request = content(&messages.request);
+    request.example = doc.and_then(|doc| serde_json::from_str(doc.example).ok());
     Operation::builder()
         .tag(TAG)
-        .request_body(Some(
-            RequestBody::builder().content(JSON, content(&messages.request)).build(),
-        ))
+        .summary(doc.map(|doc| doc.summary))
+        .description(doc.map(|doc| doc.description))
+        .request_body(Some(RequestBody::builder().content(JSON, request).build()))
         .responses(responses.build())
         .build()
 }
@@ -148,6 +160,8 @@ mod tests {
         let schemas = &document["components"]["schemas"];
         for (path, ..) in calls() {
             let call = &document["paths"][format!("/v3{path}")]["post"];
+            assert!(call["summary"].is_string(), "{path} has no entry in OPERATION_DOCS");
+            assert!(call["requestBody"]["content"][JSON]["example"].is_object(), "{path}");
             let name = |content: &Value| {
                 let schema = &content["content"][JSON]["schema"]["$ref"];
                 schema.as_str().unwrap().strip_prefix(SCHEMAS).unwrap().to_owned()

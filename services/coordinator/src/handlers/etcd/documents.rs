@@ -11,6 +11,8 @@ use serde::de::DeserializeOwned;
 use super::super::App;
 use super::error::{self, EtcdError, GrpcCode};
 
+const BOM: &[u8] = "\u{feff}".as_bytes();
+
 pub(super) struct Documents {
     body: BodyDataStream,
     buffer: BytesMut,
@@ -100,7 +102,9 @@ impl Documents {
     pub(super) async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>, EtcdError> {
         loop {
             self.skip_space();
-            while self.scan.is_due(&self.buffer) {
+            // A byte order mark can be split across chunks.
+            let is_partial_bom = BOM.starts_with(&self.buffer);
+            while !is_partial_bom && self.scan.is_due(&self.buffer) {
                 if let Some(document) = self.take()? {
                     return Ok(Some(document));
                 }
@@ -130,11 +134,12 @@ impl Documents {
         }
     }
 
-    /// What stands between documents is part of none, however much of it there is.
+    /// Drops the whitespace and byte order mark before a document; they do not count as its size.
     fn skip_space(&mut self) {
         if self.scan.at == 0 {
-            let space = self.buffer.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
-            let _ = self.buffer.split_to(space);
+            let rest = chassis::extract::strip_bom(self.buffer.trim_ascii_start());
+            let skipped = self.buffer.len() - rest.trim_ascii_start().len();
+            let _ = self.buffer.split_to(skipped);
         }
     }
 
@@ -148,7 +153,7 @@ impl Documents {
                 Ok(Some(document))
             }
             Some(Err(error)) if error.is_eof() => Ok(None),
-            Some(Err(error)) => Err(EtcdError::malformed(error)),
+            Some(Err(error)) => Err(EtcdError::invalid_json::<T>(&self.buffer, &error)),
             None => Ok(None),
         }
     }
@@ -186,7 +191,7 @@ mod tests {
 
     #[tokio::test]
     async fn documents_are_found_byte_by_byte_with_brackets_in_strings() {
-        let text = " {\"a\":\"}\\\"{\",\"b\":[{},[]]}[1] \"x\\\\\" {}";
+        let text = "\u{feff} {\"a\":\"}\\\"{\",\"b\":[{},[]]}[1] \"x\\\\\" {}";
         let mut documents = Documents::new(
             Body::from_stream(stream::iter(
                 text.bytes().map(|byte| Ok::<_, std::convert::Infallible>(vec![byte])),

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 /// A gRPC status code.
@@ -71,6 +72,18 @@ impl EtcdError {
 
     pub(crate) fn malformed(error: impl Display) -> Self {
         Self::with_text(GrpcCode::InvalidArgument, error)
+    }
+
+    /// Describes why the first document in `json` is not a `T`, naming the invalid field.
+    #[cold]
+    pub(crate) fn invalid_json<T: DeserializeOwned>(
+        json: &[u8],
+        error: &serde_json::Error,
+    ) -> Self {
+        match chassis::extract::decode_json::<T>(json) {
+            Err(problem) => Self::malformed(&problem.details().detail),
+            Ok(_) => Self::malformed(error),
+        }
     }
 
     pub(crate) fn with_text(code: GrpcCode, text: impl Display) -> Self {

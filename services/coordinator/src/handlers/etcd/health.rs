@@ -14,13 +14,22 @@ use crate::store::{AlarmKind, Snapshot};
 /// Probes count no answer as a bad one, and rarely wait longer.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// 200 when reads work and no alarm is raised; `?exclude=NOSPACE` looks away, and
-/// `?serializable=true` asks this node alone.
+/// Check health
+///
+/// Succeeds if a read completes within 2 seconds and no alarm is active, like etcd's `/health`.
 #[utoipa::path(get, path = "/health", tag = "etcd",
-    params(("exclude" = Option<String>, Query, description = "An alarm that does not count: NOSPACE or CORRUPT"),
-           ("serializable" = Option<bool>, Query)),
-    responses((status = 200, body = String, content_type = "text/plain", description = "`{\"health\":\"true\",\"reason\":\"\"}`"),
-              (status = 503, body = String, content_type = "text/plain", description = "The same with `false`, and why")))]
+    params(
+        ("exclude" = Option<String>, Query,
+            description = "Alarm to ignore: `NOSPACE` or `CORRUPT`."),
+        ("serializable" = Option<bool>, Query,
+            description = "Check only this node, without requiring a quorum. Default: false."),
+    ),
+    responses(
+        (status = 200, body = String, content_type = "text/plain",
+            description = "A JSON object in which `health` is the string `true`."),
+        (status = 503, body = String, content_type = "text/plain",
+            description = "`health` is `false`, and `reason` gives the cause."),
+    ))]
 pub(super) async fn health(Unguarded(app): Unguarded, RawQuery(query): RawQuery) -> Response {
     let query = query.unwrap_or_default();
     let local = asks(&query, "serializable=true");

@@ -25,6 +25,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod message;
+mod operation_docs;
 mod refusal;
 mod watch;
 mod watcher;
@@ -66,7 +67,7 @@ pub(crate) fn router(app: &App) -> Router<App> {
     let health = get(health::health).options(preflight).fallback(health::only_get);
     let router = Router::new().route("/health", health);
     ["/v3", "/v3beta"].into_iter().fold(router, |router, prefix| {
-        calls().fold(router, |router, (path, _, Call { method, .. })| {
+        calls().fold(router, |router, (path, Call { method, .. })| {
             let method = match AUDITED.contains(&path) {
                 true => method.layer(from_fn_with_state(app.clone(), audit::note)),
                 false => method,
@@ -108,125 +109,81 @@ pub(super) fn front(front: Front, app: &App) -> Front {
         .route(&Method::POST, "/v3/kv/txn", front::call(app, kv::txn))
 }
 
-/// Where a call is, and what it does.
-type Described = (&'static str, &'static str, Call);
+/// A path below `/v3` and its handler.
+type Route = (&'static str, Call);
 
-fn calls() -> impl Iterator<Item = Described> {
+fn calls() -> impl Iterator<Item = Route> {
     [keys(), cluster_calls(), turns(), users()].into_iter().flatten()
 }
 
-fn keys() -> Vec<Described> {
+fn keys() -> Vec<Route> {
     vec![
-        ("/kv/range", "Reads keys: one, a range, or all", call(kv::range)),
-        ("/kv/put", "Creates or changes a key", call(kv::put)),
-        ("/kv/deleterange", "Deletes keys: one, a range, or all", call(kv::delete_range)),
-        ("/kv/txn", "Does the one or the other at once, as what is compared says", call(kv::txn)),
-        ("/kv/compaction", "Forgets what keys were before a revision", call(kv::compaction)),
-        (
-            "/watch",
-            "Follows keys: any number of watches in one stream",
-            stream::<WatchRequest, WatchResponse, _>(watch::watch),
-        ),
-        ("/lease/grant", "Makes a lease, whose keys go when nobody renews it", call(lease::grant)),
-        (
-            "/lease/keepalive",
-            "Renews leases: one answer for each document",
-            stream::<LeaseRequest, LeaseKeepAliveResponse, _>(lease::keep_alive),
-        ),
-        ("/lease/revoke", "Ends a lease, and its keys with it", call(lease::revoke)),
-        ("/lease/timetolive", "How long a lease lasts, and its keys", call(lease::time_to_live)),
-        ("/lease/leases", "All leases", call(lease::leases)),
-        ("/kv/lease/revoke", "The same as /v3/lease/revoke", call(lease::revoke)),
-        ("/kv/lease/timetolive", "The same as /v3/lease/timetolive", call(lease::time_to_live)),
-        ("/kv/lease/leases", "The same as /v3/lease/leases", call(lease::leases)),
+        ("/kv/range", call(kv::range)),
+        ("/kv/put", call(kv::put)),
+        ("/kv/deleterange", call(kv::delete_range)),
+        ("/kv/txn", call(kv::txn)),
+        ("/kv/compaction", call(kv::compaction)),
+        ("/watch", stream::<WatchRequest, WatchResponse, _>(watch::watch)),
+        ("/lease/grant", call(lease::grant)),
+        ("/lease/keepalive", stream::<LeaseRequest, LeaseKeepAliveResponse, _>(lease::keep_alive)),
+        ("/lease/revoke", call(lease::revoke)),
+        ("/lease/timetolive", call(lease::time_to_live)),
+        ("/lease/leases", call(lease::leases)),
+        ("/kv/lease/revoke", call(lease::revoke)),
+        ("/kv/lease/timetolive", call(lease::time_to_live)),
+        ("/kv/lease/leases", call(lease::leases)),
     ]
 }
 
-fn cluster_calls() -> Vec<Described> {
+fn cluster_calls() -> Vec<Route> {
     vec![
-        ("/cluster/member/list", "Who belongs to the cluster", call(cluster::member_list)),
-        ("/cluster/member/add", "Adds a member, which then may start", call(cluster::member_add)),
-        ("/cluster/member/remove", "Removes a member", call(cluster::member_remove)),
-        (
-            "/cluster/member/update",
-            "Says where a member is from now on",
-            call(cluster::member_update),
-        ),
-        ("/cluster/member/promote", "Lets a learner vote", call(cluster::member_promote)),
-        ("/maintenance/status", "What this node has, and who leads", call(maintenance::status)),
-        ("/maintenance/alarm", "Lists alarms, raises one or ends one", call(maintenance::alarm)),
-        (
-            "/maintenance/defragment",
-            "Does nothing: memory is given back as it becomes free",
-            call(maintenance::defragment),
-        ),
-        ("/maintenance/hash", "A checksum of all there is", call(maintenance::hash)),
-        ("/maintenance/hashkv", "A checksum of the keys at a revision", call(maintenance::hash_kv)),
-        (
-            "/maintenance/snapshot",
-            "A backup in pieces; the last one is the SHA-256 of all before it",
-            stream::<Empty, SnapshotResponse, _>(maintenance::snapshot),
-        ),
-        (
-            "/maintenance/transfer-leadership",
-            "Lets another member lead",
-            call(maintenance::transfer_leadership),
-        ),
-        (
-            "/maintenance/downgrade",
-            "Always refused: there is nothing older to go back to",
-            call(maintenance::downgrade),
-        ),
+        ("/cluster/member/list", call(cluster::member_list)),
+        ("/cluster/member/add", call(cluster::member_add)),
+        ("/cluster/member/remove", call(cluster::member_remove)),
+        ("/cluster/member/update", call(cluster::member_update)),
+        ("/cluster/member/promote", call(cluster::member_promote)),
+        ("/maintenance/status", call(maintenance::status)),
+        ("/maintenance/alarm", call(maintenance::alarm)),
+        ("/maintenance/defragment", call(maintenance::defragment)),
+        ("/maintenance/hash", call(maintenance::hash)),
+        ("/maintenance/hashkv", call(maintenance::hash_kv)),
+        ("/maintenance/snapshot", stream::<Empty, SnapshotResponse, _>(maintenance::snapshot)),
+        ("/maintenance/transfer-leadership", call(maintenance::transfer_leadership)),
+        ("/maintenance/downgrade", call(maintenance::downgrade)),
     ]
 }
 
-fn turns() -> Vec<Described> {
+fn turns() -> Vec<Route> {
     vec![
-        ("/lock/lock", "Waits for a lock until it is the caller's", call(lock::lock)),
-        ("/lock/unlock", "Gives a lock back by the `key` that it was got with", call(lock::unlock)),
-        ("/election/campaign", "Waits until the caller leads", call(election::campaign)),
-        ("/election/proclaim", "Changes the value of the one who leads", call(election::proclaim)),
-        ("/election/leader", "Who leads", call(election::leader)),
-        (
-            "/election/observe",
-            "Who leads, and then everyone who does",
-            stream::<LeaderRequest, LeaderResponse, _>(election::observe),
-        ),
-        ("/election/resign", "Leads no longer", call(election::resign)),
+        ("/lock/lock", call(lock::lock)),
+        ("/lock/unlock", call(lock::unlock)),
+        ("/election/campaign", call(election::campaign)),
+        ("/election/proclaim", call(election::proclaim)),
+        ("/election/leader", call(election::leader)),
+        ("/election/observe", stream::<LeaderRequest, LeaderResponse, _>(election::observe)),
+        ("/election/resign", call(election::resign)),
     ]
 }
 
-fn users() -> Vec<Described> {
+fn users() -> Vec<Route> {
     vec![
-        (
-            "/auth/enable",
-            "From now on users need a token; `root` must be there",
-            call(auth::enable),
-        ),
-        ("/auth/disable", "From now on nobody needs a token", call(auth::disable)),
-        ("/auth/status", "Whether users need a token", call(auth::status)),
-        ("/auth/authenticate", "A token for `name` and `password`", call(auth::authenticate)),
-        ("/auth/user/add", "Adds the user `name`", call(auth::user_add)),
-        ("/auth/user/get", "The roles of the user `name`", call(auth::user_get)),
-        ("/auth/user/list", "All users", call(auth::user_list)),
-        ("/auth/user/delete", "Deletes the user `name`", call(auth::user_delete)),
-        (
-            "/auth/user/changepw",
-            "Changes the password of the user `name`",
-            call(auth::user_change_password),
-        ),
-        ("/auth/user/grant", "Gives `user` the role `role`", call(auth::user_grant)),
-        (
-            "/auth/user/revoke",
-            "Takes the role `role` from the user `name`",
-            call(auth::user_revoke),
-        ),
-        ("/auth/role/add", "Adds the role `name`", call(auth::role_add)),
-        ("/auth/role/get", "What the role `role` may do", call(auth::role_get)),
-        ("/auth/role/list", "All roles", call(auth::role_list)),
-        ("/auth/role/delete", "Deletes the role `role`", call(auth::role_delete)),
-        ("/auth/role/grant", "Lets the role `name` read or write keys", call(auth::role_grant)),
-        ("/auth/role/revoke", "Takes keys from the role `role`", call(auth::role_revoke)),
+        ("/auth/enable", call(auth::enable)),
+        ("/auth/disable", call(auth::disable)),
+        ("/auth/status", call(auth::status)),
+        ("/auth/authenticate", call(auth::authenticate)),
+        ("/auth/user/add", call(auth::user_add)),
+        ("/auth/user/get", call(auth::user_get)),
+        ("/auth/user/list", call(auth::user_list)),
+        ("/auth/user/delete", call(auth::user_delete)),
+        ("/auth/user/changepw", call(auth::user_change_password)),
+        ("/auth/user/grant", call(auth::user_grant)),
+        ("/auth/user/revoke", call(auth::user_revoke)),
+        ("/auth/role/add", call(auth::role_add)),
+        ("/auth/role/get", call(auth::role_get)),
+        ("/auth/role/list", call(auth::role_list)),
+        ("/auth/role/delete", call(auth::role_delete)),
+        ("/auth/role/grant", call(auth::role_grant)),
+        ("/auth/role/revoke", call(auth::role_revoke)),
     ]
 }
 

@@ -49,21 +49,28 @@ pub struct Granted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     #[error(
-        "authentication is on; send `Authorization: Bearer TOKEN` with a token from POST /v3/auth/authenticate"
+        "authentication is enabled; send `Authorization: Bearer TOKEN` with a token from POST \
+         /v3/auth/authenticate"
     )]
     NoToken,
     #[error("the token is unknown or has expired; authenticate again")]
     InvalidToken,
     /// Only a file says whose tokens are good.
-    #[error("this needs a token: send `Authorization: Bearer TOKEN`")]
+    #[error("authentication is required; send `Authorization: Bearer TOKEN`")]
     NoTokenOfFile,
     #[error(
-        "the token is unknown or has expired; whoever keeps the file of tokens can make another"
+        "the token is unknown or has expired; an administrator can create one with `quartet token \
+         new`"
     )]
     NotInFile,
-    #[error("the user may not do this; ask for a role with a permission for these keys")]
+    #[error(
+        "permission denied; the user or token needs a role that allows this operation on these keys"
+    )]
     Forbidden,
-    #[error("the alarm CORRUPT is raised: members differ; take it down once that is repaired")]
+    #[error(
+        "the CORRUPT alarm is active, so writes are rejected; repair the affected member, then \
+         deactivate the alarm with POST /v3/maintenance/alarm"
+    )]
     Corrupt,
 }
 

@@ -81,15 +81,15 @@ pub enum AuthError {
     NoRootUser,
     #[error("the user `root` does not have the role `root`; grant it first")]
     NoRootRole,
-    #[error("a user needs a name")]
+    #[error("the user name is empty")]
     UserNameEmpty,
-    #[error("a role needs a name")]
+    #[error("the role name is empty")]
     RoleNameEmpty,
-    #[error("the user exists already")]
+    #[error("the user already exists")]
     UserExists,
     #[error("the user does not exist")]
     UserNotFound,
-    #[error("the role exists already")]
+    #[error("the role already exists")]
     RoleExists,
     #[error("the role does not exist")]
     RoleNotFound,
@@ -97,8 +97,10 @@ pub enum AuthError {
     RoleNotGranted,
     #[error("the role does not have this permission")]
     PermissionNotGranted,
-    #[error("while authentication is on, `root` stays what it is")]
+    #[error(
+        "the user `root` and its role `root` cannot be removed while authentication is enabled"
+    )]
     RootNeeded,
-    #[error("the user was changed meanwhile; authenticate again")]
+    #[error("the user was changed during authentication; authenticate again")]
     Changed,
 }

@@ -97,23 +97,29 @@ impl<T> IsZero for Option<T> {
 
 impl PartialSchema for Int {
     fn schema() -> RefOr<Schema> {
-        text("A signed integer of 64 bits; a number is taken too", "int64")
-            .pattern(Some("^-?[0-9]{1,19}$"))
-            .into()
+        text(
+            "A signed 64-bit integer as a decimal string. Requests may also use a JSON number.",
+            "int64",
+        )
+        .pattern(Some("^-?[0-9]{1,19}$"))
+        .into()
     }
 }
 
 impl PartialSchema for Uint {
     fn schema() -> RefOr<Schema> {
-        text("An unsigned integer of 64 bits; a number is taken too", "uint64")
-            .pattern(Some("^[0-9]{1,20}$"))
-            .into()
+        text(
+            "An unsigned 64-bit integer as a decimal string. Requests may also use a JSON number.",
+            "uint64",
+        )
+        .pattern(Some("^[0-9]{1,20}$"))
+        .into()
     }
 }
 
 impl PartialSchema for Blob {
     fn schema() -> RefOr<Schema> {
-        text("Bytes in base64", "byte").into()
+        text("Bytes encoded as base64.", "byte").into()
     }
 }
 
@@ -199,7 +205,7 @@ impl Visitor<'_> for BlobVisitor {
     type Value = Blob;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("bytes as base64")
+        f.write_str("a base64 string")
     }
 
     fn visit_unit<E: de::Error>(self) -> Result<Blob, E> {
@@ -247,14 +253,15 @@ impl<T: Named + PartialEq> IsZero for Enum<T> {
     }
 }
 
-/// Describes enums: by their names.
+/// Implements the OpenAPI schema of protocol enums: a description and the list of names.
 macro_rules! described {
-    ($($name:ty),+) => {$(
+    ($($name:ty = $description:literal),+ $(,)?) => {$(
         impl utoipa::PartialSchema for $name {
             fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
                 let names = <Self as $crate::handlers::etcd::message::codec::Named>::VALUES;
                 utoipa::openapi::ObjectBuilder::new()
                     .schema_type(utoipa::openapi::schema::Type::String)
+                    .description(Some($description))
                     .enum_values(Some(names.iter().map(|(name, _)| *name)))
                     .into()
             }

@@ -12,7 +12,7 @@ use crate::store::{
     SortOrder, SortTarget,
 };
 
-described!(SortOrder, SortTarget);
+described!(SortOrder = "Sort order of a range.", SortTarget = "Field that a range is sorted by.");
 
 impl Named for SortOrder {
     const VALUES: &[(&'static str, Self)] =
@@ -29,32 +29,48 @@ impl Named for SortTarget {
     ];
 }
 
+/// Request to read a key or a range of keys.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub(crate) struct RangeRequest {
+    /// The key, or the first key of the range.
     key: Blob,
+    /// End of the range, exclusive. Empty selects only `key`; a single zero byte (`AA==`) selects
+    /// every key from `key` on.
     #[serde(alias = "rangeEnd")]
     range_end: Blob,
+    /// Maximum number of keys to return. 0 means no limit.
     limit: Int,
+    /// Revision to read at. 0 means the latest.
     revision: Int,
+    /// Sort order. Default: `NONE`.
     #[serde(alias = "sortOrder")]
     #[schema(value_type = SortOrder)]
     sort_order: Enum<SortOrder>,
+    /// Field to sort by. Default: `KEY`.
     #[serde(alias = "sortTarget")]
     #[schema(value_type = SortTarget)]
     sort_target: Enum<SortTarget>,
+    /// If true, read this node's local state, which may be stale. By default the read is
+    /// linearizable.
     #[serde(deserialize_with = "nullable")]
     pub(crate) serializable: bool,
+    /// If true, omit the values.
     #[serde(alias = "keysOnly", deserialize_with = "nullable")]
     keys_only: bool,
+    /// If true, return only the count.
     #[serde(alias = "countOnly", deserialize_with = "nullable")]
     count_only: bool,
+    /// Omit keys with a lower mod revision. 0 means no bound.
     #[serde(alias = "minModRevision")]
     min_mod_revision: Int,
+    /// Omit keys with a higher mod revision. 0 means no bound.
     #[serde(alias = "maxModRevision")]
     max_mod_revision: Int,
+    /// Omit keys with a lower create revision. 0 means no bound.
     #[serde(alias = "minCreateRevision")]
     min_create_revision: Int,
+    /// Omit keys with a higher create revision. 0 means no bound.
     #[serde(alias = "maxCreateRevision")]
     max_create_revision: Int,
 }
@@ -100,16 +116,23 @@ pub(super) fn required_range(key: Blob, range_end: Blob) -> Result<KeyRange, Etc
     Ok(key_range(key.0, range_end.0))
 }
 
+/// Request to write a key.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub(crate) struct PutRequest {
+    /// Key to write. Required.
     key: Blob,
+    /// Value to store.
     value: Blob,
+    /// ID of the lease to attach the key to. 0 means none.
     lease: Int,
+    /// If true, return the previous key-value pair.
     #[serde(alias = "prevKv", deserialize_with = "nullable")]
     prev_kv: bool,
+    /// If true, keep the current value. The key must exist.
     #[serde(alias = "ignoreValue", deserialize_with = "nullable")]
     ignore_value: bool,
+    /// If true, keep the current lease. The key must exist.
     #[serde(alias = "ignoreLease", deserialize_with = "nullable")]
     ignore_lease: bool,
 }
@@ -134,12 +157,17 @@ impl PutRequest {
     }
 }
 
+/// Request to delete a key or a range of keys.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub(crate) struct DeleteRangeRequest {
+    /// The key, or the first key of the range.
     key: Blob,
+    /// End of the range, exclusive. Empty selects only `key`; a single zero byte (`AA==`) selects
+    /// every key from `key` on.
     #[serde(alias = "rangeEnd")]
     range_end: Blob,
+    /// If true, return the deleted key-value pairs.
     #[serde(alias = "prevKv", deserialize_with = "nullable")]
     prev_kv: bool,
 }
@@ -151,9 +179,11 @@ impl DeleteRangeRequest {
     }
 }
 
+/// Request to discard old history.
 #[derive(Clone, Copy, Debug, Default, Deserialize, ToSchema)]
 #[serde(default)]
 pub(crate) struct CompactionRequest {
+    /// History before this revision is discarded.
     revision: Int,
 }
 
@@ -163,18 +193,25 @@ impl CompactionRequest {
     }
 }
 
+/// A key with its value and metadata.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct KeyValue {
+    /// The key.
     #[serde(skip_serializing_if = "zero")]
     key: Blob,
+    /// Revision at which the key was last created.
     #[serde(skip_serializing_if = "zero")]
     create_revision: Int,
+    /// Revision of the last change.
     #[serde(skip_serializing_if = "zero")]
     mod_revision: Int,
+    /// Number of writes since the key was created, starting at 1.
     #[serde(skip_serializing_if = "zero")]
     version: Int,
+    /// The value.
     #[serde(skip_serializing_if = "zero")]
     value: Blob,
+    /// ID of the lease that the key is attached to, if any.
     #[serde(skip_serializing_if = "zero")]
     lease: Int,
 }
@@ -196,13 +233,18 @@ pub(crate) const fn int(revision: Revision) -> Int {
     Int(revision.0.cast_signed())
 }
 
+/// Result of a range read.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct RangeResponse {
+    /// Response header.
     header: Header,
+    /// The matching keys.
     #[serde(skip_serializing_if = "zero")]
     kvs: Vec<KeyValue>,
+    /// True if `limit` cut the result short.
     #[serde(skip_serializing_if = "zero")]
     more: bool,
+    /// Number of keys in the range, regardless of `limit`.
     #[serde(skip_serializing_if = "zero")]
     count: Int,
 }
@@ -218,18 +260,25 @@ impl RangeResponse {
     }
 }
 
+/// Result of a put.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct PutResponse {
+    /// Response header.
     pub(crate) header: Header,
+    /// Previous key-value pair, if `prev_kv` was requested and the key existed.
     #[serde(skip_serializing_if = "zero")]
     pub(crate) prev_kv: Option<KeyValue>,
 }
 
+/// Result of a delete.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct DeleteRangeResponse {
+    /// Response header.
     pub(crate) header: Header,
+    /// Number of keys deleted.
     #[serde(skip_serializing_if = "zero")]
     pub(crate) deleted: Int,
+    /// The deleted key-value pairs, if `prev_kv` was requested.
     #[serde(skip_serializing_if = "zero")]
     pub(crate) prev_kvs: Vec<KeyValue>,
 }

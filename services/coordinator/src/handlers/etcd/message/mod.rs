@@ -47,22 +47,27 @@ use codec::{Int, Uint, zero};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// In every reply. Nested replies have only the revision.
+/// Header of every response. Responses nested in a transaction have only the revision.
 #[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
 pub(crate) struct Header {
+    /// Cluster ID.
     #[serde(skip_serializing_if = "zero")]
     pub(crate) cluster_id: Uint,
+    /// ID of the member that handled the request.
     #[serde(skip_serializing_if = "zero")]
     pub(crate) member_id: Uint,
+    /// Revision of the store when the request was handled.
     #[serde(skip_serializing_if = "zero")]
     pub(crate) revision: Int,
+    /// Current Raft term.
     #[serde(skip_serializing_if = "zero")]
     pub(crate) raft_term: Uint,
 }
 
-/// A reply that says nothing but where the store is.
+/// A response that has only a header.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 pub(crate) struct HeaderOnly {
+    /// Response header.
     pub(crate) header: Header,
 }
 

@@ -12,33 +12,48 @@ use super::{
 };
 use crate::store::{Compare, LeaseId, Op, OpResult, Operand, Relation, Revision, Txn, TxnResult};
 
+/// A transaction.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub(crate) struct TxnRequest {
+    /// Comparisons that must all be true for `success` to run.
     #[serde(deserialize_with = "nullable")]
     compare: Vec<CompareRequest>,
+    /// Operations to run if all comparisons are true. Each key may be changed only once.
     #[serde(deserialize_with = "nullable")]
     success: Vec<OpRequest>,
+    /// Operations to run otherwise.
     #[serde(deserialize_with = "nullable")]
     failure: Vec<OpRequest>,
 }
 
+/// A comparison of a key, or of every key in a range, with the field that `target` selects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 struct CompareRequest {
+    /// Required relation of the stored value to the given one. Default: `EQUAL`.
     #[schema(value_type = Relation)]
     result: Enum<Relation>,
+    /// Property to compare. Default: `VERSION`.
     #[schema(value_type = Target)]
     target: Enum<Target>,
+    /// The key, or the first key of the range.
     key: Blob,
+    /// End of the range, exclusive. Empty selects only `key`; a single zero byte (`AA==`) selects
+    /// every key from `key` on.
     #[serde(alias = "rangeEnd")]
     range_end: Blob,
+    /// Operand for the target `VERSION`.
     version: Int,
+    /// Operand for the target `CREATE`.
     #[serde(alias = "createRevision")]
     create_revision: Int,
+    /// Operand for the target `MOD`.
     #[serde(alias = "modRevision")]
     mod_revision: Int,
+    /// Operand for the target `VALUE`.
     value: Blob,
+    /// Operand for the target `LEASE`.
     lease: Int,
 }
 
@@ -52,7 +67,7 @@ enum Target {
     Lease,
 }
 
-described!(Target, Relation);
+described!(Target = "Property of a key to compare.", Relation = "Comparison operator.");
 
 impl Named for Target {
     const VALUES: &[(&'static str, Self)] = &[
@@ -73,16 +88,20 @@ impl Named for Relation {
     ];
 }
 
-/// One of these. The first that is given counts.
+/// One operation of a transaction. Set exactly one field.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 struct OpRequest {
+    /// Reads keys.
     #[serde(alias = "requestRange")]
     request_range: Option<RangeRequest>,
+    /// Writes a key.
     #[serde(alias = "requestPut")]
     request_put: Option<PutRequest>,
+    /// Deletes keys.
     #[serde(alias = "requestDeleteRange")]
     request_delete_range: Option<DeleteRangeRequest>,
+    /// Runs a nested transaction.
     #[serde(alias = "requestTxn")]
     #[schema(no_recursion)]
     request_txn: Option<TxnRequest>,
@@ -145,24 +164,32 @@ impl OpRequest {
     }
 }
 
+/// Result of a transaction.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct TxnResponse {
+    /// Response header.
     header: Header,
+    /// True if `success` ran. Absent if `failure` ran.
     #[serde(skip_serializing_if = "zero")]
     succeeded: bool,
+    /// One result for each operation of the branch that ran.
     #[serde(skip_serializing_if = "zero")]
     responses: Vec<OpResponse>,
 }
 
-/// Written even when empty: clients look for the name.
+/// Result of one operation of a transaction. The field is present even if the result is empty.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 enum OpResponse {
+    /// Result of a range read.
     #[serde(rename = "response_range")]
     Range(RangeResponse),
+    /// Result of a put.
     #[serde(rename = "response_put")]
     Put(PutResponse),
+    /// Result of a delete.
     #[serde(rename = "response_delete_range")]
     DeleteRange(DeleteRangeResponse),
+    /// Result of a nested transaction.
     #[serde(rename = "response_txn")]
     #[schema(no_recursion)]
     Txn(TxnResponse),

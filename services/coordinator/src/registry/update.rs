@@ -1,0 +1,120 @@
+//! Updates a registration in place with compare-and-swap.
+//!
+//! **Invariant:** the instance keeps its lease unless its TTL changes, and its health status unless
+//! its HTTP check is added or removed. An update is not a heartbeat.
+
+use api::coordinator::{Check, Instance, InstanceStatus, InstanceValue};
+use bytes::Bytes;
+use chassis::extract::decode_json;
+use serde_json::{Map, Value, json};
+
+use super::{RegistryError, put_if};
+use crate::coordinator::{CommandError, Coordinator, Failure};
+use crate::store::{
+    Actor, Granted, KeyRange, LeaseId, Permission, PermissionKind, Record, Registered, TxnError,
+};
+
+/// Replaces the settings of `current`, which was read from `record`, with those in `new`. Returns
+/// `None` if the key has changed since; the caller should read it again and retry.
+pub(crate) async fn try_update(
+    coordinator: &Coordinator,
+    record: &Record,
+    current: &Instance,
+    new: &InstanceValue,
+) -> Result<Option<Registered>, RegistryError> {
+    let key = record.key.to_bytes();
+    let writer = writer_for(coordinator, &key).await?;
+    let Some(value) = updated_value(record, current, new) else {
+        return Ok(Some(Registered { revision: record.mod_revision, lease: record.lease }));
+    };
+    let (old_ttl, new_ttl) = (ttl(current.check.as_ref()), ttl(new.check.as_ref()));
+    // The TTL of a lease is fixed, so another TTL needs another lease.
+    let new_lease = match new_ttl {
+        _ if new_ttl == old_ttl => None,
+        Some(ttl_seconds) => Some(grant(coordinator, ttl_seconds).await?),
+        None => Some(LeaseId::NONE),
+    };
+    let revision = match put_if(&writer, key, record.mod_revision, value, new_lease).await {
+        Ok(revision) => revision,
+        // The new lease expired before it was attached.
+        Err(CommandError::Refused(TxnError::LeaseNotFound(_))) => None,
+        // The put may still be applied, so the new lease is left to expire.
+        Err(CommandError::Failed(failure)) => return Err(failure.into()),
+        Err(CommandError::Refused(error)) => return Err(RegistryError::Write(error)),
+    };
+    match (new_lease, revision) {
+        (Some(unused), None) => revoke_if_empty(coordinator, unused).await,
+        // Without a TTL check, the old lease belongs to the client and not to the registration.
+        (Some(_), Some(_)) if old_ttl.is_some() => revoke_if_empty(coordinator, record.lease).await,
+        _ => {}
+    }
+    let lease = new_lease.unwrap_or(record.lease);
+    Ok(revision.map(|revision| Registered { revision, lease }))
+}
+
+/// Authorizes the update and returns the handle to write with.
+///
+/// Like a registration, an update needs only write permission. The comparison also needs read
+/// permission, which a write-only client is lent for this one key.
+async fn writer_for(coordinator: &Coordinator, key: &Bytes) -> Result<Coordinator, Failure> {
+    let (store, range) = (coordinator.recent().await, KeyRange::One(key.clone()));
+    coordinator.may_write(&store, &range)?;
+    if coordinator.may_read(&store, &range).is_ok() {
+        return Ok(coordinator.clone());
+    }
+    let permissions = vec![Permission { kind: PermissionKind::ReadWrite, range }];
+    let granted = Granted { name: String::new(), is_root: false, permissions };
+    Ok(coordinator.acting_for(Actor::Granted(granted.into())))
+}
+
+/// The value to store, or `None` if no setting changes. Keeps unknown fields, which a client that
+/// wrote the key directly may have added.
+fn updated_value(record: &Record, current: &Instance, new: &InstanceValue) -> Option<Bytes> {
+    let InstanceValue { address, port, tags, meta, check, .. } = new;
+    if (address, port, tags, meta, check)
+        == (&current.address, &current.port, &current.tags, &current.meta, &current.check)
+    {
+        return None;
+    }
+    let mut fields: Map<String, Value> = decode_json(&record.value).unwrap_or_default();
+    let mut set = |name: &str, value: Value| match value {
+        Value::Null => fields.remove(name),
+        value => fields.insert(name.to_owned(), value),
+    };
+    set("address", json!(address));
+    set("port", json!(port));
+    set("tags", json!(tags));
+    set("meta", json!(meta));
+    set("check", json!(check));
+    match (has_http(current.check.as_ref()), has_http(check.as_ref())) {
+        (false, true) => set("status", json!(InstanceStatus::Unknown)),
+        (true, false) => set("status", Value::Null),
+        (true, true) => set("status", json!(current.status)),
+        (false, false) => None,
+    };
+    Some(Value::Object(fields).to_string().into())
+}
+
+fn ttl(check: Option<&Check>) -> Option<u64> {
+    check?.ttl_seconds
+}
+
+fn has_http(check: Option<&Check>) -> bool {
+    check.is_some_and(|check| check.http.is_some())
+}
+
+async fn grant(coordinator: &Coordinator, ttl_seconds: u64) -> Result<LeaseId, RegistryError> {
+    match coordinator.grant(LeaseId::NONE, ttl_seconds).await {
+        Ok(lease) => Ok(lease.id),
+        Err(CommandError::Refused(error)) => Err(RegistryError::Lease(error)),
+        Err(CommandError::Failed(failure)) => Err(failure.into()),
+    }
+}
+
+/// Revokes a lease that has no keys. A failure is harmless, because the lease expires anyway.
+async fn revoke_if_empty(coordinator: &Coordinator, id: LeaseId) {
+    let is_empty = coordinator.recent().await.leases.get(id).is_some_and(|one| one.keys.is_empty());
+    if is_empty && let Err(error) = coordinator.revoke(id).await {
+        tracing::debug!(%error, lease = %id, "cannot revoke an unused lease");
+    }
+}
