@@ -1,0 +1,1 @@
+"""Checks that released names still exist and that released data still opens."""

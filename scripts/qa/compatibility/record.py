@@ -1,0 +1,51 @@
+"""Records the public names and the fixtures of a release. A recorded release never changes."""
+
+import json
+import subprocess
+import tempfile
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from qa.compatibility import surface, workloads
+from qa.compatibility.fixtures import Fixture, observe, opened
+
+# Fields that describe the running process or the present time, not the stored data.
+VOLATILE = {"header", "oldest_age_seconds", "oldest_unacked_seconds", "placement", "position", "remaining_seconds"}
+
+
+def release(destination: Path, checkout: Path) -> None:
+    destination.mkdir()
+    names = sorted(surface.current(checkout))
+    (destination / "names.txt").write_text("\n".join(names) + "\n", encoding="utf-8")
+    for workload in workloads.ALL:
+        with tempfile.TemporaryDirectory() as directory:
+            for name, (fixture, files) in workload(Path(directory)).items():
+                archive = destination / f"{name}.tar.gz"
+                pack(Path(directory), files, archive)
+                save(fixture, archive, destination / f"{name}.json")
+
+
+def pack(directory: Path, files: list[str], archive: Path) -> None:
+    # WAL segments are preallocated and consist almost entirely of zeros, which a sparse file omits.
+    with tempfile.TemporaryDirectory() as copy:
+        subprocess.run(["cp", "-a", "--sparse=always", *files, copy], cwd=directory, check=True)
+        options = ["--sparse", "--numeric-owner", "--sort=name"]
+        subprocess.run(["tar", *options, "-czf", archive, "-C", copy, *files], check=True)
+
+
+def save(fixture: Fixture, archive: Path, manifest: Path) -> None:
+    with opened(fixture, archive):
+        for read in fixture.reads:
+            read.expected = without_volatile_fields(observe(read))
+            if read.expected["status"] >= 300:
+                raise RuntimeError(f"{read.method} {read.path} failed: {read.expected}")
+    manifest.write_text(json.dumps(asdict(fixture), separators=(",", ":")) + "\n", encoding="utf-8")
+
+
+def without_volatile_fields(value: Any) -> Any:
+    if isinstance(value, list):
+        return [without_volatile_fields(item) for item in value]
+    if isinstance(value, dict):
+        return {key: without_volatile_fields(item) for key, item in value.items() if key not in VOLATILE}
+    return value
