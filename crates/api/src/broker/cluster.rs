@@ -2,181 +2,184 @@
 
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/cluster`, as the answering broker sees it.
+/// The state of the cluster, as seen by the broker that responds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Cluster {
-    /// Name of the broker that leads the catalog; absent when nobody does.
+    /// Name of the catalog leader. Absent while the catalog has no leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// Counts the changes of the catalog.
+    /// Catalog revision. It increases with every change.
     pub revision: u64,
-    /// Partitions and queues: each is a group with copies of its own.
+    /// Number of Raft groups: one per partition, queue and stream group.
     pub groups: u64,
-    /// Groups whose copies are moving.
+    /// Number of groups with a replica reassignment in progress.
     pub moving: u64,
-    /// Copies that are to be removed and are not yet.
+    /// Number of replicas that are waiting to be removed.
     pub leaving: u64,
-    /// How fast the broker that answers takes and gives copies, `cluster.move_mib_per_second`; while
-    /// some are moving.
+    /// Bandwidth limit of the responding broker for replica transfers, in MiB/s
+    /// (`cluster.move_mib_per_second`). Present only during a reassignment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_mib_per_second: Option<u64>,
-    /// By id.
+    /// The brokers, ordered by id.
     pub brokers: Vec<Broker>,
 }
 
-/// A broker.
+/// One broker of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Broker {
-    /// Decimal.
+    /// Member id, as a decimal string.
     pub id: String,
-    /// Empty for one that was added without a name and has not come yet.
+    /// Broker name. Empty if the broker was added without a name and has not joined yet.
     pub name: String,
-    /// Where clients reach it.
+    /// URL at which clients reach the broker.
     pub client_url: String,
-    /// Where the other brokers reach it.
+    /// URL at which other brokers reach the broker.
     pub peer_url: String,
-    /// What it fails together with; empty: nothing in particular.
+    /// Failure domain, such as a rack or data center. Empty if none is configured.
     #[serde(default)]
     pub zone: String,
-    /// It was added and has not come yet.
+    /// True if the broker was added but has not joined yet.
     #[serde(default)]
     pub awaited: bool,
-    /// It was heard of lately.
+    /// True if the catalog leader has recently heard from the broker.
     pub up: bool,
-    /// Its copies are moving to others.
+    /// True if the broker is being drained: its replicas are moving to other brokers.
     pub draining: bool,
-    /// It takes part in decisions about the catalog; the others follow.
+    /// True if the broker is a voter of the catalog group, false if it is a learner.
     pub votes: bool,
-    /// Copies it has, or is getting.
+    /// Number of replicas that the broker hosts or is receiving.
     pub replicas: u32,
-    /// Groups it should lead.
+    /// Number of groups for which the broker is the preferred leader.
     pub preferred: u32,
-    /// Entries that it is not known to have on disk, of all groups that the answering broker leads.
-    /// Absent where that one leads none that this one follows.
+    /// Number of log entries that the broker has not acknowledged, summed over the groups that the
+    /// responding broker leads. Absent if it follows none of those groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_entries: Option<u64>,
 }
 
-/// `POST /v1/cluster/members`: makes a place for a broker that is started afterwards.
+/// Request to add a broker to the cluster. Start the broker afterwards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"name": "broker-4", "peer_url": "http://10.0.0.4:7071"}))]
 pub struct BrokerAddRequest {
-    /// What the broker will call itself. Absent: it says so when it comes.
+    /// Name of the new broker. If absent, the broker reports its name when it joins.
     #[serde(default)]
     pub name: Option<String>,
-    /// Where the others will reach it: `http://host:port`.
+    /// URL at which other brokers will reach it: `http://host:port`.
     pub peer_url: String,
 }
 
-/// The place that was made.
+/// A broker that was added and can now be started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BrokerAdded {
-    /// Decimal.
+    /// Member id, as a decimal string.
     pub id: String,
-    /// How to start the new broker. Addresses and directories are for its operator to adapt.
+    /// Command that starts the new broker. Adapt its addresses and directories.
     pub command: String,
 }
 
-/// `GET /v1/cluster/groups`.
+/// The placement of partitions, queues and stream groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Groups {
-    /// By group.
+    /// The Raft groups, ordered by id.
     pub groups: Vec<GroupView>,
 }
 
-/// Where a partition or queue lives.
+/// The placement of one Raft group: a partition, a queue or a stream group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct GroupView {
-    /// Its number, never used again.
+    /// Group id. Ids are never reused.
     pub group: u64,
-    /// The topic, of a partition.
+    /// Topic name, if the group is a partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// Which partition.
+    /// Partition number, if the group is a partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<u32>,
-    /// The queue.
+    /// Queue name, if the group is a queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue: Option<String>,
-    /// Which of the groups that hold streams.
+    /// Stream group number, if the group stores Durable Streams.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub streams: Option<u32>,
-    /// Who leads it, by name, as far as the answering broker knows.
+    /// Name of the leader, if the responding broker knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// The term it leads in, as far as the answering broker knows: absent where it has no copy.
+    /// Current Raft term. Absent if the responding broker hosts no replica of the group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
-    /// Who should lead it.
+    /// Name of the preferred leader.
     pub preferred: String,
-    /// How many copies there should be.
+    /// Target number of replicas.
     pub wanted: u8,
-    /// Who has copies, by name.
+    /// Names of the brokers that host a replica.
     pub replicas: Vec<String>,
-    /// The copy that is on its way.
+    /// The replica reassignment in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<GroupMove>,
 }
 
-/// A copy on its way.
+/// A replica reassignment in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct GroupMove {
-    /// Who gets one.
+    /// Name of the broker that receives a replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Whose goes.
+    /// Name of the broker whose replica is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// It is being undone.
+    /// True if the reassignment is being rolled back.
     #[serde(default)]
     pub cancelled: bool,
 }
 
-/// `POST /v1/cluster/transfer`: one of `topic`, `queue`, `streams` and `from`.
+/// Request to transfer leadership. Set exactly one of `topic`, `queue`, `streams` and `from`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"queue": "jobs", "to": "broker-1"}))]
 pub struct TransferRequest {
-    /// A topic, of which a partition is to be led by another broker.
+    /// Transfers leadership of one partition of this topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// Which partition. Absent: 0, if the topic has only one.
+    /// Partition number. Optional if the topic has only one partition.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partition: Option<u32>,
-    /// A queue.
+    /// Transfers leadership of this queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<String>,
-    /// One of the groups that hold streams.
+    /// Transfers leadership of the stream group with this number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub streams: Option<u32>,
-    /// A broker, by id or name: everything that it leads is to be led by others.
+    /// Transfers leadership of every group that this broker leads (id or name).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// Who is to lead, by id or name. Only with `from` it may be absent: whoever has most, then.
+    /// The new leader (id or name). Optional with `from`: each group then picks its most up-to-date
+    /// replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
 }
 
-/// Who leads now.
+/// The result of a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Transferred {
-    /// Name of the leader, of one group.
+    /// Name of the new leader. Present if the request named a single group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// The term it leads in.
+    /// Raft term of the new leader. Present if the request named a single group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
-    /// Groups that another broker led before.
+    /// Number of groups whose leader changed.
     pub moved: u64,
-    /// Groups that are led as before, though they should not be: the first 100.
+    /// The first 100 groups whose leadership could not be transferred.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stayed: Vec<GroupStayed>,
 }
 
-/// A group that is led by whom it was led before.
+/// A group whose leadership could not be transferred.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct GroupStayed {
-    /// Its number.
+    /// Group id, as listed by `GET /v1/cluster/groups`.
     pub group: u64,
-    /// What is in the way.
+    /// Reason for the failure, with the name of the partition or queue.
     pub reason: String,
 }

@@ -3,44 +3,45 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Where one message of a publish with `dry_run=true` would go. Nothing is stored.
+/// The routing of one message in a publish with `dry_run=true`. Nothing is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WouldPublish {
-    /// The partition. Without a key: the next in turn, which another publish may take first.
+    /// Target partition. For a message without a key, this is the next partition in round-robin
+    /// order, which another publish may take first.
     pub partition: u32,
-    /// Whether its key decides that.
+    /// True if the message key determines the partition.
     pub by_key: bool,
-    /// The broker that leads the partition, as far as is known.
+    /// Name of the partition leader, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// The brokers that would have a copy.
+    /// Names of the brokers that would store the message.
     pub replicas: Vec<String>,
-    /// The subscriptions of the topic, by name.
+    /// The subscriptions of the topic, ordered by name.
     pub subscriptions: Vec<WouldDeliver>,
 }
 
-/// What a subscription would do with a message.
+/// The effect of a dry-run message on one subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WouldDeliver {
-    /// The subscription.
+    /// Subscription name.
     pub name: String,
-    /// Its filter lets the message through.
+    /// True if the message matches the subscription's filter.
     pub wanted: bool,
-    /// Where the message goes when it is given up.
+    /// The subscription's dead-letter queue, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<String>,
 }
 
-/// Where the messages of a send with `dry_run=true` would go. Nothing is stored.
+/// The routing of a send with `dry_run=true`. Nothing is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WouldSend {
-    /// The queue.
+    /// Queue name.
     pub queue: String,
-    /// How many messages.
+    /// Number of messages in the request.
     pub count: u64,
-    /// The broker that leads the queue, as far as is known.
+    /// Name of the queue leader, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// The brokers that would have a copy.
+    /// Names of the brokers that would store the messages.
     pub replicas: Vec<String>,
 }

@@ -8,200 +8,214 @@ use utoipa::ToSchema;
 
 use super::Settled;
 
-/// One line of an NDJSON batch for a topic. Exactly one of `data` and `data_base64`; in a topic that
-/// is compacted by key neither means that the key is deleted.
+/// One line of an NDJSON batch for a topic. Set exactly one of `data` and `data_base64`. In a
+/// compacted topic, a line with neither is a tombstone that deletes its key.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"key": "order-1", "data": {"total": 42}}))]
 pub struct PublishLine {
-    /// The payload as JSON; it is kept byte for byte.
+    /// The payload as JSON. It is stored byte for byte.
     #[serde(deserialize_with = "super::present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// The payload in standard base64.
+    /// The payload in standard base64, with padding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_base64: Option<String>,
-    /// What the payload is. Absent: JSON for `data`, bytes for `data_base64`. With another type
-    /// than JSON, a string in `data` is taken as the text itself.
+    /// Media type of the payload. Default: `application/json` for `data`,
+    /// `application/octet-stream` for `data_base64`. With a non-JSON type, `data` must be a string,
+    /// and its text is the payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// Chooses the partition; messages of one key keep their order.
+    /// Message key, up to 256 bytes. It selects the partition, so messages with the same key stay
+    /// in order. Default: the `x-key` header.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Delivered with the message. `traceparent` and `tracestate` are its creation context.
+    /// Attributes that are delivered with the message: at most 64, and 16 KiB in total.
+    /// `traceparent` and `tracestate` set its trace context.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
 }
 
-/// One line of an NDJSON batch for a queue. What is absent is taken from the request's headers.
+/// One line of an NDJSON batch for a queue. Set exactly one of `data` and `data_base64`. Other
+/// fields default to the corresponding request headers.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"data": {"task": "resize"}, "priority": 5}))]
 pub struct SendLine {
-    /// The payload as JSON; it is kept byte for byte.
+    /// The payload as JSON. It is stored byte for byte.
     #[serde(deserialize_with = "super::present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// The payload in standard base64.
+    /// The payload in standard base64, with padding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_base64: Option<String>,
-    /// What the payload is, as in a batch for a topic.
+    /// Media type of the payload. Default: `application/json` for `data`,
+    /// `application/octet-stream` for `data_base64`. With a non-JSON type, `data` must be a string,
+    /// and its text is the payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// Higher is delivered first.
+    /// Priority, from 0 to the queue's `max_priority`. Higher priorities are delivered first.
+    /// Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,
-    /// Not delivered before this many milliseconds have passed. Absent: as the queue says.
+    /// Delay before the first delivery, in milliseconds, up to 365 days. Default: the queue's
+    /// `delay_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
-    /// Not delivered after this many milliseconds have passed.
+    /// Time after which the message expires, in milliseconds, up to 365 days.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// A second message with the same id within the queue's window is not stored.
+    /// Deduplication id. Another message with the same id is not stored within the queue's
+    /// `dedup_window_seconds`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dedup_id: Option<String>,
-    /// What it answers: `GET …/peek?correlation_id=` finds it. Kept as the attribute
-    /// `correlation-id`.
+    /// Correlation id, stored as the attribute `correlation-id`. Find the message with
+    /// `GET /v1/queues/{queue}/peek?correlation_id=`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub correlation_id: Option<String>,
-    /// Messages of one group are delivered in order, and to one consumer at a time: a receive gives
-    /// as many as there are, and more of the group come when these are settled.
+    /// Message group. Messages of one group are delivered in order, to one consumer at a time. A
+    /// receive may return several; the next ones become available when those are settled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Delivered with the message. `traceparent` and `tracestate` are its creation context.
+    /// Attributes that are delivered with the message: at most 64, and 16 KiB in total.
+    /// `traceparent` and `tracestate` set its trace context.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
 }
 
-/// What a publish appended to one partition. A publish answers a list of these, by partition.
+/// The messages that a publish appended to one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Appended {
-    /// The partition.
+    /// Partition number.
     pub partition: u32,
-    /// How many messages.
+    /// Number of messages appended.
     pub count: u64,
-    /// Offset of the first of them.
+    /// Offset of the first message.
     pub first: u64,
-    /// Offset of the last of them.
+    /// Offset of the last message.
     pub last: u64,
 }
 
-/// What a send stored.
+/// The result of a send.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Sent {
-    /// How many messages the request held.
+    /// Number of messages in the request.
     pub count: u64,
-    /// Their ids, in order. A deduplicated message has the id of the first one.
+    /// Message ids, in request order. A duplicate has the id of the original message.
     pub ids: Vec<String>,
-    /// How many of them were known already and not stored again.
+    /// Number of messages that were duplicates and were not stored again.
     pub deduplicated: u64,
 }
 
-/// A message as read from a topic.
+/// A message read from a topic.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Message {
-    /// The partition it is in.
+    /// Partition number.
     pub partition: u32,
-    /// Its position there; the first is 0.
+    /// Position in the partition, starting at 0.
     pub offset: u64,
-    /// Its key.
+    /// Message key, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The payload, if it is JSON or text.
+    /// The payload, if it is JSON (embedded as is) or other UTF-8 text (as a string).
     #[serde(default, deserialize_with = "super::present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// The payload, if it is neither.
+    /// The payload in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_base64: Option<String>,
-    /// The type it was published with.
+    /// Media type that the message was published with.
     pub content_type: String,
-    /// What the publisher attached, the creation context included.
+    /// Attributes set by the publisher, including the trace context.
     pub attributes: BTreeMap<String, String>,
-    /// When the broker took it, RFC 3339 in UTC. Never decreases within a partition.
+    /// Time at which the broker accepted the message (RFC 3339, UTC). It never decreases within a
+    /// partition.
     pub published_at: String,
 }
 
-/// A page of a topic.
+/// One page of a topic.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Messages {
-    /// In order per partition.
+    /// The messages, in offset order within each partition.
     pub messages: Vec<Message>,
-    /// `from` of the next page: `partition:offset,…`, and first the partition that is read first.
+    /// Cursor to pass as `from` for the next page: `partition:offset,…`. Partitions are read in the
+    /// listed order.
     pub next: String,
 }
 
-/// A message handed to a consumer, by a pull or a receive.
+/// A message delivered to a consumer by a pull or a receive.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Delivery {
-    /// Stays the same over all deliveries of this message.
+    /// Message id. It is the same in every delivery of the message.
     pub id: String,
-    /// Names this one delivery; settle the message with it.
+    /// Id of this delivery. Use it to ack, nack or extend the message.
     pub ack_id: String,
-    /// Which delivery of the message this is; the first is 1.
+    /// Delivery attempt, starting at 1.
     pub delivery: u32,
-    /// Where it is in its partition. Absent in a queue.
+    /// Position in the partition. Subscriptions only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
-    /// Which partition it is in. Absent in a queue.
+    /// Partition number. Subscriptions only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<u32>,
-    /// Its key in a topic.
+    /// Message key, if any. Subscriptions only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Its group in a queue.
+    /// Message group, if any. Queues only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Its priority in a queue.
+    /// Message priority. Queues only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,
-    /// The payload, if it is JSON or text.
+    /// The payload, if it is JSON (embedded as is) or other UTF-8 text (as a string).
     #[serde(default, deserialize_with = "super::present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// The payload, if it is neither.
+    /// The payload in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_base64: Option<String>,
-    /// The type it was published with.
+    /// Media type that the message was published with.
     pub content_type: String,
-    /// What the publisher attached, the creation context (`traceparent`, `tracestate`) included.
+    /// Attributes set by the publisher, including the trace context (`traceparent`, `tracestate`).
     pub attributes: BTreeMap<String, String>,
-    /// When the broker took it, RFC 3339 in UTC.
+    /// Time at which the broker accepted the message (RFC 3339, UTC).
     pub published_at: String,
-    /// Until when it is this consumer's, RFC 3339 in UTC.
+    /// Time at which the delivery expires unless it is settled or extended (RFC 3339, UTC).
     pub ack_deadline: String,
-    /// Where it came from, in a dead-letter queue.
+    /// Origin of the message, if it was dead-lettered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<DeadLetter>,
 }
 
-/// What a pull or a receive answers. An empty list is what a long poll ends with.
+/// The response to a pull or a receive.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Deliveries {
-    /// At most `max`.
+    /// At most `max` messages. Empty if none became available within `wait_seconds`.
     pub messages: Vec<Delivery>,
-    /// What became of the request's `ack_ids`, if there were any: it is on disk, also when no message
-    /// could be taken after it.
+    /// Results for the request's `ack_ids`, if it had any. These acks are durable even if no
+    /// message is returned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settled: Option<Settled>,
 }
 
-/// Why a message is in a dead-letter queue.
+/// The origin of a dead-lettered message and the reason for the move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeadLetter {
-    /// `queue/NAME` or `topic/NAME/subscription/NAME`.
+    /// Source of the message: `queue/NAME` or `topic/NAME/subscription/NAME`.
     pub source: String,
-    /// Its id there.
+    /// Id of the message at its source.
     pub source_id: String,
-    /// `max-deliveries` or `expired`.
+    /// Reason for the move: `max-deliveries` or `expired`.
     pub reason: String,
-    /// What its consumer said when it was last given back as failed: the nack's `reason`.
+    /// The `reason` of the last nack that reported a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// How often it had been delivered there.
+    /// Number of deliveries at the source.
     pub deliveries: u32,
-    /// When it was moved, RFC 3339 in UTC.
+    /// Time of the move (RFC 3339, UTC).
     pub moved_at: String,
-    /// Earlier moves of the same message, oldest first: `source: reason`, or `source: reason:
-    /// failure`.
+    /// Earlier moves of the message, oldest first, as `source: reason` or
+    /// `source: reason: failure`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<String>,
 }

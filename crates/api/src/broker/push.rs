@@ -3,90 +3,97 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Where messages go by themselves. Calls are signed as Standard Webhooks describes it.
+/// Webhook settings of a push subscription. Requests are signed according to the Standard Webhooks
+/// specification.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PushSpec {
-    /// `https://host[:port]/path`, or `http`. Redirects are not followed.
+    /// Endpoint URL: `https://host[:port]/path` or `http://…`. Required. Redirects are not
+    /// followed.
     pub url: String,
-    /// `whsec_` and 24 to 64 bytes in base64. Absent: as it is, and a new one is drawn. Only the
-    /// answer that brought a drawn one shows it.
+    /// Signing secret: `whsec_` followed by 24 to 64 bytes in base64. If absent, an existing
+    /// webhook keeps its secret and a new webhook gets a random one, which only that response
+    /// shows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// How a message looks. Absent: `raw`.
+    /// Format of the webhook request. Default: `raw`.
     pub format: PushFormat,
-    /// Most calls at a time, 1 to 1,000, shared by the brokers that lead partitions: at least one
-    /// for each of them. Absent: 32.
+    /// Maximum number of concurrent requests, 1 to 1,000. The limit is divided among the brokers
+    /// that lead the topic's partitions, with at least 1 each. Default: 32.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_in_flight: Option<u32>,
-    /// How long a call may take, 0.1 to 300. Absent: `broker.webhooks.timeout_seconds`.
+    /// Request timeout in seconds, 0.1 to 300. Default: `broker.webhooks.timeout_seconds`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_seconds: Option<f64>,
 }
 
-/// How a message looks to a webhook.
+/// Format of a webhook request: `raw` (the payload, with attributes as `x-attr-*` and `ce-*`
+/// headers), `cloudevents-binary` or `cloudevents-structured`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum PushFormat {
-    /// The body as it was published; attributes as `x-attr-*` and `ce-*` headers.
+    /// The payload as published, with attributes as `x-attr-*` and `ce-*` headers.
     #[default]
     Raw,
-    /// The body as it was published; the event's attributes as `ce-*` headers.
+    /// CloudEvents binary mode: the payload as published, with `ce-*` headers.
     CloudeventsBinary,
-    /// One JSON document, `application/cloudevents+json`.
+    /// CloudEvents structured mode: one `application/cloudevents+json` document.
     CloudeventsStructured,
 }
 
-/// Why a subscription does not push.
+/// The state of a paused webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PushPaused {
-    /// For people.
+    /// Human-readable reason for the pause.
     pub reason: String,
-    /// Since when, RFC 3339 in UTC.
+    /// Time at which the webhook was paused (RFC 3339, UTC).
     pub since: String,
 }
 
-/// How a webhook fails.
+/// The state of a failing webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PushFailing {
-    /// What came of the latest call that failed, for people.
+    /// Human-readable result of the latest failed request.
     pub reason: String,
-    /// Since when no call has succeeded, as far as who calls now knows, RFC 3339 in UTC.
+    /// Time since which every request has failed, as observed by the current leader (RFC 3339,
+    /// UTC).
     pub since: String,
-    /// When the next call is made; absent when no message is left to be sent.
+    /// Time of the next attempt (RFC 3339, UTC). Absent if no message is waiting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_try: Option<String>,
 }
 
-/// `POST …/rotate-secret`.
+/// Request to replace the signing secret of a webhook.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"keep_seconds": 3600}))]
 pub struct RotateSecretRequest {
-    /// `whsec_` and 24 to 64 bytes in base64. Absent: drawn.
+    /// New secret: `whsec_` followed by 24 to 64 bytes in base64. Default: randomly generated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// How long calls are signed with the former secret too, up to 7 days. Absent: a day.
+    /// Time during which requests are also signed with the previous secret, in seconds, up to 7
+    /// days. Default: 86,400.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_seconds: Option<f64>,
 }
 
-/// What a rotation answers.
+/// The result of a secret rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RotatedSecret {
-    /// The new secret. It is shown here and nowhere else.
+    /// The new secret. No other response shows it.
     pub secret: String,
-    /// Until when calls are signed with the former one too, RFC 3339 in UTC.
+    /// Time until which requests are also signed with the previous secret (RFC 3339, UTC).
     pub former_until: String,
 }
 
-/// `POST …/test`: what the endpoint answered to a made-up message.
+/// The result of sending a test message to a webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PushTested {
-    /// Whether a message would count as delivered.
+    /// True if the response would count as a successful delivery.
     pub delivered: bool,
-    /// The status that it answered, if it did.
+    /// HTTP status of the response. Absent if the endpoint did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
-    /// What it answered, the beginning; or why there is no answer.
+    /// The start of the response body, or the reason that there was no response.
     pub detail: String,
 }

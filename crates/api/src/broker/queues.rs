@@ -13,77 +13,87 @@ pub const DEFAULT_MAX_PRIORITY: u8 = 9;
 /// Highest priority a queue may have: levels 0 to 31.
 pub const MAX_PRIORITY: u8 = 31;
 
-/// `PUT /v1/queues/{queue}`. Absent fields have their defaults; an empty body is `{}`.
+/// Queue settings. With `PUT`, omitted fields take their defaults. With `PATCH`, omitted fields
+/// keep their values.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({
+    "ack_deadline_seconds": 60, "max_deliveries": 5, "capacity": {"messages": 10000}
+}))]
 pub struct QueueSpec {
-    /// What the queue holds at most. Beyond that a send is refused whole: 429 `queue-full`.
+    /// Size limits. A send that exceeds them is handled according to `overflow`.
     #[serde(skip_serializing_if = "Capacity::is_unset")]
     pub capacity: Capacity,
-    /// Highest priority, 0 to 31. Absent: 9.
+    /// Highest allowed priority, 0 to 31. Default: 9.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_priority: Option<u8>,
-    /// How long a consumer may hold a message before it is delivered again. Absent: 30.
+    /// Time that a consumer has to settle a message before it is redelivered, in seconds, from
+    /// 0.001 to 7 days. Default: 30.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ack_deadline_seconds: Option<f64>,
-    /// Deliveries after which a message goes to the dead-letter queue, or away if there is none.
-    /// Absent: 5 with a dead-letter queue, else without limit.
+    /// Number of failed deliveries, 1 to 1,000,000, after which a message is dead-lettered, or
+    /// discarded if there is no dead-letter queue. Default: 5 with a dead-letter queue, otherwise
+    /// unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_deliveries: Option<u32>,
-    /// How long a failed message waits for its next delivery.
+    /// Backoff between a failed delivery and the next one. Default: no delay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
-    /// An existing other queue.
+    /// Name of the dead-letter queue. It must exist and differ from this queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<String>,
-    /// Messages not delivered by then expire: to the dead-letter queue, or away.
+    /// Time after which an undelivered message expires, in seconds. Expired messages are
+    /// dead-lettered, or discarded if there is no dead-letter queue. Default: no expiry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_ttl_seconds: Option<f64>,
-    /// How long a dedup id is remembered, also after its message is gone, unless 1,000,000 newer
-    /// ones came. Absent: 300.
+    /// Time for which a deduplication id is remembered, in seconds, up to 7 days. At most the
+    /// latest 1,000,000 ids are remembered. Default: 300.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dedup_window_seconds: Option<f64>,
-    /// Messages without a group form one group: the whole queue is delivered in order.
+    /// If true, all messages without a group form one group, so they are delivered in order.
+    /// Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fifo: bool,
-    /// Most messages that consumers hold at once; beyond it a receive answers none, as if there
-    /// were none. Absent: no limit.
+    /// Maximum number of messages in flight. At the limit, a receive returns no messages. Default:
+    /// unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_in_flight: Option<u64>,
-    /// How long a message waits that is sent without `x-delay-ms`. Absent: 0.
+    /// Delivery delay for messages sent without `x-delay-ms`, in milliseconds, up to 365 days.
+    /// Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
-    /// What happens to a send that does not fit. Absent: `reject`.
+    /// Policy for a send that exceeds `capacity`. Default: `reject`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overflow: Option<Overflow>,
-    /// Copies of every message. Absent: as many as the cluster allows, up to 3. What is shown is how
-    /// many there are to be; `placement` says which there are.
+    /// Target number of replicas, 1 to 7; `placement` lists the current ones. Default:
+    /// `broker.default_replicas` for a new queue, unchanged for an existing one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
 }
 
-/// What happens to a send that does not fit into its queue.
+/// Policy for a send to a full queue. `reject` fails the whole send with 429 `queue-full`.
+/// `drop-oldest` drops the oldest messages of the lowest priorities, but never one with a higher
+/// priority than the new message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Overflow {
-    /// It is refused whole with 429 `queue-full`; nothing is dropped.
+    /// Rejects the whole send with 429 `queue-full`. Nothing is dropped.
     #[default]
     Reject,
-    /// It takes the place of the oldest messages of the lowest priorities, also of those that a
-    /// consumer holds, but never of a higher priority than its own: where that does not make
-    /// enough room, it is refused. What is dropped is counted and gone, also where there is a
-    /// dead-letter queue.
+    /// Drops the oldest messages of the lowest priorities, including those in flight, but never one
+    /// with a higher priority than the new message. If that does not free enough capacity, the send
+    /// is rejected. Dropped messages are counted and are not dead-lettered.
     DropOldest,
 }
 
-/// Limits of a queue. Absent: 1,000,000 messages and 1 GiB.
+/// Size limits of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Capacity {
-    /// Most messages, those in flight and delayed included.
+    /// Maximum number of messages, including those in flight or delayed. Default: 1,000,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages: Option<u64>,
-    /// Most bytes, with attributes.
+    /// Maximum total size in bytes, including attributes. Default: 1 GiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
 }
@@ -95,149 +105,151 @@ impl Capacity {
     }
 }
 
-/// A queue: its settings and what is in it.
+/// A queue with its settings and statistics.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct QueueView {
-    /// Its name.
+    /// Queue name.
     pub name: String,
-    /// How it is configured, with defaults filled in.
+    /// Settings, with defaults filled in.
     pub config: QueueSpec,
-    /// When it was created, RFC 3339 in UTC.
+    /// Creation time (RFC 3339, UTC).
     pub created_at: String,
-    /// What is in it.
+    /// Depth and counters.
     #[schema(inline)]
     pub stats: QueueStats,
-    /// Where it lives. Not in lists.
+    /// Leader and replicas. Omitted in lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<GroupView>,
 }
 
-/// What is in a queue.
+/// Depth and counters of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct QueueStats {
-    /// All messages: ready, in flight, delayed and given up.
+    /// Total number of messages: ready, in flight, delayed and `given_up`.
     pub messages: u64,
-    /// Their bytes, with attributes.
+    /// Total size in bytes, including attributes.
     pub bytes: u64,
-    /// Messages that may be delivered now, behind others of their group included.
+    /// Messages available for delivery, including those that wait behind others of their group.
     pub ready: u64,
-    /// Delivered and neither settled nor given back.
+    /// Messages that were delivered and are not settled yet.
     pub in_flight: u64,
-    /// Not to be delivered yet: sent with a delay, or waiting after a failed delivery.
+    /// Messages that are waiting for their delay or retry backoff to end.
     pub delayed: u64,
-    /// Failed too often or expired, and not yet away: their dead-letter queue may be full.
+    /// Messages that exceeded `max_deliveries` or expired and are waiting to be dead-lettered or
+    /// discarded. They remain here while the dead-letter queue is full.
     #[serde(default)]
     pub given_up: u64,
-    /// Ready, in flight and delayed for every priority that has messages, highest first.
+    /// Depth of each priority that has messages, highest first.
     pub by_priority: Vec<PriorityDepth>,
-    /// Seconds since the oldest message was sent; absent when there is none.
+    /// Age of the oldest message, in seconds. Absent if the queue is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_age_seconds: Option<f64>,
-    /// Messages ever sent here and stored.
+    /// Total number of messages stored.
     pub sent: u64,
-    /// Messages settled by an ack.
+    /// Total number of messages acknowledged.
     pub acked: u64,
-    /// Deliveries that were not the first of their message.
+    /// Total number of redeliveries.
     pub redelivered: u64,
-    /// Messages moved from here to the dead-letter queue.
+    /// Total number of messages moved to the dead-letter queue.
     pub dead_lettered: u64,
-    /// Messages that expired and went away. Those that went to the dead-letter queue instead are
-    /// counted in `dead_lettered`.
+    /// Total number of messages that expired and were discarded. Expired messages that were
+    /// dead-lettered count in `dead_lettered` instead.
     pub expired: u64,
-    /// Messages given up after `max_deliveries` without a dead-letter queue.
+    /// Total number of messages discarded after `max_deliveries` because there was no dead-letter
+    /// queue.
     pub discarded: u64,
-    /// Sends refused because the queue was full.
+    /// Total number of sends rejected because the queue was full.
     pub refused: u64,
-    /// Messages dropped for newer ones, by a queue that does so when it is full.
+    /// Total number of messages dropped by the `drop-oldest` overflow policy.
     #[serde(default)]
     pub dropped: u64,
 }
 
-/// What a queue holds at one priority.
+/// The depth of a queue at one priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PriorityDepth {
-    /// The priority.
+    /// Priority level.
     pub priority: u8,
-    /// May be delivered now.
+    /// Messages available for delivery.
     pub ready: u64,
-    /// Delivered, not settled.
+    /// Messages that were delivered and are not settled yet.
     pub in_flight: u64,
-    /// Not to be delivered yet.
+    /// Messages that are waiting for their delay or retry backoff to end.
     pub delayed: u64,
 }
 
-/// `GET /v1/queues`.
+/// All queues.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct QueueList {
-    /// By name.
+    /// The queues, ordered by name.
     pub queues: Vec<QueueView>,
 }
 
-/// What a peek shows: nothing is taken or counted.
+/// Messages that were read without being delivered.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Peeked {
-    /// In the order they would be delivered.
+    /// The messages, in delivery order.
     pub messages: Vec<PeekedMessage>,
 }
 
-/// One message looked at.
+/// A message that was read without being delivered.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct PeekedMessage {
-    /// Its id.
+    /// Message id.
     pub id: String,
-    /// How often it was delivered.
+    /// Number of deliveries so far.
     pub deliveries: u32,
-    /// Its priority.
+    /// Message priority.
     pub priority: u8,
-    /// Its group.
+    /// Message group, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// The payload, if it is JSON or text.
+    /// The payload, if it is JSON (embedded as is) or other UTF-8 text (as a string).
     #[serde(default, deserialize_with = "super::present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// The payload, if it is neither.
+    /// The payload in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_base64: Option<String>,
-    /// The type it was sent with.
+    /// Media type that the message was sent with.
     pub content_type: String,
-    /// What the sender attached.
+    /// Attributes set by the sender.
     pub attributes: BTreeMap<String, String>,
-    /// When the broker took it, RFC 3339 in UTC.
+    /// Time at which the broker accepted the message (RFC 3339, UTC).
     pub published_at: String,
-    /// Where it came from, in a dead-letter queue.
+    /// Origin of the message, if it was dead-lettered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<DeadLetter>,
 }
 
-/// What a purge removed.
+/// The result of a purge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Purged {
-    /// Messages removed, those in flight included.
+    /// Number of messages removed, including those in flight.
     pub removed: u64,
 }
 
-/// `POST …/redrive`. On a queue with a dead-letter queue: brings back from there what came from
-/// this queue. On any other: sends what it holds back to where each message came from.
+/// Request to redrive one batch of dead letters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"max": 100}))]
 pub struct RedriveRequest {
-    /// Send everything to this queue instead.
+    /// Destination queue for all messages. Default: the source queue of each message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Most messages to move, 1 to 10,000. 1,000 if absent.
+    /// Maximum number of messages to move, 1 to 10,000. Default: 1,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<u32>,
 }
 
-/// What a redrive moved.
+/// The result of a redrive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Redriven {
-    /// Messages moved.
+    /// Number of messages moved.
     pub moved: u64,
-    /// Messages left where they are because they have no queue to go to, or it is full.
+    /// Number of messages skipped because their destination queue does not exist or is full.
     pub left: u64,
-    /// Why, if any were left.
+    /// Reason for skipping messages, if any were skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

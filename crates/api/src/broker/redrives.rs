@@ -6,74 +6,73 @@ use utoipa::ToSchema;
 /// Highest `rate_per_second` of a redrive.
 pub const MAX_REDRIVE_RATE: u32 = 100_000;
 
-/// `POST /v1/queues/{queue}/redrives`: begins a task. On a queue with a dead-letter queue it
-/// brings back from there what came from this queue; on any other, it sends what that holds back
-/// to where each message came from. What comes later is not moved.
+/// Request to start a background redrive task. Messages that arrive after the start are not moved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"rate_per_second": 100}))]
 pub struct BeginRedrive {
-    /// Move everything to this queue instead.
+    /// Destination queue for all messages. Default: the source queue of each message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Most messages a second, 1 to 100,000. Absent: as fast as it goes.
+    /// Maximum number of messages per second, 1 to 100,000. Default: unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_per_second: Option<u32>,
-    /// Most messages to move. Absent: all that are there now.
+    /// Maximum number of messages to move. Default: all current messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<u64>,
 }
 
-/// How far a redrive is.
+/// State of a redrive task: `running`, `done`, `cancelled` or `failed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RedriveState {
-    /// It moves messages, or waits until it may.
+    /// The task is moving messages, or waiting until it can.
     Running,
-    /// It has come to its end.
+    /// The task has finished.
     Done,
-    /// Somebody has cancelled it. What it had moved stays moved.
+    /// The task was cancelled. Messages already moved stay in their destination.
     Cancelled,
-    /// It cannot go on: see `reason`.
+    /// The task cannot continue; see `reason`.
     Failed,
 }
 
-/// A redrive and how far it is. A queue remembers its last ten; one runs at a time.
+/// A redrive task and its progress. A queue runs one task at a time and keeps its last 10.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RedriveView {
-    /// Names it among the redrives of `from`.
+    /// Task id, unique among the tasks of the queue `from`.
     pub id: u64,
-    /// The queue that the messages leave.
+    /// Name of the queue that messages are moved from.
     pub from: String,
-    /// The queue to which they go. Absent: each to where it came from.
+    /// Name of the destination queue. Absent if each message returns to its source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Most messages a second. Absent: as fast as it goes.
+    /// Maximum number of messages per second. Absent if unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_per_second: Option<u32>,
-    /// Most messages to move. Absent: all that were there.
+    /// Maximum number of messages to move. Absent if unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<u64>,
-    /// How far it is.
+    /// Current state.
     pub state: RedriveState,
-    /// Messages moved.
+    /// Number of messages moved.
     pub moved: u64,
-    /// Messages left where they are: they have no queue to go to, or a consumer held them.
+    /// Number of messages skipped because they had no destination queue or were in flight.
     pub left: u64,
-    /// Messages that are still to be looked at, at most. 0 when it has ended.
+    /// Upper bound on the number of messages still to process. 0 after the task has ended.
     pub remaining: u64,
-    /// Why the last one was left, why it waits, or why it failed.
+    /// Reason that the last message was skipped, that the task is waiting, or that it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// When it began, RFC 3339 in UTC.
+    /// Start time (RFC 3339, UTC).
     pub began_at: String,
-    /// When it ended, RFC 3339 in UTC. Absent while it runs.
+    /// End time (RFC 3339, UTC). Absent while the task is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<String>,
 }
 
-/// `GET /v1/queues/{queue}/redrives`.
+/// The recent redrive tasks of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RedriveList {
-    /// The oldest first.
+    /// The tasks, oldest first.
     pub redrives: Vec<RedriveView>,
 }

@@ -19,44 +19,46 @@ pub const DEFAULT_REPLY_SECONDS: f64 = 30.0;
 /// How long an answer is kept for who asks late.
 pub const REPLY_SECONDS: u64 = 3_600;
 
-/// What came of a request.
+/// The result of a request sent through a queue.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Requested {
-    /// Finds the answer.
+    /// Correlation id with which the reply can be fetched.
     pub correlation_id: String,
-    /// The answer. Absent: there is none yet, and the request still stands.
+    /// The reply. Absent if none has arrived yet; the request then remains queued.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<PeekedMessage>,
 }
 
-/// The answer to a request, by who received it.
+/// A consumer's reply to a request. Set exactly one of `data` and `data_base64`.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"ack_id": "ACK_ID", "data": {"status": "done"}}))]
 pub struct ReplyRequest {
-    /// Of the delivery that is answered; it is acknowledged with that.
+    /// Ack id of the delivered request. The reply also acknowledges that delivery.
     pub ack_id: String,
-    /// The payload as JSON; it is kept byte for byte.
+    /// The payload as JSON. It is stored byte for byte.
     #[serde(deserialize_with = "super::present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// The payload in standard base64.
+    /// The payload in standard base64, with padding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_base64: Option<String>,
-    /// What the payload is, as in a batch.
+    /// Media type of the payload. Default: `application/json` for `data`,
+    /// `application/octet-stream` for `data_base64`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// Delivered with the answer.
+    /// Attributes that are delivered with the reply.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
 }
 
-/// What became of an answer.
+/// The result of a reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Replied {
-    /// `ok`: it is stored and the request is settled. `late` and `unknown`: nothing was done, as
-    /// another consumer may have the request by now, or it is gone.
+    /// `ok` if the reply was stored and the request acknowledged. With `late` or `unknown`, nothing
+    /// was stored: the request is gone or may have been redelivered.
     pub result: AckOutcome,
-    /// What it answers.
+    /// Correlation id of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub correlation_id: Option<String>,
 }

@@ -3,91 +3,98 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Asks for messages. An empty body asks for the defaults.
+/// Options of a pull or a receive. An empty body uses the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"max": 10, "wait_seconds": 1}))]
 pub struct PullRequest {
-    /// Most messages to answer, 1 to 1,000. 10 if absent.
+    /// Maximum number of messages to return, 1 to 1,000. Default: 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<u32>,
-    /// How long to wait for the first message, 0 to 60. 0 if absent: answer at once.
+    /// Maximum time to wait for the first message (long poll), in seconds, 0 to 60. Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait_seconds: Option<f64>,
-    /// How long the messages are this consumer's, instead of what the queue says.
+    /// Ack deadline for these deliveries, in seconds, up to 7 days. Default: the setting of the
+    /// queue or subscription.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ack_deadline_seconds: Option<f64>,
-    /// Messages of earlier answers that are done, up to 10,000: they are settled before anything is
-    /// taken, as by a request of their own. A worker that goes on needs one request in place of two.
+    /// Up to 10,000 ack ids of earlier deliveries to acknowledge in the same request. This saves a
+    /// worker a separate ack request.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ack_ids: Vec<String>,
 }
 
-/// Settles messages: they are done.
+/// Request to acknowledge messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"ack_ids": ["ACK_ID"]}))]
 pub struct AckRequest {
-    /// 1 to 10,000 ids as delivered.
+    /// 1 to 10,000 ack ids from deliveries.
     pub ack_ids: Vec<String>,
 }
 
-/// Gives messages back: they are delivered again.
+/// Request to release messages for redelivery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"ack_ids": ["ACK_ID"], "delay_ms": 5000, "reason": "database timeout"}))]
 pub struct NackRequest {
-    /// 1 to 10,000 ids as delivered.
+    /// 1 to 10,000 ack ids from deliveries.
     pub ack_ids: Vec<String>,
-    /// When they may be delivered again. Absent: after the backoff of the queue or subscription.
+    /// Delay before redelivery, in milliseconds, up to 24 hours. Default: the retry backoff of the
+    /// queue or subscription.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
-    /// Absent or true: the delivery failed, and counts against `max_deliveries`. False: it was
-    /// not tried; nothing counts, and without `delay_ms` the message may go again at once.
+    /// If true (the default), the delivery counts toward `max_deliveries`. If false, it does not
+    /// count, and without `delay_ms` the message is available immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<bool>,
-    /// Why it failed, for people, up to 256 bytes. The last one goes into the dead letter.
+    /// Human-readable failure reason, up to 256 bytes. The last reason is recorded in the dead
+    /// letter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Holds messages longer.
+/// Request to extend the ack deadline of messages.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"ack_ids": ["ACK_ID"], "ack_deadline_seconds": 120}))]
 pub struct ExtendRequest {
-    /// 1 to 10,000 ids as delivered.
+    /// 1 to 10,000 ack ids from deliveries.
     pub ack_ids: Vec<String>,
-    /// The new deadline, from now. Absent: what the queue or subscription says. One delivery is
-    /// held for 7 days at most, however often that is extended.
+    /// New deadline, in seconds from now. Default: the setting of the queue or subscription. A
+    /// delivery lasts at most 7 days in total.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack_deadline_seconds: Option<f64>,
 }
 
-/// What became of one ack id.
+/// Result for one ack id. `ok`: applied, and durable if it was an ack. `late`: the delivery had
+/// expired or the message was redelivered. `unknown`: the message is already settled or removed, or
+/// the id is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AckOutcome {
-    /// Done as asked, and on disk if it was an ack.
+    /// The operation was applied. An ack is durable.
     Ok,
-    /// The deadline of this delivery had passed, or the message was delivered again since.
-    /// Nothing was done.
+    /// The delivery had expired, or the message was redelivered. Nothing was changed.
     Late,
-    /// The message is settled already, was removed, or the id was never given out here. Nothing
-    /// was done.
+    /// The message is already settled or removed, or the id is invalid. Nothing was changed.
     Unknown,
 }
 
-/// The outcome for one id.
+/// The result for one ack id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AckResult {
-    /// As it was sent.
+    /// The ack id from the request.
     pub ack_id: String,
-    /// What became of it.
+    /// The result for this id.
     pub result: AckOutcome,
 }
 
-/// One outcome per id, in the order they were sent.
+/// The result of an ack, nack or extend request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Settled {
-    /// How many are `ok`.
+    /// Number of ids with the result `ok`.
     pub ok: u64,
-    /// One for each id of the request.
+    /// One result per id, in request order.
     pub results: Vec<AckResult>,
 }

@@ -7,137 +7,146 @@ use utoipa::ToSchema;
 
 use super::{PushFailing, PushPaused, PushSpec};
 
-/// `PUT /v1/topics/{topic}/subscriptions/{name}`. Absent fields have their defaults.
+/// Subscription settings. With `PUT`, omitted fields take their defaults. With `PATCH`, omitted
+/// fields keep their values.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"start": "earliest", "ack_deadline_seconds": 60}))]
 pub struct SubscriptionSpec {
-    /// Where a new one starts: `earliest`, `latest`, an offset or an RFC 3339 time. Absent:
-    /// `latest`. An existing one keeps its position: see seek.
+    /// Initial position: `earliest`, `latest`, an offset or an RFC 3339 time. Default: `latest`.
+    /// Ignored for an existing subscription; use seek to move it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
-    /// How long a consumer may hold a message before it is delivered again. Absent: 30.
+    /// Time that a consumer has to settle a message before it is redelivered, in seconds, from
+    /// 0.001 to 7 days. Default: 30.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ack_deadline_seconds: Option<f64>,
-    /// Deliveries after which a message goes to the dead-letter queue, or away if there is none.
-    /// Absent: 5 with a dead-letter queue, else without limit.
+    /// Number of failed deliveries, 1 to 1,000,000, after which a message is dead-lettered, or
+    /// discarded if there is no dead-letter queue. Default: 5 with a dead-letter queue, otherwise
+    /// unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_deliveries: Option<u32>,
-    /// How long a failed message waits for its next delivery.
+    /// Backoff between a failed delivery and the next one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
-    /// `queue/NAME`, an existing queue.
+    /// An existing queue to use as the dead-letter queue: `queue/NAME` or `NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<String>,
-    /// Only messages whose attributes meet every condition are delivered.
+    /// Up to 32 conditions, by attribute name. Only messages that meet all of them are delivered.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub filter: BTreeMap<String, Condition>,
-    /// Messages of one key are delivered in order, and to one consumer at a time: a pull gives as
-    /// many as there are, and more of the key come when these are settled. Other keys go on
-    /// meanwhile, unless some seventy keys of a partition are held that all have long lines, or
-    /// 100,000 messages that wait lie between others that are settled.
+    /// If true, messages with the same key are delivered in order, to one consumer at a time. A
+    /// pull may return several; the next ones become available when those are settled. Other keys
+    /// are not blocked, unless about 70 keys of a partition are in flight with long backlogs, or
+    /// 100,000 waiting messages are interleaved with settled ones. Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ordered_by_key: bool,
-    /// Messages are sent to a webhook. Absent: consumers pull them.
+    /// Webhook that receives the messages. If absent, consumers pull them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub push: Option<PushSpec>,
 }
 
-/// Backoff: `initial_ms`, doubled for each further failure, at most `max_ms`; of that, between a
-/// half and all is waited. Or, as listed, `delays_ms`.
+/// Retry backoff: either exponential (`initial_ms`, doubled after each failure up to `max_ms`, with
+/// jitter between 50% and 100%) or an explicit schedule (`delays_ms`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Retry {
-    /// After the first failure. 0 or absent: at once; a webhook after a second.
+    /// Delay after the first failure, in milliseconds. If 0 or absent, redelivery is immediate, or
+    /// after 1 second for a webhook.
     pub initial_ms: u64,
-    /// Never longer than this. 0 or absent: an hour.
+    /// Maximum delay in milliseconds, up to 24 hours. If 0 or absent, 1 hour.
     pub max_ms: u64,
-    /// Instead of the others: what is waited after the first, second, … failure, exactly. Up to
-    /// 16; after that many failures the last one again.
+    /// Exact delays after the first, second and later failures, in milliseconds: up to 16 entries,
+    /// the last of which applies to all further failures. Excludes `initial_ms` and `max_ms`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub delays_ms: Vec<u64>,
 }
 
-/// What an attribute must be: a plain string (equal) or `{"prefix": …}`.
+/// A condition on an attribute: a string for an exact match, or `{"prefix": "…"}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(untagged, expecting = r#"a condition is a string, or {"prefix": "…"}"#)]
+#[serde(untagged, expecting = r#"expected a string or {"prefix": "…"}"#)]
 pub enum Condition {
-    /// Exactly this.
+    /// The attribute equals this value.
     Equals(String),
-    /// Begins with this.
+    /// The attribute starts with a prefix.
     Prefix {
-        /// The beginning.
+        /// The required prefix.
         prefix: String,
     },
 }
 
-/// A subscription: its settings and where it is.
+/// A subscription with its settings and statistics.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct SubscriptionView {
-    /// Its topic.
+    /// Topic name.
     pub topic: String,
-    /// Its name.
+    /// Subscription name.
     pub name: String,
-    /// How it is configured, with defaults filled in.
+    /// Settings, with defaults filled in.
     pub config: SubscriptionSpec,
-    /// When it was created, RFC 3339 in UTC.
+    /// Creation time (RFC 3339, UTC).
     pub created_at: String,
-    /// There, if it pushes and does so no more, as after an answer 410: see `POST …/resume`.
+    /// Present if the webhook is paused, for example after a 410 response. Call `POST …/resume` to
+    /// continue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub push_paused: Option<PushPaused>,
-    /// There, if it pushes and no call has succeeded since one failed. Its messages wait, or become
-    /// dead letters, as its settings say.
+    /// Present if every webhook request since the last success has failed. Messages are retried or
+    /// dead-lettered according to the settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub push_failing: Option<PushFailing>,
-    /// Where it is.
+    /// Lag and counters.
     #[schema(inline)]
     pub stats: SubscriptionStats,
 }
 
-/// Where a subscription is, over all partitions.
+/// Lag and counters of a subscription, summed over all partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct SubscriptionStats {
-    /// Messages not settled yet, those in flight included. With a filter, messages that will not
-    /// match count until they are passed.
+    /// Messages that are not settled yet, including those in flight. Messages that do not match the
+    /// filter count until they are skipped.
     pub lag: u64,
-    /// Delivered and neither settled nor given back.
+    /// Messages that were delivered and are not settled yet.
     pub in_flight: u64,
-    /// Waiting for their next delivery after a failed one.
+    /// Messages that are waiting for their retry backoff to end.
     pub retrying: u64,
-    /// Failed too often, and not yet away: their dead-letter queue may be full.
+    /// Messages that exceeded `max_deliveries` and are waiting to be dead-lettered or discarded.
+    /// They remain here while the dead-letter queue is full.
     #[serde(default)]
     pub given_up: u64,
-    /// Seconds since the oldest unsettled message was published; absent when there is none.
+    /// Age of the oldest unsettled message, in seconds. Absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_unacked_seconds: Option<f64>,
-    /// Deliveries that were not the first of their message.
+    /// Total number of redeliveries.
     pub redelivered: u64,
-    /// Messages settled by an ack.
+    /// Total number of messages acknowledged.
     pub acked: u64,
-    /// Messages moved to the dead-letter queue.
+    /// Total number of messages moved to the dead-letter queue.
     pub dead_lettered: u64,
-    /// Messages given up after `max_deliveries` without a dead-letter queue.
+    /// Total number of messages discarded after `max_deliveries` because there was no dead-letter
+    /// queue.
     pub discarded: u64,
 }
 
-/// `POST …/seek`.
+/// Request to move a subscription to another position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(example = json!({"to": "earliest"}))]
 pub struct SeekRequest {
-    /// `earliest`, `latest`, an offset (the same in every partition), `partition:offset,…` or an
-    /// RFC 3339 time.
+    /// New position: `earliest`, `latest`, an offset (applied to every partition),
+    /// `partition:offset,…` or an RFC 3339 time.
     pub to: String,
 }
 
-/// What a seek answers.
+/// The result of a seek.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Sought {
-    /// The position in each partition, in order.
+    /// The new offset in each partition, ordered by partition number.
     pub positions: Vec<u64>,
 }
 
-/// `GET /v1/topics/{topic}/subscriptions`.
+/// All subscriptions of a topic.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct SubscriptionList {
-    /// By name.
+    /// The subscriptions, ordered by name.
     pub subscriptions: Vec<SubscriptionView>,
 }

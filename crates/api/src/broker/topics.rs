@@ -5,37 +5,42 @@ use utoipa::ToSchema;
 
 use super::GroupView;
 
-/// `PUT /v1/topics/{topic}`. Absent fields have their defaults; an empty body is `{}`.
+/// Topic settings. With `PUT`, omitted fields take their defaults. With `PATCH`, omitted fields
+/// keep their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"partitions": 3, "retention": {"seconds": 604800}}))]
 pub struct TopicSpec {
-    /// 1 to 64; absent: 1, or as many as there are. May grow, never shrink. Whoever reads gets the
-    /// messages of added partitions from the first one on. Keys, idempotency keys and producer ids
-    /// may belong to another partition from then on: a repeat of what was published before may be
-    /// stored twice, and a numbered producer begins a new epoch.
+    /// Number of partitions, 1 to 64. Default: 1 for a new topic, unchanged for an existing one.
+    /// The number can only grow, and consumers read added partitions from their start. Adding
+    /// partitions remaps keys, idempotency keys and producer ids: a retry of an earlier publish may
+    /// be stored twice, and an idempotent producer must start a new epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u32>,
-    /// Copies of every message. Absent: as many as the cluster allows, up to 3.
+    /// Target number of replicas per partition, 1 to 7. Default: `broker.default_replicas` for a
+    /// new topic, unchanged for an existing one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
-    /// When old messages go. Absent: never.
+    /// Retention limits. Default: messages are kept forever.
     #[serde(skip_serializing_if = "Retention::is_unlimited")]
     pub retention: Retention,
-    /// Of every key, the newest message stays for good, and older ones go a minute after it came.
-    /// Then every message needs a key, and one without a body deletes its key. Absent: no, or as
-    /// the topic is. Settled when a topic is created, as is then the number of its partitions.
+    /// If true, the topic keeps the latest message of each key and removes older ones 1 minute
+    /// after they are superseded. Every message then needs a key, and a message without a body
+    /// deletes its key. This setting, and the partition count of a compacted topic, are fixed at
+    /// creation. Default: false for a new topic, unchanged for an existing one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compact_by_key: Option<bool>,
 }
 
-/// When old messages go, read or not. A limit that is absent does not limit.
+/// Retention limits of a topic. They also remove messages that were not consumed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Retention {
-    /// Messages older than this go.
+    /// Maximum message age, in seconds, up to 10 years. Default: unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seconds: Option<u64>,
-    /// The oldest messages go while a partition holds more bytes than this.
+    /// Maximum size of each partition, in bytes. The oldest messages are removed first. Default:
+    /// unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
 }
@@ -47,56 +52,56 @@ impl Retention {
     }
 }
 
-/// A topic.
+/// A topic with its settings and statistics.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct TopicView {
-    /// Its name.
+    /// Topic name.
     pub name: String,
-    /// How many partitions.
+    /// Number of partitions.
     pub partitions: u32,
-    /// Copies of every message that there are to be; `placement` says which there are.
+    /// Target number of replicas per partition; `placement` lists the current ones.
     pub replicas: u32,
-    /// When old messages go.
+    /// Retention limits.
     pub retention: Retention,
-    /// Whether the newest message of every key stays for good, and older ones go.
+    /// True if the topic is compacted: it keeps the latest message of each key.
     #[serde(default)]
     pub compact_by_key: bool,
-    /// When it was created, RFC 3339 in UTC.
+    /// Creation time (RFC 3339, UTC).
     pub created_at: String,
-    /// The names of its subscriptions.
+    /// Names of the topic's subscriptions.
     pub subscriptions: Vec<String>,
-    /// Messages it holds, over all partitions.
+    /// Number of stored messages, summed over all partitions.
     pub messages: u64,
-    /// Their bytes, with attributes.
+    /// Total size in bytes, including attributes.
     pub bytes: u64,
-    /// Each partition, in order.
+    /// Statistics per partition, ordered by partition number.
     pub partition_stats: Vec<PartitionView>,
-    /// Seconds since the oldest message was published; absent when there is none. Not in lists.
+    /// Age of the oldest message, in seconds. Absent if the topic is empty, and omitted in lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_age_seconds: Option<f64>,
-    /// Where each partition lives, in order. Not in lists.
+    /// Leader and replicas per partition, ordered by partition number. Omitted in lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub placement: Vec<GroupView>,
 }
 
-/// One partition of a topic.
+/// Statistics of one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PartitionView {
-    /// Which, from 0.
+    /// Partition number, starting at 0.
     pub partition: u32,
-    /// Offset of the oldest message that is still there.
+    /// Offset of the oldest stored message.
     pub earliest: u64,
-    /// Offset the next message will get.
+    /// Offset that the next message will get.
     pub next: u64,
-    /// Messages it holds: fewer than lie between these two where it is compacted by key.
+    /// Number of stored messages. In a compacted topic, it can be less than `next - earliest`.
     pub messages: u64,
-    /// Their bytes, with attributes.
+    /// Total size in bytes, including attributes.
     pub bytes: u64,
 }
 
-/// `GET /v1/topics`.
+/// All topics.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct TopicList {
-    /// By name.
+    /// The topics, ordered by name.
     pub topics: Vec<TopicView>,
 }
