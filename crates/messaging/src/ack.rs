@@ -30,7 +30,7 @@ pub struct AckId {
 
 /// A text that is no ack id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not an ack id")]
+#[error("invalid ack id")]
 pub struct InvalidAckId;
 
 impl fmt::Display for AckId {

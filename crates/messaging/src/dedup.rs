@@ -28,7 +28,7 @@ impl<V: Clone> Window<V> {
     /// An empty one that holds up to `max` results.
     #[must_use]
     pub fn new(max: usize) -> Self {
-        assert!(0 < max, "a window holds something");
+        assert!(0 < max, "a deduplication window needs a capacity of at least 1");
         Self { max, results: OrdMap::new(), order: Vector::new(), sequence: 0 }
     }
 

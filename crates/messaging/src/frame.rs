@@ -22,7 +22,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Millis;
 
-/// The newest version of commands that this code writes and applies.
+/// The newest version of commands that this code writes and applies. The next one is 6: brokers
+/// announce 5 for a peer protocol feature that adds no command.
 pub const VERSION: u8 = 4;
 /// The oldest that is still read.
 pub const OLDEST: u8 = 3;
@@ -140,7 +141,7 @@ impl Records {
     pub fn push(&mut self, envelope: &Envelope, body: &[u8]) {
         let start = self.bytes.len();
         self.bytes = postcard::to_extend(envelope, std::mem::take(&mut self.bytes))
-            .expect("an envelope is plain data, a vector grows");
+            .expect("encoding an envelope into a Vec cannot fail");
         self.bytes.extend(envelope.dead_letter.as_ref().and_then(|note| note.priority));
         let envelope = to_u32(self.bytes.len() - start);
         self.bytes.extend_from_slice(body);
@@ -168,7 +169,7 @@ pub fn encode(stamp: Millis, command: &impl Command, records: &Records) -> Bytes
     bytes.push(command.since());
     bytes.extend_from_slice(&stamp.to_le_bytes());
     let mut bytes =
-        postcard::to_extend(command, bytes).expect("a command is plain data, a vector grows");
+        postcard::to_extend(command, bytes).expect("encoding a command into a Vec cannot fail");
     bytes.extend_from_slice(&records.bytes);
     Bytes::from(bytes)
 }
@@ -179,7 +180,7 @@ pub fn encode_with(stamp: Millis, command: &impl Command, body: &[u8]) -> Bytes 
     bytes.push(command.since());
     bytes.extend_from_slice(&stamp.to_le_bytes());
     let mut bytes =
-        postcard::to_extend(command, bytes).expect("a command is plain data, a vector grows");
+        postcard::to_extend(command, bytes).expect("encoding a command into a Vec cannot fail");
     bytes.extend_from_slice(body);
     Bytes::from(bytes)
 }
@@ -262,21 +263,21 @@ pub fn digest(payload: &[u8], mut at: usize, sizes: impl Iterator<Item = RecordS
 pub enum DecodeError {
     /// Written by a version that this one does not know.
     #[error(
-        "a command of version {version}, this program reads only {VERSION}; start it with the \
-         data directory of its own version, or with an empty one"
+        "unsupported log entry version {version}: this release reads up to version {VERSION}; run \
+         the release that wrote the data directory, or use an empty one"
     )]
     Version {
         /// As written.
         version: u8,
     },
     /// No bytes at all.
-    #[error("an empty command")]
+    #[error("the log entry is empty")]
     Empty,
     /// Fewer bytes than a stamp takes.
-    #[error("a command that ends within its head")]
+    #[error("the log entry header is truncated")]
     Short,
     /// Not what the version says.
-    #[error("a command that cannot be decoded")]
+    #[error("cannot decode the log entry")]
     Malformed {
         /// Why not.
         #[source]

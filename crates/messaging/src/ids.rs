@@ -15,7 +15,7 @@ pub struct Name(String);
 
 /// A name with a character, or of a length, that names may not have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{shown}` is not a name: use 1 to 80 of A-Z, a-z, 0-9, dot, underscore and dash")]
+#[error("invalid name `{shown}`: use 1 to 80 characters from A-Z, a-z, 0-9, `.`, `_` and `-`")]
 pub struct InvalidName {
     shown: String,
 }

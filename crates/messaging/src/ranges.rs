@@ -12,7 +12,7 @@ pub struct Ranges(BTreeMap<u64, u64>);
 impl Ranges {
     /// Adds all of `first..=last`. Returns how many were new.
     pub fn insert(&mut self, first: u64, last: u64) -> u64 {
-        debug_assert!(first <= last, "a range has at least one number");
+        debug_assert!(first <= last, "a range must not be empty");
         let (mut from, mut to) = (first, last);
         let mut known = 0;
         let touching: Vec<_> = self

@@ -10,14 +10,15 @@ const VERSION: u8 = 4;
 const WITH_MORE: u8 = VERSION + 1;
 
 pub(crate) fn encode(state: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(state, vec![VERSION]).expect("state is plain data, a vector grows")
+    postcard::to_extend(state, vec![VERSION]).expect("encoding state into a Vec cannot fail")
 }
 
 pub(crate) fn encode_with(state: &impl Serialize, more: Option<&impl Serialize>) -> Vec<u8> {
     let mut snapshot = encode(state);
     if let Some(more) = more {
         snapshot[0] = WITH_MORE;
-        snapshot = postcard::to_extend(more, snapshot).expect("as above");
+        snapshot =
+            postcard::to_extend(more, snapshot).expect("encoding state into a Vec cannot fail");
     }
     snapshot
 }
@@ -49,18 +50,18 @@ pub(crate) fn decode<S: DeserializeOwned>(snapshot: &[u8]) -> Result<S, Snapshot
 pub enum SnapshotError {
     /// Written by another version.
     #[error(
-        "a snapshot of version {version}, this program reads only {VERSION}; start it with the \
-         data directory of its own version, or with an empty one"
+        "unsupported snapshot version {version}: this release reads version {VERSION}; run the \
+         release that wrote the data directory, or use an empty one"
     )]
     Version {
         /// As written.
         version: u8,
     },
     /// No bytes at all.
-    #[error("an empty snapshot")]
+    #[error("the snapshot is empty")]
     Empty,
     /// Not what the version says.
-    #[error("a snapshot that cannot be decoded")]
+    #[error("cannot decode the snapshot")]
     Malformed {
         /// Why not.
         #[source]

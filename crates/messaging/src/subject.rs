@@ -19,16 +19,18 @@ pub struct Pattern {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidPattern {
     /// Too short or too long.
-    #[error("a pattern has 1 to {MAX_PATTERN_BYTES} bytes")]
+    #[error("a pattern must be 1 to {MAX_PATTERN_BYTES} bytes long")]
     Length,
     /// A wildcard with something beside it.
-    #[error("`*` and `>` are tokens of their own, between dots: orders.*.created, not orders.v*")]
+    #[error("`*` and `>` must be whole tokens between dots: write orders.*.created, not orders.v*")]
     Wildcard,
     /// Something behind the rest.
-    #[error("`>` is the last token: it stands for all that follows")]
+    #[error("`>` must be the last token of a pattern")]
     Rest,
     /// Neither a wildcard nor part of a name.
-    #[error("names of topics have only `a-z 0-9 A-Z . _ -`; {0:?} is in none")]
+    #[error(
+        "invalid character {0:?} in the pattern: topic names use A-Z, a-z, 0-9, `.`, `_` and `-`"
+    )]
     Character(char),
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use consensus::GroupId;
 use futures_util::future::try_join_all;
-use messaging::catalog::{CatalogCommand, CatalogRefused, Changed, Copies, NewPush, Secret};
-use messaging::config::{QueueConfig, Retention, Start, SubscriptionConfig};
+use messaging::catalog::{Catalog, CatalogCommand, CatalogRefused, Changed, Copies, Secret};
+use messaging::config::{QueueConfig, Start};
 use messaging::ids::{Name, SubscriptionId};
 use messaging::partition::PartitionCommand;
 use messaging::queue::QueueCommand;
@@ -19,6 +19,7 @@ use raft_node::Group;
 use serde::{Deserialize, Serialize};
 
 use crate::broker::Broker;
+use crate::cluster::{CatalogWrite, SettingsVersion};
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::{AdminError, LogError, MessageError};
 use crate::log;
@@ -31,40 +32,19 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const PUT_TRIES: u32 = 20;
 /// Between two of these.
 const PUT_PAUSE: Duration = Duration::from_millis(25);
+/// An update attempt fails only if another change of the same resource succeeds, so this is also the
+/// number of concurrent updates that are sure to succeed.
+const MAX_UPDATE_ATTEMPTS: u32 = 64;
 
 impl Broker {
-    /// Creates a topic or changes its settings. Whether it is compacted by key may be left open.
-    pub(crate) async fn put_topic(
-        &self,
-        name: Name,
-        partitions: Option<u32>,
-        (retention, compacted): (Retention, Option<bool>),
-        replicas: Option<u8>,
-    ) -> Result<Changed, AdminError> {
-        let copies = Copies { asked: replicas, default: self.limits().default_replicas };
-        let command = match compacted {
-            None => CatalogCommand::PutTopic { name, partitions, retention, copies },
-            Some(compacted) => {
-                CatalogCommand::PutTopicAs { name, partitions, retention, copies, compacted }
-            }
-        };
-        self.change(command).await
+    /// The replica count that a request asks for, with the configured default.
+    pub(crate) fn replica_request(&self, asked: Option<u8>) -> Copies {
+        Copies { asked, default: self.limits().default_replicas }
     }
 
     /// Deletes a topic with everything in it.
     pub(crate) async fn delete_topic(&self, name: Name) -> Result<Changed, AdminError> {
         self.change(CatalogCommand::DeleteTopic { name }).await
-    }
-
-    /// Creates a subscription or changes its settings.
-    pub(crate) async fn put_subscription(
-        &self,
-        (topic, name): (Name, Name),
-        (config, push): (SubscriptionConfig, Option<NewPush>),
-        start: Start,
-    ) -> Result<Changed, AdminError> {
-        let command = CatalogCommand::PutSubscription { topic, name, config, start, push };
-        self.change(command).await
     }
 
     /// Stops pushing, with a reason, or goes on: if it still pushes there.
@@ -102,7 +82,7 @@ impl Broker {
         mut config: QueueConfig,
         replicas: Option<u8>,
     ) -> Result<Changed, AdminError> {
-        let copies = Copies { asked: replicas, default: self.limits().default_replicas };
+        let copies = self.replica_request(replicas);
         let mut tries = 0;
         loop {
             let known = self.directory().queues.get(&name).map(|queue| queue.entry.clone());
@@ -136,7 +116,7 @@ impl Broker {
         config: QueueConfig,
         notes: String,
     ) -> Result<Changed, AdminError> {
-        let copies = Copies { asked: None, default: self.limits().default_replicas };
+        let copies = self.replica_request(None);
         self.change(CatalogCommand::PutQueueAs { name, seen, config, notes, copies }).await
     }
 
@@ -145,23 +125,41 @@ impl Broker {
         self.change(CatalogCommand::DeleteQueue { name }).await
     }
 
+    /// Applies a catalog command and waits until the affected groups have the new settings.
     pub(crate) async fn change(&self, command: CatalogCommand) -> Result<Changed, AdminError> {
-        let Ok(_place) = self.shared.admin_places.try_acquire() else {
+        self.commit(CatalogWrite { command, expected: None }).await
+    }
+
+    /// Atomically updates an existing topic, subscription or queue.
+    ///
+    /// `edit` builds a command from a linearizable read of the catalog and must fail if the resource
+    /// does not exist. The command is applied only if the resource is still unchanged; otherwise
+    /// `edit` runs again.
+    pub(crate) async fn update<E: From<AdminError>>(
+        &self,
+        mut edit: impl FnMut(&Catalog) -> Result<CatalogCommand, E>,
+    ) -> Result<Changed, E> {
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
+            let catalog = self.shared.catalog.query(|machine| machine.0.clone()).await;
+            let catalog = catalog.map_err(AdminError::from)?;
+            let command = edit(&catalog)?;
+            let expected = SettingsVersion::of(&catalog, &command);
+            match self.commit(CatalogWrite { command, expected }).await {
+                Err(AdminError::Stale | AdminError::Refused(CatalogRefused::QueueChanged(_))) => {}
+                outcome => return Ok(outcome?),
+            }
+        }
+        Err(AdminError::Stale.into())
+    }
+
+    async fn commit(&self, write: CatalogWrite) -> Result<Changed, AdminError> {
+        let Ok(_permit) = self.shared.admin_places.try_acquire() else {
             return Err(AdminError::Overloaded);
         };
-        let catalog = &self.shared.catalog;
-        let payload = self.payload(&command);
-        let proposed = match command {
-            CatalogCommand::DeleteTopic { .. } | CatalogCommand::DeleteQueue { .. } => {
-                catalog.propose_freeing(payload).await
-            }
-            _ => catalog.propose(payload).await,
-        };
-        let changed = proposed?.reply?;
-        let revision = catalog.local(|machine| machine.0.revision()).await?;
-        self.reach(revision).await?;
-        self.ready(&command, revision).await?;
-        Ok(changed)
+        let applied = Box::pin(self.write_catalog(&write)).await?;
+        self.reach(applied.revision).await?;
+        self.ready(&write.command, applied.revision).await?;
+        Ok(applied.changed)
     }
 
     /// Waits until this broker serves what the catalog held at this revision.
@@ -173,7 +171,8 @@ impl Broker {
             Ok(Err(_)) => Err(LogError::Stopped),
             Err(_) => {
                 let reason = self.shared.behind.borrow().clone();
-                let reason = reason.unwrap_or_else(|| "this broker lags behind".to_owned());
+                let reason = reason
+                    .unwrap_or_else(|| "this broker has not caught up with the catalog".to_owned());
                 Err(LogError::NotYet { reason })
             }
         }

@@ -10,7 +10,7 @@ use messaging::catalog::{self, Announced};
 use messaging::frame::{self, Records};
 use raft_node::{Group, Groups, MemberInfo};
 use telemetry::trace::TraceContext;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{RwLock, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -49,6 +49,8 @@ pub(crate) struct Shared {
     pub(crate) recent: Recent,
     /// Changes of the catalog that may wait.
     pub(crate) admin_places: Semaphore,
+    /// Orders topic and subscription changes while this broker leads the catalog.
+    pub(crate) catalog_lock: RwLock<()>,
     /// Why the directory is behind the catalog, if it is: tried again until it is not.
     pub(crate) behind: watch::Sender<Option<String>>,
     /// Copies here that belong to nothing in the catalog.
@@ -89,6 +91,7 @@ impl Broker {
             hub: Hub::default(),
             recent: Recent::default(),
             admin_places: Semaphore::new(MAX_ADMIN_WAITING),
+            catalog_lock: RwLock::new(()),
             behind: watch::Sender::new(None),
             orphans: AtomicUsize::new(0),
             limits: context.config.broker.clone(),
@@ -119,6 +122,14 @@ impl Broker {
     /// Who this is among the brokers.
     pub(crate) fn node(&self) -> NodeId {
         self.shared.groups.node()
+    }
+
+    /// The name of a broker, or its id if the catalog does not list it yet.
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
+        if node == self.node() {
+            return self.shared.name.to_string();
+        }
+        self.shared.peers.name(node).map_or_else(|| node.to_string(), |name| name.to_string())
     }
 
     /// The limits of messages and consumers.

@@ -4,8 +4,8 @@ mod cluster;
 
 use chassis::auth::Rule;
 use chassis::config::Auth;
-use chassis::{Base, ServiceConfig};
-use messaging::catalog::MAX_REPLICAS;
+use chassis::{Base, ServiceConfig, StartError};
+use messaging::catalog::{MAX_BROKER_TEXT, MAX_REPLICAS};
 use serde::{Deserialize, Serialize};
 
 pub use cluster::Cluster;
@@ -182,11 +182,11 @@ impl ServiceConfig for Config {
             ));
         }
         if sqs.account.len() != 12 || !sqs.account.bytes().all(|c| c.is_ascii_digit()) {
-            return Err("broker.sqs.account must be twelve digits, in quotes".to_owned());
+            return Err("broker.sqs.account must be a quoted string of 12 digits".to_owned());
         }
         let fits = |c: u8| c.is_ascii_alphanumeric() || c == b'-';
         if !(1..=32).contains(&sqs.region.len()) || !sqs.region.bytes().all(fits) {
-            return Err("broker.sqs.region must be 1 to 32 of a-z, 0-9 and dash".to_owned());
+            return Err("broker.sqs.region must be 1 to 32 letters, digits or hyphens".to_owned());
         }
         if !(1..=MAX_REPLICAS).contains(&default_replicas) {
             return Err(format!("broker.default_replicas must be 1 to {MAX_REPLICAS}"));
@@ -194,7 +194,18 @@ impl ServiceConfig for Config {
         if !(1..=300).contains(&webhooks.timeout_seconds) {
             return Err("broker.webhooks.timeout_seconds must be 1 to 300".to_owned());
         }
+        // The catalog rejects a broker that announces longer values.
+        let name = self.cluster.members.name_or(&self.base.node);
+        for (key, value) in [("node (or cluster.name)", name), ("zone", &self.base.zone)] {
+            if value.len() > MAX_BROKER_TEXT {
+                return Err(format!("{key} must be at most {MAX_BROKER_TEXT} bytes long"));
+            }
+        }
         self.cluster.validate(&self.base.node)
+    }
+
+    fn check_files(&self) -> Result<(), StartError> {
+        crate::push::Pushing::new(self).map(drop)
     }
 }
 

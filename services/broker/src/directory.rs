@@ -116,7 +116,6 @@ pub(crate) struct QueueHandle {
 /// Streams, those that live in one group.
 #[derive(Debug)]
 pub(crate) struct StreamsHandle {
-    pub(crate) number: u32,
     pub(crate) entry: Arc<StreamsEntry>,
     pub(crate) port: Arc<Port<StreamsMachine>>,
     /// Live readers that may wait at a time.
@@ -220,6 +219,15 @@ impl Home {
             Self::Partition(partition) => partition.port.id,
             Self::Queue(queue) => queue.port.id,
             Self::Streams(streams) => streams.port.id,
+        }
+    }
+
+    /// The name of the partition, queue or stream group, for errors and logs.
+    pub(crate) fn title(&self) -> String {
+        match self {
+            Self::Partition(partition) => partition.port.title(),
+            Self::Queue(queue) => queue.port.title(),
+            Self::Streams(streams) => streams.port.title(),
         }
     }
 

@@ -1,7 +1,6 @@
 //! Where a publish or a send would go, without it going anywhere.
 
 use api::broker::{WouldDeliver, WouldPublish, WouldSend};
-use consensus::NodeId;
 use messaging::frame::Envelope;
 use messaging::ids::Name;
 use messaging::queue::Refused;
@@ -71,13 +70,6 @@ impl Broker {
 
     fn holders_of<M>(&self, port: &Port<M>) -> Vec<String> {
         port.placement().nodes().map(|node| self.name_of(node)).collect()
-    }
-
-    fn name_of(&self, node: NodeId) -> String {
-        if node == self.node() {
-            return self.shared.name.to_string();
-        }
-        self.shared.peers.name(node).map_or_else(|| node.to_string(), |name| name.to_string())
     }
 }
 

@@ -1,5 +1,9 @@
 //! Facts that several operations fail with.
 
+use std::fmt;
+
+use api::problem::Code;
+use chassis::problem::Problem;
 use consensus::NodeId;
 use messaging::catalog::CatalogRefused;
 use messaging::dispatch::NotLeading;
@@ -7,14 +11,18 @@ use messaging::ids::Name;
 use raft_node::{MemberError, ProposeError, QueryError, ReadError};
 use serde::{Deserialize, Serialize};
 
+use crate::route::Port;
+
 /// A command did not go through the log of a group, or may not have. Brokers tell each other.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum LogError {
     /// Nothing was done: too many commands wait.
-    #[error("too many requests are waiting for this node's disk; slow down and repeat")]
+    #[error(
+        "too many requests are waiting for the broker's disk; reduce the request rate and retry"
+    )]
     Overloaded,
     /// Nothing was done: too long.
-    #[error("the request makes an entry of {len} bytes, the limit is {max}; split it")]
+    #[error("the request needs a log entry of {len} bytes, but the limit is {max}; split it")]
     TooLarge {
         /// Its length.
         len: usize,
@@ -22,43 +30,46 @@ pub(crate) enum LogError {
         max: usize,
     },
     /// Nothing was done.
-    #[error("the disk is full; delete topics or acknowledge queued messages")]
+    #[error("the disk is full; delete topics or acknowledge queued messages to free space")]
     DiskFull,
     /// Nothing was done: nobody here may decide.
-    #[error("nobody leads this partition or queue right now; repeat shortly")]
+    #[error("no leader is available; retry shortly")]
     NoLeader {
         /// Who may, as far as the one that was asked knows.
         hint: Option<NodeId>,
     },
     /// Nothing was done: whoever was asked has no copy.
-    #[error("this partition or queue is being moved; repeat shortly")]
+    #[error("the replicas are being reassigned; retry shortly")]
     NotHere,
     /// Nothing was done: none of those that have a copy was reached.
-    #[error("no broker that has this partition or queue can be reached ({reason}); repeat shortly")]
+    #[error("no replica is reachable ({reason}); retry shortly")]
     OutOfReach {
         /// Why not the last one.
         reason: String,
     },
     /// Nothing was done: stopping, or its log is damaged.
-    #[error("this partition or queue is not served here right now; repeat shortly")]
+    #[error("the replica on this broker is stopped; retry shortly")]
     Stopped,
     /// Its log was found damaged when the broker started.
-    #[error("this partition or queue is not served: {reason}")]
+    #[error("the replica is unusable: {reason}")]
     Damaged {
         /// File and offset.
         reason: String,
     },
     /// It could not start yet.
-    #[error("this partition or queue is not served yet: {reason}; it is tried again every second")]
+    #[error("not available yet: {reason}; the broker retries every second")]
     NotYet {
         /// What is in the way.
         reason: String,
     },
     /// It may have been done.
-    #[error("the outcome is unknown; repeat the request with the same Idempotency-Key")]
+    #[error(
+        "the outcome is unknown: the request may have been applied; retry it, with the same \
+         Idempotency-Key if it had one"
+    )]
     Indeterminate,
     /// A message that must be in the log cannot be read.
-    #[error("a stored message cannot be read")]
+    #[error("cannot read a stored message")]
     Unreadable {
         /// File and offset.
         #[source]
@@ -66,12 +77,12 @@ pub(crate) enum LogError {
         source: Option<ReadError>,
     },
     /// A command of this very version was not understood.
-    #[error("a command was not understood by its own version")]
+    #[error("the state machine returned an unexpected reply")]
     Misunderstood,
     /// Nothing was done: a broker could not apply it.
     #[error(
-        "broker {member} runs a release that does not know this yet; upgrade it, then repeat (GET \
-         /v1/cluster tells which it is)"
+        "broker {member} runs an older release that does not support this request; find it with \
+         GET /v1/cluster, upgrade it and retry"
     )]
     Outdated {
         /// Who understands least.
@@ -130,8 +141,8 @@ impl From<ReadError> for LogError {
 pub(crate) enum NotFound {
     /// Perhaps it exists.
     #[error(
-        "this broker has just started and does not have all of the catalog yet; repeat shortly, or \
-         ask another broker"
+        "this broker has just started and has not caught up with the catalog yet; retry shortly or \
+         use another broker"
     )]
     Unsure,
     /// No such topic.
@@ -139,8 +150,8 @@ pub(crate) enum NotFound {
     Topic(Name),
     /// No such subscription.
     #[error(
-        "topic `{topic}` has no subscription `{name}`; \
-         create it with PUT /v1/topics/{topic}/subscriptions/{name}"
+        "subscription `{name}` of topic `{topic}` does not exist; create it with PUT \
+         /v1/topics/{topic}/subscriptions/{name}"
     )]
     Subscription {
         /// Its topic, which exists.
@@ -152,7 +163,7 @@ pub(crate) enum NotFound {
     #[error("queue `{0}` does not exist; create it with PUT /v1/queues/{0}")]
     Queue(Name),
     /// No such partition.
-    #[error("topic `{topic}` has partitions 0 to {last}, not {partition}")]
+    #[error("topic `{topic}` has no partition {partition}; its partitions are 0 to {last}")]
     Partition {
         /// The topic.
         topic: Name,
@@ -169,15 +180,52 @@ pub(crate) enum AdminError {
     /// The catalog refused.
     #[error(transparent)]
     Refused(#[from] CatalogRefused),
-    /// The log did not take it.
+    /// The catalog's log did not accept the command.
+    #[error("catalog: {0}")]
+    Log(LogError),
+    /// A partition or queue failed while it received its new settings.
     #[error(transparent)]
-    Log(#[from] LogError),
+    Group(#[from] MessageError),
+    /// A rejection that is already converted for the client.
+    #[error("{}", .0.detail)]
+    Rejected(Rejection),
+    /// The resource changed after it was read.
+    #[error("the settings were modified concurrently, and nothing was changed; retry the request")]
+    Stale,
+    /// A member of the cluster does not support the request.
+    #[error(
+        "broker `{broker}` runs an older release that does not support this request; upgrade it \
+         and retry"
+    )]
+    Outdated {
+        /// The member's name.
+        broker: String,
+    },
     /// The brokers stay as they are.
     #[error(transparent)]
     Member(#[from] MemberError),
     /// Too many changes at once.
-    #[error("too many changes of topics and queues are waiting; repeat shortly")]
+    #[error("too many topic and queue changes are pending; retry shortly")]
     Overloaded,
+}
+
+/// A problem code with its detail, in a form that brokers can send to each other.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Rejection {
+    pub(crate) code: Code,
+    pub(crate) detail: String,
+}
+
+impl From<&Problem> for Rejection {
+    fn from(problem: &Problem) -> Self {
+        Self { code: problem.code(), detail: problem.details().detail.clone() }
+    }
+}
+
+impl From<LogError> for AdminError {
+    fn from(error: LogError) -> Self {
+        Self::Log(error)
+    }
 }
 
 impl From<ProposeError> for AdminError {
@@ -198,13 +246,12 @@ pub(crate) enum MessageError {
     /// A name that stands for nothing.
     #[error(transparent)]
     NotFound(#[from] NotFound),
-    /// The log did not take it, or cannot give it back.
-    #[error(transparent)]
-    Log(#[from] LogError),
+    /// A group's log did not accept a command or cannot return a message. The name is not sent to
+    /// peers: the broker that routed the request adds it.
+    #[error("{1}{0}")]
+    Log(LogError, #[serde(skip)] GroupName),
     /// A send does not fit.
-    #[error(
-        "queue `{queue}` takes no more: {refused}; receive and acknowledge, or raise its capacity"
-    )]
+    #[error("queue `{queue}` is full: {refused}; consume messages or raise its capacity")]
     QueueFull {
         /// The queue.
         queue: Name,
@@ -224,13 +271,14 @@ pub(crate) enum MessageError {
     },
     /// A producer's batch for several partitions.
     #[error(
-        "a producer's sequence counts in one partition, and these messages go to several; give all messages of a request the same x-key, or none"
+        "an idempotent producer must write to one partition per request, but these messages map to \
+         several; give them all the same key, or no key"
     )]
     SeveralPartitions,
     /// A position beyond the end of its partition.
     #[error(
-        "there is no offset {offset} yet in partition {partition}, whose next message gets offset \
-         {next}; if the topic was deleted and made anew, begin with `earliest`"
+        "offset {offset} is beyond the end of partition {partition}, whose next offset is {next}; \
+         if the topic was re-created, read from `earliest`"
     )]
     Future {
         /// As asked.
@@ -241,13 +289,15 @@ pub(crate) enum MessageError {
         partition: u32,
     },
     /// A pattern that stands for too many topics.
-    #[error("more than {max} topics match; use a narrower pattern, and several streams")]
+    #[error(
+        "the pattern matches more than {max} topics; use several streams with narrower patterns"
+    )]
     TooManyTopics {
         /// The limit.
         max: usize,
     },
     /// No task was begun: one runs.
-    #[error("messages of queue `{queue}` are being moved by task {id}; wait for it or cancel it")]
+    #[error("redrive task {id} is already running on queue `{queue}`; wait for it or cancel it")]
     MoveRuns {
         /// The queue that the messages leave.
         queue: Name,
@@ -255,7 +305,7 @@ pub(crate) enum MessageError {
         id: u64,
     },
     /// No such task.
-    #[error("queue `{queue}` has no task {id}, or not any more")]
+    #[error("queue `{queue}` has no redrive task {id}; only the last 10 tasks are kept")]
     NoMove {
         /// The queue that messages would leave.
         queue: Name,
@@ -266,24 +316,26 @@ pub(crate) enum MessageError {
     #[error(transparent)]
     Stream(#[from] messaging::stream::StreamRefused),
     /// A position that this server has not given.
-    #[error("this offset is none of this stream's; read from one that was given, or from `-1`")]
+    #[error(
+        "the offset does not belong to this stream; use an offset that the stream returned, or `-1`"
+    )]
     NoSuchPosition,
     /// Too many requests wait for messages.
-    #[error("{max} requests are waiting for messages here already; repeat shortly")]
+    #[error("the limit of {max} waiting requests (broker.max_waiters) is reached; retry shortly")]
     TooManyWaiting {
         /// The limit.
         max: usize,
     },
     /// A message that nothing could take the place of.
     #[error(
-        "topic `{0}` is compacted by key, so every message needs a key: send it as x-key, or as \
-         `key` in a line of a batch"
+        "topic `{0}` is compacted, so every message needs a key; set the x-key header, or `key` in \
+         each line of a batch"
     )]
     NoKey(Name),
     /// A compacted partition takes no more keys.
     #[error(
-        "partition {partition} has {max} keys, which is the most; delete some with messages that \
-         have a key and no body, or use a topic with more partitions"
+        "partition {partition} has reached the limit of {max} keys; delete keys by publishing \
+         tombstones (a key without a body), or use a topic with more partitions"
     )]
     TooManyKeys {
         /// Where.
@@ -293,7 +345,7 @@ pub(crate) enum MessageError {
     },
     /// A send that will never fit.
     #[error(
-        "queue `{queue}` {}; send less at once, or raise its capacity",
+        "queue `{queue}` {}; send a smaller batch or raise its capacity",
         more_than_it_holds(refused)
     )]
     TooMuch {
@@ -304,20 +356,36 @@ pub(crate) enum MessageError {
     },
     /// A repeat that is none.
     #[error(
-        "this Idempotency-Key came with other messages in the last minutes; give new messages a new \
-         one, and repeat a request as it was"
+        "this Idempotency-Key was recently used with different messages; use a new key for new \
+         messages, and retry a request without changes"
     )]
     OtherMessages,
+}
+
+/// The partition or queue in which an error occurred. It displays as the prefix of a message.
+#[derive(Debug, Default)]
+pub(crate) struct GroupName(Option<Box<str>>);
+
+impl fmt::Display for GroupName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.as_ref().map_or(Ok(()), |name| write!(f, "{name}: "))
+    }
+}
+
+impl From<LogError> for MessageError {
+    fn from(error: LogError) -> Self {
+        Self::Log(error, GroupName::default())
+    }
 }
 
 fn more_than_it_holds(refused: &messaging::queue::Refused) -> String {
     use messaging::queue::Refused;
     match refused {
         Refused::TooMany { len, max } => {
-            format!("holds at most {max} messages, and these are {len}")
+            format!("holds at most {max} messages, but the request has {len}")
         }
         Refused::TooBig { bytes, max } => {
-            format!("holds at most {max} bytes, and this takes {bytes} with its attributes")
+            format!("holds at most {max} bytes, but the request has {bytes}, including attributes")
         }
         other => other.to_string(),
     }
@@ -325,41 +393,41 @@ fn more_than_it_holds(refused: &messaging::queue::Refused) -> String {
 
 impl From<ProposeError> for MessageError {
     fn from(error: ProposeError) -> Self {
-        Self::Log(error.into())
+        LogError::from(error).into()
     }
 }
 
 impl From<QueryError> for MessageError {
     fn from(error: QueryError) -> Self {
-        Self::Log(error.into())
+        LogError::from(error).into()
     }
 }
 
 impl From<ReadError> for MessageError {
     fn from(error: ReadError) -> Self {
-        Self::Log(error.into())
+        LogError::from(error).into()
     }
 }
 
 impl From<NotLeading> for MessageError {
     fn from(error: NotLeading) -> Self {
-        Self::Log(error.into())
+        LogError::from(error).into()
     }
 }
 
 impl MessageError {
     /// As [`LogError::may_pass`].
     pub(crate) fn may_pass(&self) -> bool {
-        matches!(self, Self::Log(error) if error.may_pass())
+        matches!(self, Self::Log(error, _) if error.may_pass())
     }
-}
 
-impl From<MessageError> for AdminError {
-    fn from(error: MessageError) -> Self {
-        match error {
-            MessageError::Log(error) => Self::Log(error),
-            // What was just made has been deleted, or is not what it was.
-            _ => Self::Log(LogError::NotHere),
+    /// Names the group in a log error that does not name one yet.
+    pub(crate) fn in_group<M>(self, port: &Port<M>) -> Self {
+        match self {
+            Self::Log(error, GroupName(None)) => {
+                Self::Log(error, GroupName(Some(port.title().into())))
+            }
+            other => other,
         }
     }
 }

@@ -66,7 +66,7 @@ impl Event {
 
     /// In structured mode.
     pub(crate) fn document(&self, content_type: &str, body: &[u8]) -> Bytes {
-        let text = |text: &str| to_raw_value(text).expect("a string is JSON");
+        let text = |text: &str| to_raw_value(text).expect("encoding a string as JSON cannot fail");
         let mut document: BTreeMap<&str, Box<RawValue>> = BTreeMap::new();
         for (name, value) in &self.0 {
             document.insert(name, text(value));
@@ -83,7 +83,7 @@ impl Event {
             Some(data) => document.insert("data", data),
             None => document.insert("data_base64", text(&BASE64.encode(body))),
         };
-        serde_json::to_vec(&document).expect("a map of JSON is JSON").into()
+        serde_json::to_vec(&document).expect("encoding a map of JSON values cannot fail").into()
     }
 }
 
@@ -108,9 +108,9 @@ pub(crate) fn encode(value: &str) -> String {
     let mut encoded = String::with_capacity(value.len());
     for byte in value.bytes() {
         match byte {
-            b'"' | b'%' => write!(encoded, "%{byte:02X}").expect("a string takes everything"),
+            b'"' | b'%' => write!(encoded, "%{byte:02X}").expect("writing to a String cannot fail"),
             b'!'..=b'~' => encoded.push(char::from(byte)),
-            _ => write!(encoded, "%{byte:02X}").expect("a string takes everything"),
+            _ => write!(encoded, "%{byte:02X}").expect("writing to a String cannot fail"),
         }
     }
     encoded

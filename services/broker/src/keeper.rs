@@ -30,10 +30,6 @@ impl Keep for QueueHandle {
     type Entry = QueueEntry;
     type Attended = ();
 
-    fn title(&self) -> String {
-        self.name.to_string()
-    }
-
     fn entry(&self, directory: &Directory) -> Option<Arc<QueueEntry>> {
         let now = directory.queue_in(self.port.id)?;
         Some(now.entry.clone())
@@ -53,10 +49,6 @@ impl Keep for QueueHandle {
 impl Keep for PartitionHandle {
     type Entry = Topic;
     type Attended = Pushers;
-
-    fn title(&self) -> String {
-        format!("{}, partition {}", self.topic, self.number)
-    }
 
     fn entry(&self, directory: &Directory) -> Option<Arc<Topic>> {
         Some(self.topic_in(directory)?.entry.clone())

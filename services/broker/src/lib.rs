@@ -65,6 +65,7 @@ mod route;
 
 mod handlers;
 
+use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
 use chassis::{Context, Service, StartError};
@@ -77,6 +78,12 @@ use crate::cluster::{Member, Mover, Planner, Reconcile};
 use crate::push::Pushing;
 use crate::route::Late;
 
+/// Runs `quartet-broker`. It is in the library so that the start future is compiled only once.
+#[must_use]
+pub fn run() -> ExitCode {
+    chassis::run(start)
+}
+
 /// Opens the log, serves what the catalog says, and hands over the router.
 pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     open(context).await.map(|(_, service)| service)
@@ -85,8 +92,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
 async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError> {
     // First of all, since calls are refused from the start.
     handlers::faces(&context.faces);
-    let pushing = Pushing::new(&context.config)
-        .map_err(|error| StartError::with_source("broker.webhooks.ca_file is of no use", error))?;
+    let pushing = Pushing::new(&context.config)?;
     let late = Late::default();
     let member = Member::open(&context, &late).await?;
     let groups = &member.groups;
@@ -99,7 +105,7 @@ async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError>
         match reconcile.follow().await {
             Ok(()) => broker.directory().whole.set(),
             Err(error) => {
-                tracing::error!(%error, "the catalog is not served completely");
+                tracing::error!(%error, "cannot apply the catalog");
                 member.catch_up(&broker);
             }
         }
@@ -126,8 +132,8 @@ async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError>
             tokio::select! {
                 failure = failed => failure.to_string(),
                 failure = ended => {
-                    format!("{failure}; start this broker again: what is damaged here is then \
-                             rebuilt from the other brokers, if there are any")
+                    format!("the catalog failed: {failure}; restart this broker to rebuild its \
+                        corrupt data from the other brokers, if there are any")
                 }
                 Ok(removed) = removed => removed.to_string(),
             }
@@ -160,8 +166,8 @@ fn notice(context: &Context<Config>, broker: &Broker) {
     context.health.notice("copies", move || match of.shared.orphans.load(Ordering::Relaxed) {
         0 => Ok(()),
         count => Err(format!(
-            "{count} in this broker's log belong to nothing in the catalog; they take space, and go \
-             with the data directory: drain and remove this broker, and add it again"
+            "{count} replicas in this broker's log belong to no topic or queue; to reclaim their \
+             space, drain and remove the broker, then add it again with an empty data directory"
         )),
     });
 }

@@ -45,26 +45,33 @@ impl Metrics {
         let counters = |name, help| registry.counters(name, help, DESTINATION);
         Self {
             sent: counters("messaging_client_sent_messages", "Messages stored in a topic or queue"),
-            consumed: counters("messaging_client_consumed_messages", "Messages delivered"),
-            settled: counters("messaging_quartet_settled_messages", "Messages acknowledged"),
+            consumed: counters(
+                "messaging_client_consumed_messages",
+                "Messages delivered to consumers",
+            ),
+            settled: counters(
+                "messaging_quartet_settled_messages",
+                "Messages acknowledged by consumers",
+            ),
             dead_lettered: counters(
                 "messaging_quartet_dead_lettered_messages",
                 "Messages moved to a dead-letter queue",
             ),
             duration: registry.histograms(
                 "messaging_client_operation_duration_seconds",
-                "Time to publish, receive or settle, waiting for messages left out",
+                "Duration of publish, receive and ack operations, excluding long-poll waits",
                 OPERATION,
                 SECONDS,
             ),
             pushed: registry.counters(
                 "messaging_quartet_push_calls",
-                "Calls of webhooks: delivered, failed, away or stopped",
+                "Webhook requests by outcome: delivered, failed, away (endpoint unavailable) or \
+                 stopped",
                 PUSH,
             ),
             push_duration: registry.histograms(
                 "messaging_quartet_push_duration_seconds",
-                "Time until a webhook has answered",
+                "Duration of webhook requests",
                 DESTINATION,
                 SECONDS,
             ),

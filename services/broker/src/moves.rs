@@ -149,7 +149,7 @@ async fn step(at: &At<QueueHandle>, batch: MoveBatch) -> Result<Outcome, Message
     // What is not known yet is not gone: right after a start the task would fail for good.
     directory.check_whole()?;
     let MoveBatch { task, to, messages, held, through } = batch;
-    let held_by = (!held.is_empty()).then(|| "a consumer held it".to_owned());
+    let held_by = (!held.is_empty()).then(|| "the message was in flight".to_owned());
     let (moved, left, failed) = (Vec::new(), 0, false);
     let mut step = MoveStep { task, moved, left, reason: held_by, through, failed };
     let mut outcome = Outcome::Moved;

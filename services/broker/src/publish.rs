@@ -182,7 +182,7 @@ pub(crate) fn pick(key: &str, partitions: u32) -> u32 {
 /// What stands for a key in a compacted partition. It never changes.
 fn stand_in(key: &str) -> Key {
     let digest = Sha256::digest(key);
-    Key(*digest.first_chunk().expect("a digest has 32 bytes"))
+    Key(*digest.first_chunk().expect("a SHA-256 digest has 32 bytes"))
 }
 
 /// What one partition gets.

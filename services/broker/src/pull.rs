@@ -68,7 +68,7 @@ impl Broker {
         };
         let wait = self.wait_for(&subscription.line, source, ask.patience);
         let waited: Result<Vec<Delivered>, _> = wait.in_span(&span).await;
-        if matches!(waited, Err(MessageError::Log(_))) {
+        if matches!(waited, Err(MessageError::Log(..))) {
             // Deleted while this waited: say that rather than `repeat shortly`.
             self.directory().topic(&topic.name)?;
         }
@@ -309,7 +309,7 @@ impl PartitionSource<'_> {
         }
         let mut offsets: Vec<_> = pulled.taken.iter().map(|taken| taken.id).collect();
         offsets.sort_unstable();
-        let last = *offsets.last().expect("something was taken");
+        let last = *offsets.last().expect("at least one message was leased");
         let group = &self.at.group;
         let messages = log::published(group, &places, |offset| match offset {
             offset if last < offset => Want::Stop,

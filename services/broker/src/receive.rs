@@ -53,7 +53,7 @@ impl Broker {
         let Ask { max, ack_timeout_ms, patience } = ask;
         let receive = |wait_ms| self.run(&queue, Receive { max, ack_timeout_ms, wait_ms });
         let received = self.patiently(&queue.port.gone, patience, receive).in_span(&span).await;
-        if matches!(received, Err(MessageError::Log(_))) {
+        if matches!(received, Err(MessageError::Log(..))) {
             // Deleted while this waited: say that rather than `repeat shortly`.
             self.directory().queue(&queue.name)?;
         }

@@ -46,7 +46,7 @@ pub(crate) struct Peeked {
 
 /// Why a message is left that is to go where it came from.
 pub(crate) const NOWHERE: &str =
-    "its queue no longer exists, or it came from no queue; say where `to`";
+    "the source queue no longer exists, or the message did not come from a queue; set `to`";
 
 pub(crate) type Reserved = (MessageId, u32, Stored);
 

@@ -193,7 +193,7 @@ impl Broker {
 
     /// The queue of answers, made if need be.
     async fn reply_queue(&self) -> Result<Name, AdminError> {
-        let name: Name = REPLY_QUEUE.parse().expect("it is a name");
+        let name: Name = REPLY_QUEUE.parse().expect("REPLY_QUEUE is a valid name");
         if self.directory().queue(&name).is_err() {
             let ttl_ms = Some(REPLY_SECONDS * 1_000);
             let config = QueueConfig { ttl_ms, ..QueueConfig::default() };
@@ -237,7 +237,9 @@ impl Op for Answer {
             let payload = at.broker.payload(&QueueCommand::Settle { why, items });
             match propose_leading(&at.group, at.term()?, (payload, true)).await {
                 Ok(QueueReply::Settled(_)) => (),
-                outcome => tracing::debug!(?outcome, "an answer stays until it expires"),
+                outcome => {
+                    tracing::debug!(?outcome, "cannot delete a reply; it remains until it expires")
+                }
             }
         }
         Ok(found)

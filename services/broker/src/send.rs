@@ -95,7 +95,7 @@ fn outgoing(mut job: NewJob, creator: &Creator, records: &mut Records) -> Outgoi
     let (envelope, body) = job.message.envelope(creator);
     records.push(&envelope, &body);
     Outgoing {
-        size: *records.sizes.last().expect("one has just been pushed"),
+        size: *records.sizes.last().expect("a record was just pushed"),
         priority: job.priority,
         delay_ms: job.delay_ms,
         ttl_ms: job.ttl_ms,
@@ -174,7 +174,7 @@ fn command<'a>(broker: &Broker, moved: impl Iterator<Item = &'a Moved>) -> (usiz
     let (mut records, mut messages) = (Records::default(), Vec::new());
     for Moved { record, outgoing } in moved {
         records.push(&record.envelope, &record.body);
-        let size = *records.sizes.last().expect("one has just been pushed");
+        let size = *records.sizes.last().expect("a record was just pushed");
         messages.push(Outgoing { size, ..outgoing.clone() });
         if MAX_BYTES <= records.len() {
             break;

@@ -63,9 +63,11 @@ impl Time {
         match (before == 0, ahead_ms == 0) {
             (true, false) => tracing::warn!(
                 ahead_ms,
-                "this machine's clock is wrong, as most brokers say; their time counts here too"
+                "local clock differs from the majority of brokers; using their time"
             ),
-            (false, true) => tracing::info!("this machine's clock is right again"),
+            (false, true) => {
+                tracing::info!("local clock agrees with the majority of brokers again")
+            }
             _ => (),
         }
     }

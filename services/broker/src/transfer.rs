@@ -36,19 +36,19 @@ pub(crate) struct Handed {
 /// Why a group is led by whom it was led before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum Stays {
-    #[error("it has no copy; GET /v1/cluster/groups shows who has")]
+    #[error("the target broker hosts no replica; GET /v1/cluster/groups lists the replicas")]
     NoCopy,
-    #[error("its copy does not vote yet; repeat when the group does not move any more")]
+    #[error("the target replica is not a voter yet; retry after the replica reassignment")]
     NotVoter,
-    #[error("it does not answer the leader")]
+    #[error("the target broker does not respond to the leader")]
     Silent,
-    #[error("its copy lags by {entries} entries; repeat when it has caught up")]
+    #[error("the target replica lags by {entries} entries; retry when it has caught up")]
     Behind { entries: u64 },
-    #[error("its copy does not have all messages yet; repeat when it has caught up")]
+    #[error("the target replica does not have all messages yet; retry when it has caught up")]
     Incomplete,
-    #[error("it did not take over in time; look who leads, and repeat")]
+    #[error("the target broker did not become leader in time; check the current leader and retry")]
     NotTaken,
-    #[error("nobody else has a copy that could lead")]
+    #[error("no other replica is eligible to lead")]
     Nobody,
 }
 
@@ -82,14 +82,15 @@ impl Broker {
         homes.retain(|home| home.is_on(from));
         let handing = homes.into_iter().map(|home| {
             let broker = self.clone();
-            async move { (home.id(), broker.hand_over(&home, Some(from), to).await) }
+            async move { (broker.hand_over(&home, Some(from), to).await, home) }
         });
         let mut handing = stream::iter(handing).buffer_unordered(HANDING);
         let mut all = Handovers::default();
-        while let Some((group, handed)) = handing.next().await {
+        while let Some((handed, home)) = handing.next().await {
+            let group = home.id();
             match handed {
                 Ok(Ok(handed)) => all.moved += u64::from(handed.is_new),
-                Ok(Err(stays)) => all.stayed.push((group, stays.to_string())),
+                Ok(Err(stays)) => all.stayed.push((group, format!("{}: {stays}", home.title()))),
                 Err(error) => all.stayed.push((group, error.to_string())),
             }
         }
@@ -181,7 +182,11 @@ impl<H: HandsOver> Op for HandOver<H> {
         match at.broker.shared.peers.call(&at.broker, to, (at.group.id(), &whole)).await {
             Ok(true) => {}
             Ok(false) => return Ok(Err(Stays::Incomplete)),
-            Err(_) => return Ok(Err(Stays::Silent)),
+            Err(error) => {
+                let title = at.handle.port().title();
+                tracing::warn!(title, %error, "cannot reach the target of a leadership transfer");
+                return Ok(Err(Stays::Silent));
+            }
         }
         if at.group.transfer(to).await.map_err(|_| LogError::Stopped)?.is_err() {
             return Ok(Err(Stays::Silent));

@@ -110,7 +110,8 @@ impl Broker {
             return Err(MessageError::TooManyWaiting { max: line.max });
         };
         let look = async {
-            let _turn = line.turn.acquire().await.expect("lines are never closed");
+            let _turn =
+                line.turn.acquire().await.expect("the wait queue semaphore is never closed");
             loop {
                 let looked = source.take().await?;
                 if !looked.messages.is_empty() {

@@ -61,7 +61,7 @@ impl Payload {
     /// When the value cannot be written as JSON.
     pub fn json(value: &impl Serialize) -> Result<Self, Error> {
         let data = serde_json::to_vec(value).map_err(|error| {
-            Error::invalid("the message cannot be written as JSON").because(error)
+            Error::invalid("cannot serialize the message as JSON").because(error)
         })?;
         Ok(Self::bytes(data).content_type("application/json"))
     }
@@ -94,11 +94,16 @@ impl Payload {
     }
 }
 
+/// Sets a JSON merge patch as the request body.
+fn merge_patch(call: Call, patch: &serde_json::Value) -> Call {
+    call.body("application/merge-patch+json", patch.to_string())
+}
+
 /// A batch as NDJSON.
 fn batch(call: Call, lines: &[impl Serialize], idempotency_key: Option<&str>) -> Call {
     let mut body = Vec::with_capacity(lines.len() * 128);
     for line in lines {
-        serde_json::to_writer(&mut body, line).expect("batch lines are plain data");
+        serde_json::to_writer(&mut body, line).expect("batch lines are always serializable");
         body.push(b'\n');
     }
     let call = call.body(headers::NDJSON, body);

@@ -7,7 +7,7 @@ use api::broker::{
 use api::headers;
 use http::Method;
 
-use super::{Broker, Payload, batch};
+use super::{Broker, Payload, batch, merge_patch};
 use crate::Error;
 use crate::http::{Call, Path, Query};
 
@@ -41,6 +41,20 @@ impl Broker {
     pub async fn put_queue(&self, queue: &str, spec: &QueueSpec) -> Result<QueueView, Error> {
         let path = Path::fill(QUEUE, &[queue])?;
         self.http.call(Method::PUT, path).json(spec).send().await?.json()
+    }
+
+    /// Changes some settings of a queue with a JSON merge patch (RFC 7396).
+    ///
+    /// # Errors
+    ///
+    /// `queue-not-found`, or as for every call.
+    pub async fn patch_queue(
+        &self,
+        queue: &str,
+        patch: &serde_json::Value,
+    ) -> Result<QueueView, Error> {
+        let path = Path::fill(QUEUE, &[queue])?;
+        merge_patch(self.http.call(Method::PATCH, path), patch).send().await?.json()
     }
 
     /// A queue: its settings, depths and counters.

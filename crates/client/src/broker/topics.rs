@@ -8,7 +8,7 @@ use api::broker::{
 use api::headers;
 use http::Method;
 
-use super::{Broker, Payload, batch, waiting};
+use super::{Broker, Payload, batch, merge_patch, waiting};
 use crate::Error;
 use crate::http::{Event, Events, Path, Query};
 
@@ -55,6 +55,20 @@ impl Broker {
     pub async fn put_topic(&self, topic: &str, spec: &TopicSpec) -> Result<TopicView, Error> {
         let path = Path::fill(TOPIC, &[topic])?;
         self.http.call(Method::PUT, path).json(spec).send().await?.json()
+    }
+
+    /// Changes some settings of a topic with a JSON merge patch (RFC 7396).
+    ///
+    /// # Errors
+    ///
+    /// `topic-not-found`, or as for every call.
+    pub async fn patch_topic(
+        &self,
+        topic: &str,
+        patch: &serde_json::Value,
+    ) -> Result<TopicView, Error> {
+        let path = Path::fill(TOPIC, &[topic])?;
+        merge_patch(self.http.call(Method::PATCH, path), patch).send().await?.json()
     }
 
     /// # Errors
@@ -157,6 +171,21 @@ impl Broker {
         self.http.call(Method::PUT, path).json(spec).send().await?.json()
     }
 
+    /// Changes some settings of a subscription with a JSON merge patch (RFC 7396).
+    ///
+    /// # Errors
+    ///
+    /// `subscription-not-found`, or as for every call.
+    pub async fn patch_subscription(
+        &self,
+        topic: &str,
+        name: &str,
+        patch: &serde_json::Value,
+    ) -> Result<SubscriptionView, Error> {
+        let path = Path::fill(SUBSCRIPTION, &[topic, name])?;
+        merge_patch(self.http.call(Method::PATCH, path), patch).send().await?.json()
+    }
+
     /// A subscription: its settings, lag and counters.
     ///
     /// # Errors
@@ -208,7 +237,8 @@ impl MessageStream {
     pub async fn next(&mut self) -> Result<Message, Error> {
         let Event { data, .. } = self.0.next().await?;
         serde_json::from_str(&data).map_err(|error| {
-            Error::bad_answer("an event of the stream is no message").because(error)
+            Error::bad_answer("the SSE stream sent an event that is not a valid message")
+                .because(error)
         })
     }
 

@@ -12,6 +12,7 @@
 //! **Invariant:** a group has one move at a time, and `generation` tells moves apart.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use consensus::NodeId;
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,17 @@ pub enum Kind {
         /// Which of the groups of streams.
         number: u32,
     },
+}
+
+/// The name by which users know the group, for errors and logs.
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Partition { topic, number } => write!(f, "partition {number} of topic `{topic}`"),
+            Self::Queue { name } => write!(f, "queue `{name}`"),
+            Self::Streams { number } => write!(f, "stream group {number}"),
+        }
+    }
 }
 
 /// One copy.

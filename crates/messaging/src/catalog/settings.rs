@@ -35,7 +35,7 @@ impl Topic {
     /// How many partitions it has.
     #[must_use]
     pub fn partition_count(&self) -> u32 {
-        u32::try_from(self.partitions.len()).expect("at most 64")
+        u32::try_from(self.partitions.len()).expect("a topic has at most 64 partitions")
     }
 }
 

@@ -203,7 +203,7 @@ impl Dispatcher {
 
     /// A delivery that came to nothing.
     pub(super) fn fail(&mut self, id: u64, delay: Option<u64>, policy: &Policy) {
-        let work = self.work.get_mut(&id).expect("what fails was held");
+        let work = self.work.get_mut(&id).expect("a failed message was in flight");
         work.failed = work.failed.saturating_add(1);
         let failed = work.failed;
         if policy.is_exhausted(failed) {
@@ -215,7 +215,7 @@ impl Dispatcher {
     }
 
     pub(super) fn put_back(&mut self, id: u64, wait: u64) {
-        let work = self.work.get_mut(&id).expect("what is put back was held");
+        let work = self.work.get_mut(&id).expect("a released message was in flight");
         if work.spec.is_expired(self.now) {
             self.enter(id, State::Doomed(Reason::Expired));
         } else {

@@ -85,7 +85,7 @@ pub struct Progress {
 
 /// Only a leader hands out messages and judges who holds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this node does not lead here")]
+#[error("this broker is not the leader")]
 pub struct NotLeading;
 
 /// Why a message is given up.
@@ -388,7 +388,7 @@ impl Dispatcher {
     }
 
     fn progress(&self, id: u64, epoch: Epoch) -> Progress {
-        let work = self.look(id).expect("what is reported is known");
+        let work = self.look(id).expect("a reported message is tracked");
         let Work { attempts, failed, first_ms, .. } = work;
         let reason = self.reasons.get(&id).cloned();
         let group = work.spec.group;
@@ -448,7 +448,7 @@ impl Dispatcher {
 
     /// The only place where a state changes.
     fn enter(&mut self, id: u64, state: State) {
-        let work = self.look(id).expect("states are entered by messages that are known");
+        let work = self.look(id).expect("a message that changes state is tracked");
         self.leave(id, &work);
         let work = Work { state, ..work };
         match state {

@@ -85,6 +85,7 @@ impl Ready {
             State::Waiting { .. } => &mut depth.delayed,
             State::Doomed(_) => &mut depth.doomed,
         };
-        *counter = counter.checked_add_signed(change).expect("a message leaves where it was");
+        *counter =
+            counter.checked_add_signed(change).expect("a depth counter never becomes negative");
     }
 }

@@ -90,7 +90,7 @@ impl Dispatcher {
     /// Hands out one message that is ready.
     pub(crate) fn hand_out(&mut self, id: u64, until: Millis, epoch: Epoch) -> Taken {
         self.enter(id, State::Held { until, epoch, since: self.now });
-        let work = self.work.get_mut(&id).expect("it has just entered a state");
+        let work = self.work.get_mut(&id).expect("the message was just leased");
         work.attempts = work.attempts.saturating_add(1);
         work.told = false;
         if work.first_ms == 0 {

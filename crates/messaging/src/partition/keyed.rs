@@ -193,7 +193,7 @@ impl Keyed {
             self.note(self.messages.next, &kept);
             self.messages.there.insert(self.messages.next, kept);
             self.messages.next += 1;
-            at += usize::try_from(size.total()).expect("as above");
+            at += usize::try_from(size.total()).expect("a record fits into an entry");
         }
         Published { first, count: records.len() as u64 }
     }

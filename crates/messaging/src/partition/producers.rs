@@ -39,7 +39,8 @@ pub struct Producer {
 pub enum Fenced {
     /// A newer instance has published.
     #[error(
-        "a newer instance of this producer publishes under epoch {known}; if this is the newest, go on with epoch {} and sequence 0",
+        "the producer is fenced by a newer instance with epoch {known}; to take over, continue \
+         with epoch {} and sequence 0",
         known + 1
     )]
     Stale {
@@ -48,15 +49,19 @@ pub enum Fenced {
     },
     /// Something is missing in between, or an epoch does not begin at 0.
     #[error(
-        "sequence {expected} is expected; {}",
-        if *expected == 0 { "this partition does not know the epoch, so begin a new one" } else { "send it first" }
+        "expected producer sequence {expected}; {}",
+        if *expected == 0 {
+            "this partition does not know the epoch, so start a new epoch"
+        } else {
+            "send the missing request first"
+        }
     )]
     Gap {
         /// The next one that is taken.
         expected: u64,
     },
     /// Too many have published within [`PRODUCER_WINDOW_MS`].
-    #[error("{MAX_PRODUCERS} producers have published here within an hour; use fewer producer ids")]
+    #[error("the limit of {MAX_PRODUCERS} producers per hour is reached; use fewer producer ids")]
     TooMany,
 }
 

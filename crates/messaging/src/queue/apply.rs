@@ -35,7 +35,7 @@ pub struct SendReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refused {
     /// More messages than the queue may hold.
-    #[error("the queue holds {len} of at most {max} messages")]
+    #[error("it holds {len} of at most {max} messages")]
     TooMany {
         /// How many it holds.
         len: u64,
@@ -43,7 +43,7 @@ pub enum Refused {
         max: u64,
     },
     /// More bytes than the queue may hold.
-    #[error("the queue holds {bytes} of at most {max} bytes")]
+    #[error("it holds {bytes} of at most {max} bytes")]
     TooBig {
         /// How many it holds.
         bytes: u64,
@@ -51,7 +51,7 @@ pub enum Refused {
         max: u64,
     },
     /// A priority that the queue does not have.
-    #[error("priority {priority} is above the queue's maximum of {max}")]
+    #[error("priority {priority} exceeds the queue's max_priority of {max}")]
     Priority {
         /// As sent.
         priority: u8,
@@ -59,7 +59,7 @@ pub enum Refused {
         max: u8,
     },
     /// It does not know yet what it may hold: its leader is about to tell it.
-    #[error("the queue is being made")]
+    #[error("the queue is still being created")]
     Unconfigured,
 }
 

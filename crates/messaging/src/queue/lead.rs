@@ -57,7 +57,8 @@ impl Queue {
         let taken = self.dispatcher.take(max.min(allowed), PerGroup::Many, until, epoch);
         let capped = allowed < max && taken.len() == allowed;
         let receipts = taken.into_iter().map(|taken| {
-            let slot = self.state.table.get(taken.id).expect("what is dispatched is in the table");
+            let slot =
+                self.state.table.get(taken.id).expect("a dispatched message is in the table");
             let first_ms = self.dispatcher.first_ms(taken.id);
             Receipt { taken, stored: slot.stored(), first_ms }
         });

@@ -92,7 +92,7 @@ impl Queue {
         })?;
         while self.fits(len, bytes).is_err() {
             let oldest = self.ages.as_ref().and_then(|ages| ages.oldest(lowest));
-            let oldest = oldest.expect("there is room when all of these are gone");
+            let oldest = oldest.expect("dropping these messages frees enough capacity");
             self.remove(MessageId(oldest));
             self.state.counters.dropped += 1;
         }

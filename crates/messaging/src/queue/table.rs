@@ -40,7 +40,7 @@ pub(super) struct Slot {
     priority: u8,
 }
 
-const _: () = assert!(size_of::<Slot>() == 40, "a message is to be cheap");
+const _: () = assert!(size_of::<Slot>() == 40, "a slot must stay at 40 bytes per message");
 
 /// What few messages have.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,7 +150,10 @@ impl Table {
             self.last = key;
         }
         let chunk = Arc::make_mut(self.chunks.entry(key).or_default());
-        debug_assert!(chunk.last().is_none_or(|last| last.low < low(id)), "ids grow");
+        debug_assert!(
+            chunk.last().is_none_or(|last| last.low < low(id)),
+            "message ids must increase"
+        );
         chunk.push(Slot::new(id, stored));
         self.len += 1;
     }

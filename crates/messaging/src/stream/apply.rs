@@ -57,10 +57,13 @@ pub enum StreamDone {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum StreamRefused {
     /// There is none, or not any more.
-    #[error("there is no stream here; create it with PUT")]
+    #[error("no stream exists at this path; create it with PUT")]
     NoStream,
     /// Something else is there.
-    #[error("a stream is here whose {what} is another; delete it first, or choose another path")]
+    #[error(
+        "a stream with a different {what} already exists at this path; delete it or use another \
+         path"
+    )]
     Differs {
         /// What of it.
         what: String,
@@ -72,30 +75,31 @@ pub enum StreamRefused {
         tail: Position,
     },
     /// What is appended is of the stream's type.
-    #[error("the stream's content type is {stream}; append in that")]
+    #[error("Content-Type must match the stream's content type, {stream}")]
     ContentType {
         /// As it was created.
         stream: String,
     },
     /// `Stream-Seq` did not grow.
-    #[error("Stream-Seq must be greater, byte by byte, than the last one, {last}")]
+    #[error("Stream-Seq must be lexicographically greater than the previous value, {last}")]
     Seq {
         /// The last one.
         last: String,
     },
     /// A newer instance of the producer has appended.
     #[error(
-        "a newer instance of this producer appends under epoch {known}; if this is the newest, go on with the next epoch and sequence 0"
+        "the producer is fenced by a newer instance with epoch {known}; to take over, continue \
+         with the next epoch and sequence 0"
     )]
     Stale {
         /// Its epoch.
         known: u64,
     },
     /// A new epoch that does not begin at 0.
-    #[error("a new epoch begins with Producer-Seq 0")]
+    #[error("a new producer epoch must start with Producer-Seq 0")]
     Epoch,
     /// Something is missing in between.
-    #[error("Producer-Seq {expected} is expected, not {received}; send what is missing first")]
+    #[error("expected Producer-Seq {expected}, got {received}; send the missing requests first")]
     Gap {
         /// The next one that is taken.
         expected: u64,
@@ -103,16 +107,19 @@ pub enum StreamRefused {
         received: u64,
     },
     /// Too many of them.
-    #[error("at most {MAX_PRODUCERS} producers append to one stream; use fewer producer ids")]
+    #[error("the limit of {MAX_PRODUCERS} producers per stream is reached; use fewer producer ids")]
     Producers,
     /// Too many of them.
-    #[error("there is no room for another stream; delete some first")]
+    #[error("the limit on the number of streams is reached; delete some streams first")]
     Streams,
     /// Too much to keep in memory.
-    #[error("the streams have too many appends; append more at a time, or delete some")]
+    #[error(
+        "the limit on the number of stored appends is reached; append in larger batches or delete \
+         some streams"
+    )]
     Pieces,
     /// The entry is not a command of this version.
-    #[error("the command was not understood")]
+    #[error("cannot decode the stream command")]
     NotUnderstood,
 }
 
@@ -272,7 +279,7 @@ fn exists(stream: &Stream, config: &StreamConfig, closed: bool) -> StreamReply {
     } else if stream.config.lifetime != config.lifetime {
         "lifetime"
     } else if stream.is_closed() != closed {
-        "end (it is closed, or is not)"
+        "closed state"
     } else {
         let content_type = stream.config.content_type.clone();
         return Ok(StreamDone::Exists { content_type, tail: stream.tail });

@@ -18,16 +18,16 @@ pub struct StreamPath(Arc<str>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidPath {
     /// Nothing, or too much.
-    #[error("a stream's path has 1 to {} bytes", StreamPath::MAX_BYTES)]
+    #[error("a stream path must be 1 to {} bytes long", StreamPath::MAX_BYTES)]
     Length,
     /// HTTP clients resolve dot segments away, and proxies merge slashes.
-    #[error("a stream's path has no empty segment, and none that is `.` or `..`")]
+    #[error("a stream path must not contain an empty, `.` or `..` segment")]
     Segment,
     /// Nobody could write it.
-    #[error("a stream's path has no control characters")]
+    #[error("a stream path must not contain control characters")]
     Control,
     /// See [`RESERVED`].
-    #[error("paths below `{RESERVED}` are kept for subscriptions; choose another first segment")]
+    #[error("paths under `{RESERVED}` are reserved for subscriptions; use another first segment")]
     Reserved,
 }
 

@@ -16,7 +16,7 @@ pub struct Position {
 
 /// A text that is no position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an offset is one that this server has given, `-1` or `now`")]
+#[error("offset must be `-1`, `now` or an offset that this server returned")]
 pub struct InvalidPosition;
 
 /// Digits of each half.

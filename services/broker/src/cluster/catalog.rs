@@ -24,7 +24,7 @@ pub(super) async fn start(
     (entrance, founders): (&Entrance, Beginning),
     (context, check): (&Context<Config>, &Check),
 ) -> Result<Group<CatalogMachine>, StartError> {
-    check.fail("the catalog is being read");
+    check.fail("loading the catalog");
     loop {
         wait_for_room(groups, (context, check)).await;
         let waits = |what: &str| check.fail(format!("waiting for {what}"));
@@ -61,7 +61,9 @@ pub(super) async fn lead_alone(
                 return Ok(());
             }
             Err(raft_node::QueryError::Stopped) => {
-                return Err(StartError::new("the catalog cannot be led: the log says why"));
+                return Err(StartError::new(
+                    "the catalog stopped during startup; the log has the cause",
+                ));
             }
             Err(_) => wait_for_room(groups, (context, check)).await,
         }
@@ -71,8 +73,8 @@ pub(super) async fn lead_alone(
 /// Without room nothing can be led.
 async fn wait_for_room(groups: &Groups, (context, check): (&Context<Config>, &Check)) {
     while groups.wal().room_for(START_BYTES, true).is_err() && !context.stop.is_cancelled() {
-        tracing::warn!("the disk is full: the catalog cannot be opened yet");
-        check.fail("the disk is full; free space: it is tried again every second");
+        tracing::warn!("cannot open the catalog: the disk is full");
+        check.fail("the disk is full; free some space, the broker retries every second");
         tokio::time::sleep(RETRY).await;
     }
 }
@@ -89,9 +91,9 @@ async fn check_version(group: &Group<CatalogMachine>) -> Result<(), WrongVersion
 
 #[derive(Debug, thiserror::Error)]
 enum WrongVersion {
-    #[error("the catalog cannot be read")]
+    #[error("cannot read the catalog")]
     Read(#[source] LogError),
-    #[error("the catalog's log is of another version")]
+    #[error("the catalog was written by an incompatible release")]
     Foreign(#[source] frame::DecodeError),
 }
 

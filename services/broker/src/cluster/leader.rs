@@ -17,7 +17,9 @@ pub(crate) fn watch(broker: Broker, health: &Health) {
         let watching = async {
             loop {
                 is_lost(&broker, leadership.clone()).await;
-                check.fail("nobody leads the catalog: most brokers cannot be reached from here");
+                check.fail(
+                    "the catalog has no leader: this broker cannot reach a majority of the brokers",
+                );
                 if leadership.wait_for(|now| now.leader.is_some()).await.is_err() {
                     return;
                 }

@@ -11,7 +11,7 @@ use raft_node::{Adopt, Commands, Entrance, EntranceError, Group, Groups, Host, R
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::catalog;
+use super::{catalog, sequencer};
 use crate::broker::Broker;
 use crate::config::Config;
 use crate::route::Late;
@@ -43,7 +43,7 @@ impl Member {
     /// Calls of other brokers are answered once `late` has its broker.
     pub(crate) async fn open(context: &Context<Config>, late: &Late) -> Result<Self, StartError> {
         let config = &context.config;
-        let check = context.health.check("catalog", "the log is being opened");
+        let check = context.health.check("catalog", "opening the write-ahead log");
         let waits = |what: &str| {
             tracing::info!(what, "waiting");
             check.fail(format!("waiting for {what}"));
@@ -84,7 +84,9 @@ impl Member {
     pub(crate) fn catch_up(&self, broker: &Broker) {
         let (broker, check) = (broker.clone(), self.check.clone());
         let tasks = broker.shared.tasks.clone();
-        check.fail("it does not have all of the catalog yet, or the catalog has no leader");
+        check.fail(
+            "this broker has not caught up with the catalog yet, or the catalog has no leader",
+        );
         tasks.spawn(async move {
             let seen = async {
                 loop {
@@ -137,7 +139,7 @@ fn settings(context: &Context<Config>, time: Time) -> raft_node::Config {
     let mut settings = raft_node::Config::new(config.base.data_dir.clone());
     settings.join(&config.cluster.members);
     settings.max_learners = MAX_BROKERS;
-    settings.commands = Commands { newest: frame::VERSION.into(), needed: frame::needed };
+    settings.commands = Commands { newest: sequencer::VERSION, needed: frame::needed };
     settings.copy_bytes_per_second = config.cluster.move_mib_per_second << 20;
     settings.trust = Arc::clone(&context.peer_trust);
     settings.adopt = Adopt::new(move |command| frame::restamp(command, time.now_ms()));

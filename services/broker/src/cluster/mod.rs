@@ -18,6 +18,7 @@ mod mover;
 mod orphans;
 mod planner;
 mod reconcile;
+mod sequencer;
 
 pub(crate) use leader::watch as watch_leader;
 pub(crate) use member::Member;
@@ -25,3 +26,4 @@ pub(crate) use mover::Mover;
 pub(crate) use orphans::count as count_orphans;
 pub(crate) use planner::Planner;
 pub(crate) use reconcile::Reconcile;
+pub(crate) use sequencer::{CatalogWrite, SettingsVersion};

@@ -102,7 +102,7 @@ impl Mover {
             None => Ok(()),
         };
         if let Err(error) = advanced {
-            tracing::debug!(group = group.0, %error, "a group's members change later");
+            tracing::debug!(group = group.0, %error, "replica reassignment postponed");
         }
     }
 
@@ -134,7 +134,7 @@ impl Mover {
                 if let Some(node) = promote
                     && !self.is_whole(handle, node).await
                 {
-                    tracing::debug!(group = id.0, "the new copy does not have all messages yet");
+                    tracing::debug!(group = id.0, "new replica is still catching up");
                     return Ok(());
                 }
                 let promote = promote.map(|node| Change::Promote { node });
@@ -142,7 +142,7 @@ impl Mover {
             }
             Step::Transfer(to) => {
                 if let Ok(Err(refused)) = group.transfer(to).await {
-                    tracing::debug!(group = id.0, ?refused, "another does not lead yet");
+                    tracing::debug!(group = id.0, ?refused, "leadership transfer postponed");
                 }
                 return Ok(());
             }
@@ -164,8 +164,14 @@ impl Mover {
         // From here on others belong to it.
         port.is_joined();
         match group.change(led.term, changes).await.map_err(|_| LogError::Stopped)? {
-            Ok(_) => tracing::info!(group = id.0, title = handle.title(), "its members change"),
-            Err(refused) => tracing::debug!(group = id.0, ?refused, "its members stay"),
+            Ok(_) => tracing::info!(
+                group = id.0,
+                title = handle.port().title(),
+                "replica membership changed"
+            ),
+            Err(refused) => {
+                tracing::debug!(group = id.0, ?refused, "replica membership change rejected")
+            }
         }
         Ok(())
     }

@@ -55,7 +55,7 @@ impl Planner {
             let here = *leadership.borrow_and_update();
             if here.is_here {
                 if let Err(error) = self.look(here.term).await {
-                    tracing::debug!(%error, "planning is put off");
+                    tracing::debug!(%error, "placement planning postponed");
                 }
             } else {
                 self.leading = None;
@@ -91,7 +91,7 @@ impl Planner {
         let payload = self.broker.payload(command);
         let proposed = self.broker.shared.catalog.propose_leading(term, payload, true).await?;
         if let Err(refused) = proposed.reply {
-            tracing::debug!(%refused, "a plan has been overtaken");
+            tracing::debug!(%refused, "placement plan is outdated");
         }
         Ok(())
     }
@@ -160,8 +160,11 @@ impl Planner {
         if let Some(node) = members.learners.iter().find(has_all) {
             let members = self.broker.shared.groups.members(CATALOG);
             match members.ask(&MemberRequest::Promote { node: *node }).await {
-                Ok(_) => tracing::info!(broker = node.0, "votes on the catalog from now on"),
-                Err(error) => tracing::debug!(%error, "a broker does not vote yet"),
+                Ok(_) => tracing::info!(
+                    broker = self.broker.name_of(*node),
+                    "promoted a broker to catalog voter"
+                ),
+                Err(error) => tracing::debug!(%error, "promotion to catalog voter postponed"),
             }
         }
     }

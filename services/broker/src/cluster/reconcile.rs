@@ -55,7 +55,7 @@ impl Reconcile {
             applied.borrow_and_update();
             let result = self.follow().await;
             if let Err(error) = &result {
-                tracing::debug!(%error, "the catalog is not served completely");
+                tracing::debug!(%error, "cannot apply the catalog yet");
             }
             let retry = tokio::time::sleep(RETRY);
             let is_behind = result.is_err() || !self.again.is_empty();
@@ -71,9 +71,11 @@ impl Reconcile {
     pub(crate) async fn follow(&mut self) -> Result<(), AdminError> {
         let followed = self.serve().await;
         let behind = match &followed {
-            Err(error) => Some(format!("the catalog is not served completely yet: {error}")),
+            Err(error) => Some(format!("cannot apply the catalog yet: {error}")),
             Ok(()) if self.again.is_empty() => None,
-            Ok(()) => Some("some partitions or queues are still to start or to go".to_owned()),
+            Ok(()) => Some(
+                "some partition or queue replicas are still starting or being removed".to_owned(),
+            ),
         };
         self.broker.shared.behind.send_if_modified(|known| {
             let changed = *known != behind;
@@ -181,7 +183,7 @@ impl Reconcile {
                 let (topic, returned) = (name.clone(), Arc::default());
                 Some(Arc::new(PartitionHandle { port, topic, number, returned }))
             });
-            let partition = partition.expect("the catalog places every partition it names");
+            let partition = partition.expect("every partition in the catalog has a placement");
             directory.groups.insert(*id, Home::Partition(partition.clone()));
             partitions.push(partition);
         }
@@ -242,7 +244,7 @@ impl Reconcile {
             Some(before) => (before.port.clone(), before.returned.clone(), before.line.clone()),
             None => {
                 let placement = catalog.groups().get(&entry.group).cloned();
-                let placement = placement.expect("the catalog places every queue it names");
+                let placement = placement.expect("every queue in the catalog has a placement");
                 let port = Arc::new(Port::new(entry.group, self.broker.node(), placement));
                 (port, Arc::default(), Arc::new(Line::new(shared.limits.max_waiters)))
             }
@@ -261,12 +263,12 @@ impl Reconcile {
             return;
         }
         let (me, max) = (self.broker.node(), self.broker.shared.limits.max_waiters);
-        let handles = (0..).zip(&entry.groups).map(|(number, group)| {
+        let handles = entry.groups.iter().map(|group| {
             let placement = catalog.groups().get(group).cloned();
-            let placement = placement.expect("the catalog places every group it names");
+            let placement = placement.expect("every stream group in the catalog has a placement");
             let port = Arc::new(Port::new(*group, me, placement));
             let places = Arc::new(Semaphore::new(max));
-            let handle = Arc::new(StreamsHandle { number, entry: entry.clone(), port, places });
+            let handle = Arc::new(StreamsHandle { entry: entry.clone(), port, places });
             directory.groups.insert(*group, Home::Streams(handle.clone()));
             handle
         });
@@ -313,7 +315,7 @@ impl Reconcile {
                         if is_stray {
                             self.stray.insert(id);
                         }
-                        tracing::warn!(group = id.0, %error, "a log is not removed yet");
+                        tracing::warn!(group = id.0, %error, "cannot remove a replica yet");
                         self.again.insert(id);
                     }
                 }
@@ -358,7 +360,7 @@ impl Reconcile {
             Ok(_) => Ok(()),
             Err(error) => {
                 self.again.extend(groups);
-                tracing::debug!(%error, "the catalog is not told yet what is gone here");
+                tracing::debug!(%error, "cannot report removed replicas to the catalog; will retry");
                 Ok(())
             }
         }
@@ -445,7 +447,7 @@ async fn begin<M: Hosted>(
         Duty::Found => {
             let of = placement.founders.clone();
             let first = of.iter().find(|node| **node == placement.preferred).or(of.first());
-            let first = *first.expect("a group has founders");
+            let first = *first.expect("a group has at least one initial member");
             Beginning::Founders { of, first }
         }
         Duty::Join => Beginning::Member,
@@ -457,11 +459,12 @@ async fn begin<M: Hosted>(
     started.map_err(|error| match error {
         // Also what a log with too much to do answers.
         StartError::DiskFull | StartError::Overloaded | StartError::Stopped => {
-            tracing::warn!(group = id.0, %error, "a partition or queue is not served yet");
+            let title = &placement.kind;
+tracing::warn!(group = id.0, %title, %error, "cannot start a replica yet");
             Unserved::NotYet(error.to_string())
         }
         error => {
-            tracing::error!(group = id.0, %error, "a partition or queue is not served");
+            tracing::error!(group = id.0, title = %placement.kind, %error, "cannot start a replica");
             Unserved::Damaged(chain(&error))
         }
     })

@@ -21,6 +21,7 @@ use serde::Deserialize;
 use super::places::{group_view, name_of};
 use crate::broker::Broker;
 use crate::directory::Home;
+use crate::error::AdminError;
 use crate::transfer::Handovers;
 
 pub(super) fn router() -> Router<Broker> {
@@ -34,8 +35,9 @@ pub(super) fn router() -> Router<Broker> {
         .route(TRANSFER, post(transfer))
 }
 
-/// The brokers, and what each carries.
-#[utoipa::path(get, path = "/v1/cluster", tag = "cluster", responses((status = 200, body = Cluster)))]
+/// Get the cluster state
+#[utoipa::path(get, path = "/v1/cluster", tag = "cluster",
+    responses((status = 200, body = Cluster, description = "The brokers and their load.")))]
 async fn show(State(broker): State<Broker>) -> Result<Json<Cluster>, Problem> {
     let (catalog, members) = broker.cluster().await?;
     Ok(Json(described(&broker, &catalog, &members)))
@@ -47,10 +49,16 @@ struct GroupParams {
     node: Option<String>,
 }
 
-/// Where partitions and queues live.
+/// List replica placements
+///
+/// Returns the leader and replicas of every partition, queue and stream group.
 #[utoipa::path(get, path = "/v1/cluster/groups", tag = "cluster",
-    params(("node" = Option<String>, Query, description = "only those with a copy there: id or name")),
-    responses((status = 200, body = Groups), (status = 404, description = "member-not-found")))]
+    params(
+        ("node" = Option<String>, Query,
+            description = "Lists only groups with a replica on this broker (id or name).")),
+    responses(
+        (status = 200, body = Groups, description = "The placements."),
+        (status = 404, description = "`member-not-found`")))]
 async fn groups(
     State(broker): State<Broker>,
     Query(GroupParams { node }): Query<GroupParams>,
@@ -67,39 +75,57 @@ async fn groups(
     Ok(Json(Groups { groups: groups.collect() }))
 }
 
-/// Makes a place for a new broker. It gets its share of the copies after it has come.
-#[utoipa::path(post, path = "/v1/cluster/members", tag = "cluster", request_body = BrokerAddRequest,
-    responses((status = 201, body = BrokerAdded, description = "with the way to start it"),
-              (status = 409, description = "already-exists: the URL or the name is a broker's; conflict: another change is under way")))]
+/// Add a broker
+///
+/// Registers a new member. Start it with the returned command; the cluster then rebalances replicas
+/// onto it.
+#[utoipa::path(post, path = "/v1/cluster/members", tag = "cluster",
+    request_body = BrokerAddRequest,
+    responses(
+        (status = 201, body = BrokerAdded, description = "The member id and the start command."),
+        (status = 409, description = "`already-exists`: the name or URL is in use. `conflict`: \
+            another membership change is in progress.")))]
 async fn add(
     State(broker): State<Broker>,
     Json(request): Json<BrokerAddRequest>,
 ) -> Result<(StatusCode, Json<BrokerAdded>), Problem> {
     let BrokerAddRequest { name, peer_url } = request;
-    let (node, members) = broker.add_broker(name.unwrap_or_default(), peer_url).await?;
+    let added = broker.add_broker(name.unwrap_or_default(), peer_url).await;
+    let (node, members) = with_broker_names(&broker, added).await?;
     let command = command(node, &members);
     Ok((StatusCode::CREATED, Json(BrokerAdded { id: node.to_string(), command })))
 }
 
-/// Removes a broker for good: drain it first. A dead one too, when nothing needs it any more.
+/// Remove a broker
+///
+/// Removes a broker permanently. It must host no replicas: drain it first, or wait until the
+/// replicas of a failed broker are replaced.
 #[utoipa::path(delete, path = "/v1/cluster/members/{id}", tag = "cluster",
-    params(("id" = String, Path, description = "id or name")),
-    responses((status = 204), (status = 404, description = "member-not-found"),
-              (status = 409, description = "conflict: it has copies, or another change is under way"),
-              (status = 412, description = "precondition-failed: too few of those that are left answer")))]
+    params(("id" = String, Path, description = "Id or name of the broker.")),
+    responses(
+        (status = 204, description = "The broker was removed."),
+        (status = 404, description = "`member-not-found`"),
+        (status = 409, description = "`conflict`: the broker hosts replicas, or another membership \
+            change is in progress."),
+        (status = 412, description = "`precondition-failed`: too few of the remaining brokers are \
+            reachable.")))]
 async fn remove(
     State(broker): State<Broker>,
     Path(id): Path<String>,
 ) -> Result<StatusCode, Problem> {
     let node = broker.find_broker(&id).await?.node;
-    broker.remove_broker(node).await?;
+    with_broker_names(&broker, broker.remove_broker(node).await).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Moves everything off a broker. `GET /v1/cluster` shows how many copies are left there.
+/// Drain a broker
+///
+/// Starts moving all replicas to other brokers. `GET /v1/cluster` shows how many remain.
 #[utoipa::path(post, path = "/v1/cluster/members/{id}/drain", tag = "cluster",
-    params(("id" = String, Path, description = "id or name")),
-    responses((status = 200, body = Cluster), (status = 404, description = "member-not-found")))]
+    params(("id" = String, Path, description = "Id or name of the broker.")),
+    responses(
+        (status = 200, body = Cluster, description = "The cluster state."),
+        (status = 404, description = "`member-not-found`")))]
 async fn drain(
     State(broker): State<Broker>,
     Path(id): Path<String>,
@@ -107,10 +133,14 @@ async fn drain(
     set_draining(broker, &id, true).await
 }
 
-/// Lets a broker have copies again.
+/// Undrain a broker
+///
+/// Allows the broker to host replicas again.
 #[utoipa::path(post, path = "/v1/cluster/members/{id}/undrain", tag = "cluster",
-    params(("id" = String, Path, description = "id or name")),
-    responses((status = 200, body = Cluster), (status = 404, description = "member-not-found")))]
+    params(("id" = String, Path, description = "Id or name of the broker.")),
+    responses(
+        (status = 200, body = Cluster, description = "The cluster state."),
+        (status = 404, description = "`member-not-found`")))]
 async fn undrain(
     State(broker): State<Broker>,
     Path(id): Path<String>,
@@ -120,17 +150,25 @@ async fn undrain(
 
 async fn set_draining(broker: Broker, id: &str, on: bool) -> Result<Json<Cluster>, Problem> {
     let node = broker.find_broker(id).await?.node;
-    broker.drain_broker(node, on).await?;
+    with_broker_names(&broker, broker.drain_broker(node, on).await).await?;
     show(State(broker)).await
 }
 
-/// Lets another broker lead a partition, a queue or a group of streams, or others everything that
-/// one broker leads. Takes effect at once; brokers even out later who leads what.
-#[utoipa::path(post, path = "/v1/cluster/transfer", tag = "cluster", request_body = TransferRequest,
-    responses((status = 200, body = Transferred, description = "also if it led already"),
-        (status = 400, description = "invalid-request: name one thing, and who is to lead it"),
-        (status = 404, description = "member-not-found, topic-not-found, partition-not-found, queue-not-found, not-found"),
-        (status = 409, description = "conflict: it has no copy, does not answer, or lags")))]
+/// Transfer leadership
+///
+/// Transfers leadership of one partition, queue or stream group, or of all groups that a broker
+/// leads. The transfer is immediate, and later rebalancing may move leadership again.
+#[utoipa::path(post, path = "/v1/cluster/transfer", tag = "cluster",
+    request_body = TransferRequest,
+    responses(
+        (status = 200, body = Transferred,
+            description = "Leadership was transferred, or the target was already the leader."),
+        (status = 400, description = "`invalid-request`: the request does not identify one source \
+            and its target."),
+        (status = 404, description = "`member-not-found`, `topic-not-found`, \
+            `partition-not-found`, `queue-not-found` or `not-found`"),
+        (status = 409,
+            description = "`conflict`: the target hosts no replica, is unreachable or lags.")))]
 async fn transfer(
     State(broker): State<Broker>,
     Json(request): Json<TransferRequest>,
@@ -145,16 +183,20 @@ async fn transfer(
             let from = broker.find_broker(from).await?.node;
             let to = to.map(|to| to.node);
             if to == Some(from) {
-                return Err(invalid("`from` and `to` are the same broker; name two"));
+                return Err(invalid("`from` and `to` must be different brokers"));
             }
             return Ok(Json(handed_over(broker.transfer_all(from, to).await)));
         }
-        (_, None) => return Err(invalid("`to` is missing: the broker that is to lead")),
+        (_, None) => return Err(invalid("`to` is required: the id or name of the new leader")),
         (wish, Some(_)) => wish.home(&broker)?,
     };
-    let to = to.expect("it was just there");
+    let to = to.expect("`to` was checked above");
     let handed = broker.transfer(&home, to.node).await?.map_err(|stays| {
-        let detail = format!("broker `{}` does not lead it: {stays}", to.info.name);
+        let detail = format!(
+            "cannot transfer leadership of {} to broker `{}`: {stays}",
+            home.title(),
+            to.info.name
+        );
         Problem::new(Code::Conflict, detail)
     })?;
     Ok(Json(Transferred {
@@ -178,11 +220,13 @@ impl<'a> Wish<'a> {
         let TransferRequest { topic, partition, queue, streams, from, .. } = request;
         match (topic, queue, streams, from) {
             (Some(topic), None, None, None) => Ok(Self::Partition(topic, *partition)),
-            _ if partition.is_some() => Err(invalid("`partition` goes with `topic` only")),
+            _ if partition.is_some() => {
+                Err(invalid("`partition` is only valid together with `topic`"))
+            }
             (None, Some(queue), None, None) => Ok(Self::Queue(queue)),
             (None, None, Some(number), None) => Ok(Self::Streams(*number)),
             (None, None, None, Some(from)) => Ok(Self::From(from)),
-            _ => Err(invalid("name exactly one of `topic`, `queue`, `streams` and `from`")),
+            _ => Err(invalid("set exactly one of `topic`, `queue`, `streams` and `from`")),
         }
     }
 
@@ -195,7 +239,11 @@ impl<'a> Wish<'a> {
                 let partition = match partition {
                     Some(partition) => partition,
                     None if topic.partition_count() == 1 => 0,
-                    None => return Err(invalid("the topic has several partitions; name one")),
+                    None => {
+                        return Err(invalid(
+                            "`partition` is required because the topic has several partitions",
+                        ));
+                    }
                 };
                 Home::Partition(topic.partition(partition)?.clone())
             }
@@ -205,14 +253,34 @@ impl<'a> Wish<'a> {
                 let found = directory.streams.get(number as usize).cloned();
                 let nobody = || {
                     let count = directory.streams.len();
-                    let detail = format!("there are {count} groups of streams, counted from 0");
+                    let detail = format!(
+                        "stream group {number} does not exist; there are {count} stream groups, \
+                         numbered from 0"
+                    );
                     Problem::new(Code::NotFound, detail)
                 };
                 Home::Streams(found.ok_or_else(nobody)?)
             }
-            Self::From(_) => return Err(invalid("`from` is no single group")),
+            Self::From(_) => return Err(invalid("`from` does not identify a single group")),
         })
     }
+}
+
+/// Converts the error of a membership change, with broker names in place of member ids.
+async fn with_broker_names<T>(
+    broker: &Broker,
+    result: Result<T, AdminError>,
+) -> Result<T, Problem> {
+    let problem = match result {
+        Ok(value) => return Ok(value),
+        Err(error) => Problem::from(error),
+    };
+    let Ok((_, list)) = broker.cluster().await else { return Err(problem) };
+    let named = list.members.iter().filter(|member| !member.info.name.is_empty());
+    let detail = named.fold(problem.details().detail.clone(), |detail, member| {
+        detail.replace(&member.node.to_string(), &member.info.name)
+    });
+    Err(Problem::new(problem.code(), detail))
 }
 
 fn invalid(detail: impl std::fmt::Display) -> Problem {
@@ -276,7 +344,8 @@ fn command(node: NodeId, members: &MemberList) -> String {
     let mut peers: std::collections::BTreeMap<&str, &str> =
         others.map(|other| (&*other.info.name, &*other.info.peer_url)).collect();
     peers.insert(name, url);
-    let listen = url.trim_start_matches("http://").trim_end_matches('/');
+    let listen =
+        url.trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/');
     let peers = serde_json::json!(peers);
     format!(
         "quartet-broker --node {name} --data-dir ./data/{name} --peer-listen {listen} \

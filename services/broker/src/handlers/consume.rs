@@ -39,10 +39,18 @@ pub(super) fn router() -> Router<Broker> {
         .route(QUEUE_EXTEND, post(extend_jobs))
 }
 
-/// Takes messages of a subscription; waits for the first if asked to.
+/// Pull messages from a subscription
+///
+/// Leases messages to the caller until their ack deadline. A message that is not acknowledged by
+/// then is redelivered. Set `wait_seconds` for a long poll.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/pull", tag = "subscriptions",
-    params(("topic" = String, Path), ("name" = String, Path)), request_body = PullRequest,
-    responses((status = 200, body = Deliveries)))]
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    request_body = PullRequest,
+    responses(
+        (status = 200, body = Deliveries, description = "The delivered messages, possibly none."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 pub(super) async fn pull(
     State(broker): State<Broker>,
     Path((topic, name)): Path<(Name, Name)>,
@@ -52,10 +60,16 @@ pub(super) async fn pull(
     Source::Subscription(topic, name).next(&broker, request, deadline).await
 }
 
-/// Takes messages of a queue; waits for the first if asked to.
+/// Receive messages from a queue
+///
+/// Leases messages to the caller until their ack deadline. A message that is not acknowledged by
+/// then is redelivered. Set `wait_seconds` for a long poll.
 #[utoipa::path(post, path = "/v1/queues/{queue}/receive", tag = "queues",
-    params(("queue" = String, Path)), request_body = PullRequest,
-    responses((status = 200, body = Deliveries)))]
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    request_body = PullRequest,
+    responses(
+        (status = 200, body = Deliveries, description = "The delivered messages, possibly none."),
+        (status = 404, description = "`queue-not-found`")))]
 pub(super) async fn receive(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -65,10 +79,17 @@ pub(super) async fn receive(
     Source::Queue(queue).next(&broker, request, deadline).await
 }
 
-/// Settles messages of a subscription: on disk when this answers.
+/// Acknowledge messages of a subscription
+///
+/// Marks messages as processed. The response is sent after the acks are durable.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/ack", tag = "subscriptions",
-    params(("topic" = String, Path), ("name" = String, Path)), request_body = AckRequest,
-    responses((status = 200, body = Settled)))]
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    request_body = AckRequest,
+    responses(
+        (status = 200, body = Settled, description = "The result for each ack id."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 pub(super) async fn ack_messages(
     State(broker): State<Broker>,
     Path((topic, name)): Path<(Name, Name)>,
@@ -78,10 +99,17 @@ pub(super) async fn ack_messages(
     Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, Act::Ack).await?))
 }
 
-/// Gives messages of a subscription back.
+/// Nack messages of a subscription
+///
+/// Releases messages for redelivery. By default, the delivery counts as failed.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/nack", tag = "subscriptions",
-    params(("topic" = String, Path), ("name" = String, Path)), request_body = NackRequest,
-    responses((status = 200, body = Settled)))]
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    request_body = NackRequest,
+    responses(
+        (status = 200, body = Settled, description = "The result for each ack id."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn nack_messages(
     State(broker): State<Broker>,
     Path((topic, name)): Path<(Name, Name)>,
@@ -92,10 +120,18 @@ async fn nack_messages(
     Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, act).await?))
 }
 
-/// Holds messages of a subscription longer.
+/// Extend ack deadlines in a subscription
+///
+/// Gives the consumer more time to process messages in flight.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/extend",
-    tag = "subscriptions", params(("topic" = String, Path), ("name" = String, Path)),
-    request_body = ExtendRequest, responses((status = 200, body = Settled)))]
+    tag = "subscriptions",
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    request_body = ExtendRequest,
+    responses(
+        (status = 200, body = Settled, description = "The result for each ack id."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn extend_messages(
     State(broker): State<Broker>,
     Path((topic, name)): Path<(Name, Name)>,
@@ -107,10 +143,15 @@ async fn extend_messages(
     Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, act).await?))
 }
 
-/// Settles messages of a queue: on disk when this answers.
+/// Acknowledge messages of a queue
+///
+/// Marks messages as processed. The response is sent after the acks are durable.
 #[utoipa::path(post, path = "/v1/queues/{queue}/ack", tag = "queues",
-    params(("queue" = String, Path)), request_body = AckRequest,
-    responses((status = 200, body = Settled)))]
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    request_body = AckRequest,
+    responses(
+        (status = 200, body = Settled, description = "The result for each ack id."),
+        (status = 404, description = "`queue-not-found`")))]
 pub(super) async fn ack_jobs(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -120,10 +161,15 @@ pub(super) async fn ack_jobs(
     Ok(Json(Source::Queue(queue).settle(&broker, ids, Act::Ack).await?))
 }
 
-/// Gives messages of a queue back.
+/// Nack messages of a queue
+///
+/// Releases messages for redelivery. By default, the delivery counts as failed.
 #[utoipa::path(post, path = "/v1/queues/{queue}/nack", tag = "queues",
-    params(("queue" = String, Path)), request_body = NackRequest,
-    responses((status = 200, body = Settled)))]
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    request_body = NackRequest,
+    responses(
+        (status = 200, body = Settled, description = "The result for each ack id."),
+        (status = 404, description = "`queue-not-found`")))]
 async fn nack_jobs(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -134,10 +180,15 @@ async fn nack_jobs(
     Ok(Json(Source::Queue(queue).settle(&broker, ids, act).await?))
 }
 
-/// Holds messages of a queue longer.
+/// Extend ack deadlines in a queue
+///
+/// Gives the consumer more time to process messages in flight.
 #[utoipa::path(post, path = "/v1/queues/{queue}/extend", tag = "queues",
-    params(("queue" = String, Path)), request_body = ExtendRequest,
-    responses((status = 200, body = Settled)))]
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    request_body = ExtendRequest,
+    responses(
+        (status = 200, body = Settled, description = "The result for each ack id."),
+        (status = 404, description = "`queue-not-found`")))]
 async fn extend_jobs(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -222,7 +273,8 @@ struct Ids {
 impl Ids {
     fn asked(texts: Vec<String>) -> Result<Self, Problem> {
         if !(1..=MAX_ACK_IDS).contains(&texts.len()) {
-            let detail = format!("ack_ids must hold 1 to {MAX_ACK_IDS} ids, not {}", texts.len());
+            let detail =
+                format!("ack_ids must contain 1 to {MAX_ACK_IDS} ids, not {}", texts.len());
             return Err(Problem::new(Code::InvalidRequest, detail));
         }
         Ok(Self::from(texts))
@@ -282,16 +334,17 @@ fn ask(
 
 fn nack(request: &NackRequest) -> Result<Act, Problem> {
     if request.delay_ms.is_some_and(|delay| MAX_NACK_DELAY_MS < delay) {
-        let detail = format!("delay_ms is at most {MAX_NACK_DELAY_MS}, 24 hours");
+        let detail = format!("delay_ms must be at most {MAX_NACK_DELAY_MS} (24 hours)");
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
     let reason = request.reason.clone();
     if reason.as_ref().is_some_and(|reason| MAX_REASON_BYTES < reason.len()) {
-        let detail = format!("reason is at most {MAX_REASON_BYTES} bytes");
+        let detail = format!("reason must be at most {MAX_REASON_BYTES} bytes long");
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
     if request.failed == Some(false) && reason.is_some() {
-        let detail = "a reason is kept of failures; leave it or `failed: false` out";
+        let detail = "`reason` is only recorded for failed deliveries; omit either `reason` or \
+            `failed: false`";
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
     Ok(Act::Nack(match request.failed {

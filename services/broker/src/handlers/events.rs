@@ -6,6 +6,7 @@ use api::problem::Code;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use chassis::extract::decode_json;
 use chassis::problem::Problem;
 use serde_json::value::RawValue;
 use time::OffsetDateTime;
@@ -40,7 +41,10 @@ pub(super) fn mode(content_type: &str) -> Result<Mode, Problem> {
         event::STRUCTURED => Ok(Mode::Structured),
         "application/cloudevents-batch+json" => Ok(Mode::Batch),
         other => {
-            let detail = format!("`{other}` is not understood; send CloudEvents as JSON");
+            let detail = format!(
+                "unsupported CloudEvents format `{other}`; use application/cloudevents+json or \
+                 application/cloudevents-batch+json"
+            );
             Err(invalid(detail))
         }
     }
@@ -58,7 +62,9 @@ pub(super) fn binary(message: &mut NewMessage) -> Result<bool, Problem> {
         return Ok(false);
     }
     if own.contains_key("datacontenttype") {
-        return Err(invalid("leave ce-datacontenttype out: the Content-Type says it"));
+        return Err(invalid(
+            "the ce-datacontenttype header is not allowed; use Content-Type instead",
+        ));
     }
     check(&own)?;
     message.key = key(message.key.take(), &own);
@@ -72,8 +78,7 @@ fn key(named: Option<String>, own: &BTreeMap<String, String>) -> Option<String> 
 
 /// One event as a document.
 pub(super) fn structured(document: &[u8], defaults: &NewMessage) -> Result<NewMessage, Problem> {
-    let fields = serde_json::from_slice(document).map_err(|error| unreadable(&error))?;
-    read(fields, defaults)
+    read(decode_json(document)?, defaults)
 }
 
 /// A list of events; an error names its place in it.
@@ -82,23 +87,24 @@ pub(super) fn batch(
     defaults: &NewMessage,
     max: usize,
 ) -> Result<Vec<NewMessage>, Problem> {
-    let events: Vec<BTreeMap<String, Box<RawValue>>> =
-        serde_json::from_slice(document).map_err(|error| unreadable(&error))?;
+    let events: Vec<BTreeMap<String, Box<RawValue>>> = decode_json(document)?;
     if events.is_empty() {
-        return Err(invalid("the batch is empty; send a list of at least one event"));
+        return Err(invalid("the batch is empty; send an array with at least one event"));
     }
     if max < events.len() {
-        let detail = format!("a batch holds at most {max} messages; split it");
+        let detail = format!("the batch exceeds the limit of {max} messages; split it");
         return Err(Problem::new(Code::TooLarge, detail).with("max_messages", max));
     }
     let read = (1_u64..).zip(events).map(|(number, fields)| {
-        read(fields, defaults).map_err(|problem| {
-            let detail =
-                format!("event {number}: {}; nothing was stored", problem.details().detail);
-            Problem::new(problem.code(), detail).with("event", number)
-        })
+        read(fields, defaults).map_err(|problem| at_event(&problem, number))
     });
     read.collect()
+}
+
+/// Adds the position of an event in its batch, starting at 1, to a problem.
+pub(super) fn at_event(problem: &Problem, number: u64) -> Problem {
+    let detail = format!("event {number}: {}; nothing was stored", problem.details().detail);
+    Problem::new(problem.code(), detail).with("event", number)
 }
 
 fn read(
@@ -129,10 +135,12 @@ fn read(
 fn text(name: &str, value: &RawValue) -> Result<Option<String>, Problem> {
     match value.get().as_bytes().first() {
         Some(b'n') => Ok(None),
-        Some(b'"') => serde_json::from_str(value.get()).map(Some).map_err(|e| unreadable(&e)),
+        Some(b'"') => serde_json::from_str(value.get()).map(Some).map_err(|_| {
+            Problem::new(Code::InvalidJson, format!("attribute `{name}` is not valid Unicode"))
+        }),
         Some(b'{' | b'[') => Err(invalid(format!(
-            "the attribute `{name}` is a list or object; attributes are strings, numbers or \
-             booleans, and everything else belongs into `data`"
+            "attribute `{name}` must be a string, number or boolean; put arrays and objects in \
+             `data`"
         ))),
         _ => Ok(Some(value.get().to_owned())),
     }
@@ -145,7 +153,7 @@ fn payload(
 ) -> Result<(Bytes, String), Problem> {
     let json = || "application/json".to_owned();
     match (data, data_base64) {
-        (Some(_), Some(_)) => Err(invalid("give at most one of `data` and `data_base64`")),
+        (Some(_), Some(_)) => Err(invalid("set at most one of `data` and `data_base64`")),
         (None, None) => Ok((Bytes::new(), content_type.unwrap_or_else(json))),
         (Some(data), None) => {
             let content_type = content_type.unwrap_or_else(json);
@@ -161,7 +169,8 @@ fn payload(
         (None, Some(text)) => {
             let text = serde_json::from_str::<String>(text.get()).ok();
             let bytes = text.and_then(|text| BASE64.decode(text).ok());
-            let wrong = || invalid("`data_base64` is not a string of standard base64 with padding");
+            let wrong =
+                || invalid("`data_base64` must be a string in standard base64 with padding");
             let bytes = bytes.ok_or_else(wrong)?;
             let content_type =
                 content_type.unwrap_or_else(|| "application/octet-stream".to_owned());
@@ -175,26 +184,24 @@ fn check(own: &BTreeMap<String, String>) -> Result<(), Problem> {
     for name in REQUIRED {
         if own.get(name).is_none_or(String::is_empty) {
             let all = "specversion, id, source and type";
-            return Err(invalid(format!("the CloudEvent has no `{name}`; it needs {all}")));
+            return Err(invalid(format!(
+                "the CloudEvent has no `{name}` attribute; {all} are required"
+            )));
         }
     }
     if own["specversion"] != VERSION {
         let found = &own["specversion"];
-        return Err(invalid(format!("specversion is `{found}`; this broker takes `{VERSION}`")));
+        return Err(invalid(format!("unsupported specversion `{found}`; use `{VERSION}`")));
     }
     if let Some(name) = own.keys().find(|name| !event::is_name(name)) {
-        let detail = format!("the attribute `{name}`: names are lower-case letters and digits");
+        let detail =
+            format!("invalid attribute name `{name}`: use only lowercase letters and digits");
         return Err(invalid(detail));
     }
     match own.get("time") {
-        Some(time) if OffsetDateTime::parse(time, &Rfc3339).is_err() => {
-            Err(invalid(format!("time `{time}` is not RFC 3339, like 2026-01-31T12:00:00Z")))
-        }
+        Some(time) if OffsetDateTime::parse(time, &Rfc3339).is_err() => Err(invalid(format!(
+            "time `{time}` is not an RFC 3339 timestamp such as 2026-01-31T12:00:00Z"
+        ))),
         _ => Ok(()),
     }
-}
-
-fn unreadable(error: &serde_json::Error) -> Problem {
-    let cause: String = error.to_string().chars().take(200).collect();
-    Problem::new(Code::InvalidJson, cause)
 }

@@ -6,6 +6,7 @@ use api::problem::Code;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use chassis::extract::{decode_json, strip_bom};
 use chassis::field;
 use chassis::problem::Problem;
 use http::{HeaderMap, header};
@@ -45,7 +46,10 @@ pub(super) fn messages(
         }
         Mode::Batch => {
             let events = events::batch(&body, &defaults, limits.max_batch_messages)?;
-            return events.into_iter().map(|event| checked(event, limits)).collect();
+            let check = |(number, event)| {
+                checked(event, limits).map_err(|problem| events::at_event(&problem, number))
+            };
+            return (1..).zip(events).map(check).collect();
         }
     }
     if !is_batch(request) {
@@ -105,10 +109,13 @@ pub(super) fn jobs(
 /// The only message of a request.
 pub(super) fn job(request: &HeaderMap, body: Bytes, limits: &Limits) -> Result<NewJob, Problem> {
     if is_batch(request) {
-        return Err(invalid("a request is one message: its body, with its own content-type"));
+        return Err(invalid(
+            "request-reply does not support NDJSON batches; send one message as the body, with its \
+             own content type",
+        ));
     }
     let job = jobs(request, body, limits)?.pop();
-    job.ok_or_else(|| invalid("the body is the message"))
+    job.ok_or_else(|| invalid("the request body is empty; send the message as the body"))
 }
 
 /// An answer to a message.
@@ -139,11 +146,15 @@ pub(super) fn producer(request: &HeaderMap) -> Result<Option<Producer>, Problem>
         }
     };
     if MAX_PRODUCER_NUMBER < epoch.max(seq) {
-        return Err(invalid(format!("epochs and sequences end at {MAX_PRODUCER_NUMBER}")));
+        return Err(invalid(format!(
+            "the producer epoch and sequence must be at most {MAX_PRODUCER_NUMBER}"
+        )));
     }
     if field(request, headers::IDEMPOTENCY_KEY).is_some() {
         let (key, id) = (headers::IDEMPOTENCY_KEY, headers::PRODUCER_ID);
-        return Err(invalid(format!("{key} and {id} both tell repeats; send one of them")));
+        return Err(invalid(format!(
+            "{key} and {id} cannot be combined, because both deduplicate retries; send only one"
+        )));
     }
     Ok(Some(Producer { id, epoch, seq }))
 }
@@ -174,14 +185,15 @@ fn attributes(request: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
             None => continue,
         };
         let Ok(mut value) = std::str::from_utf8(value.as_bytes()).map(str::to_owned) else {
-            return Err(invalid(format!("the header {name} is not UTF-8")));
+            return Err(invalid(format!("the {name} header is not valid UTF-8")));
         };
         if stored.starts_with(headers::CLOUD_EVENT_PREFIX) {
-            value = event::decode(&value)
-                .ok_or_else(|| invalid(format!("the header {name} encodes no UTF-8")))?;
+            value = event::decode(&value).ok_or_else(|| {
+                invalid(format!("the {name} header is not valid percent-encoded UTF-8"))
+            })?;
         }
         if attributes.iter().any(|(name, _)| name == stored) {
-            return Err(invalid(format!("the header {name} is there twice; send it once")));
+            return Err(invalid(format!("the {name} header occurs more than once")));
         }
         attributes.push((stored.to_owned(), value));
     }
@@ -219,9 +231,9 @@ fn payload(
         }
         (None, Some(text)) => match BASE64.decode(&text) {
             Ok(bytes) => Ok((Bytes::from(bytes), content_type.unwrap_or_else(|| BYTES.to_owned()))),
-            Err(_) => Err(invalid("`data_base64` is not standard base64 with padding")),
+            Err(_) => Err(invalid("`data_base64` must be standard base64 with padding")),
         },
-        _ => Err(invalid("give exactly one of `data` and `data_base64`")),
+        _ => Err(invalid("set exactly one of `data` and `data_base64`")),
     }
 }
 
@@ -233,25 +245,37 @@ fn lines<L: DeserializeOwned, T>(
 ) -> Result<Vec<T>, Problem> {
     let mut taken = Vec::new();
     for (number, line) in (1..).zip(body.split(|byte| *byte == b'\n')) {
-        if line.iter().all(u8::is_ascii_whitespace) {
+        // Concatenated files can have a byte order mark at the start of any line.
+        let line = strip_bom(line);
+        if line.trim_ascii().is_empty() {
             continue;
         }
         if limits.max_batch_messages <= taken.len() {
             let max = limits.max_batch_messages;
-            let detail = format!("a batch holds at most {max} messages; split it");
+            let detail = format!("the batch exceeds the limit of {max} messages; split it");
             return Err(Problem::new(Code::TooLarge, detail).with("max_messages", max));
         }
-        let decoded = serde_json::from_slice(line).map_err(|error| {
-            let cause: String = error.to_string().chars().take(200).collect();
-            Problem::new(Code::InvalidJson, cause)
-        });
-        let message = decoded.and_then(&mut take).map_err(|problem| at_line(&problem, number))?;
+        let message =
+            decode_line(line).and_then(&mut take).map_err(|problem| at_line(&problem, number))?;
         taken.push(message);
     }
     if taken.is_empty() {
-        return Err(invalid("the batch is empty; send one JSON document a line"));
+        return Err(invalid("the batch is empty; send one JSON object per line"));
     }
     Ok(taken)
+}
+
+fn decode_line<L: DeserializeOwned>(line: &[u8]) -> Result<L, Problem> {
+    // Serde would read the elements of an array as the fields of the line, in order.
+    if line.trim_ascii_start().starts_with(b"[") {
+        let detail = "expected a JSON object, but got an array; send one object per line";
+        return Err(Problem::new(Code::InvalidJson, detail));
+    }
+    decode_json(line).map_err(|problem| {
+        // The parser sees only this line, so its own line number is always 1.
+        let detail = problem.details().detail.replace(" at line 1 column ", " at column ");
+        Problem::new(problem.code(), detail)
+    })
 }
 
 fn at_line(problem: &Problem, number: u64) -> Problem {
@@ -262,51 +286,57 @@ fn at_line(problem: &Problem, number: u64) -> Problem {
 fn checked(message: NewMessage, limits: &Limits) -> Result<NewMessage, Problem> {
     let (len, max) = (message.body.len() as u64, limits.max_message_bytes);
     if max < len {
-        let detail = format!("the message is {len} bytes, the limit is {max}; send it in parts");
+        let detail = format!(
+            "the message is {len} bytes, but the limit is {max} (broker.max_message_bytes); split \
+             it"
+        );
         return Err(Problem::new(Code::TooLarge, detail).with("max_bytes", max));
     }
     short("the key or group", message.key.as_deref())?;
     short("the content type", Some(&message.content_type))?;
     let count = message.attributes.len();
     if MAX_ATTRIBUTES < count {
-        return Err(invalid(format!("{count} attributes, the limit is {MAX_ATTRIBUTES}")));
+        return Err(invalid(format!(
+            "the message has {count} attributes, but the limit is {MAX_ATTRIBUTES}"
+        )));
     }
     let bytes: usize =
         message.attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
     if MAX_ATTRIBUTE_BYTES < bytes {
-        let detail = format!("{bytes} bytes of attributes, the limit is {MAX_ATTRIBUTE_BYTES}");
+        let detail =
+            format!("the attributes total {bytes} bytes, but the limit is {MAX_ATTRIBUTE_BYTES}");
         return Err(invalid(detail));
     }
     if message.attributes.iter().any(|(name, _)| name.is_empty()) {
-        return Err(invalid("an attribute needs a name"));
+        return Err(invalid("an attribute name must not be empty"));
     }
     Ok(message)
 }
 
 fn checked_job(job: NewJob, limits: &Limits) -> Result<NewJob, Problem> {
     let message = checked(job.message, limits)?;
-    short("the dedup id", job.dedup_id.as_deref())?;
+    short("the deduplication id", job.dedup_id.as_deref())?;
     short("the correlation id", job.correlation_id.as_deref())?;
     if job.correlation_id.as_deref() == Some("") {
-        return Err(invalid("the correlation id is empty; leave it out instead"));
+        return Err(invalid("the correlation id is empty; set a value or omit it"));
     }
     if job.dedup_id.as_deref() == Some("") {
-        return Err(invalid("the dedup id is empty; leave it out instead"));
+        return Err(invalid("the deduplication id is empty; set a value or omit it"));
     }
     for (name, ms) in [("delay_ms", job.delay_ms), ("ttl_ms", job.ttl_ms)] {
         if ms.is_some_and(|ms| MAX_AHEAD_MS < ms) {
-            return Err(invalid(format!("{name} is at most {MAX_AHEAD_MS}, 365 days")));
+            return Err(invalid(format!("{name} must be at most {MAX_AHEAD_MS} (365 days)")));
         }
     }
     if job.ttl_ms == Some(0) {
-        return Err(invalid("ttl_ms must be at least 1: a message of no life is not delivered"));
+        return Err(invalid("ttl_ms must be at least 1"));
     }
     Ok(NewJob { message, ..job })
 }
 
 fn check_body(body: &Bytes) -> Result<(), Problem> {
     if body.is_empty() {
-        return Err(invalid("the body is the message, and it is empty; send at least one byte"));
+        return Err(invalid("the request body is empty; a message needs at least 1 byte"));
     }
     Ok(())
 }
@@ -314,7 +344,7 @@ fn check_body(body: &Bytes) -> Result<(), Problem> {
 fn short(what: impl std::fmt::Display, text: Option<&str>) -> Result<(), Problem> {
     match text.map(str::len) {
         Some(len) if MAX_TEXT_BYTES < len => {
-            Err(invalid(format!("{what} is {len} bytes, the limit is {MAX_TEXT_BYTES}")))
+            Err(invalid(format!("{what} is {len} bytes, but the limit is {MAX_TEXT_BYTES}")))
         }
         _ => Ok(()),
     }
@@ -323,21 +353,22 @@ fn short(what: impl std::fmt::Display, text: Option<&str>) -> Result<(), Problem
 fn text(request: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
     let Some(value) = field(request, name) else { return Ok(None) };
     let Ok(text) = std::str::from_utf8(value.as_bytes()) else {
-        return Err(invalid(format!("the header {name} is not UTF-8")));
+        return Err(invalid(format!("the {name} header is not valid UTF-8")));
     };
     if text.is_empty() {
-        return Err(invalid(format!("the header {name} is empty; leave it out instead")));
+        return Err(invalid(format!("the {name} header is empty; set a value or omit it")));
     }
-    short(format_args!("the header {name}"), Some(text))?;
+    short(format_args!("the {name} header"), Some(text))?;
     Ok(Some(text.to_owned()))
 }
 
 fn number<N: std::str::FromStr>(request: &HeaderMap, name: &str) -> Result<Option<N>, Problem> {
     let Some(text) = text(request, name)? else { return Ok(None) };
-    let number = text
-        .trim()
-        .parse()
-        .map_err(|_| invalid(format!("the header {name} must be a whole number, not `{text}`")));
+    let number = text.trim().parse().map_err(|_| {
+        invalid(format!(
+            "the {name} header must be a non-negative integer within its range, not `{text}`"
+        ))
+    });
     number.map(Some)
 }
 

@@ -42,35 +42,53 @@ pub(super) struct PublishQuery {
     pub(super) dry_run: bool,
 }
 
-/// Publishes one message (the raw body) or a batch (`application/x-ndjson`). Answers once all of
-/// it is on disk. `x-key` chooses the partition; `x-attr-*` and `ce-*` headers are kept.
+/// Publish messages
 ///
-/// A repeat under its `Idempotency-Key` answers the first result, for five minutes, and other messages
-/// under the same key 422 `idempotency-mismatch`. A partition
-/// remembers the newest 100,000 keys: where more than 300 requests a second bring one, the time is
-/// shorter. Producers that number their requests have no such limit.
+/// Publishes the request body as one message, or a batch with `content-type: application/x-ndjson`.
+/// CloudEvents are accepted in binary, structured and batch mode. `x-attr-*` and `ce-*` headers
+/// become message attributes. The response is sent after the messages are durable.
 ///
-/// With `x-producer-id`, `x-producer-epoch` and `x-producer-seq` a request is appended once however
-/// often it is repeated: requests of an epoch are numbered from 0, one after the other, in each
-/// partition; a repeat is answered 200 with what was appended then (`[]` if more than four newer
-/// ones were) and the newest number in `x-producer-seq`; one that was left out is 409
-/// `producer-gap` with `expected`; an older epoch than the newest is 409 `producer-fenced`. A producer
-/// is remembered for an hour at least after its last publish. When partitions are added to the topic,
-/// it may belong to another one, which expects a new epoch.
+/// A retry with the same `Idempotency-Key` returns the first result for 5 minutes. Each partition
+/// remembers the latest 100,000 keys, so the window is shorter above about 300 keyed requests per
+/// second.
 ///
-/// In a topic that is compacted by key every message needs one, and a message without a body is a
-/// tombstone: it deletes its key.
+/// An idempotent producer has no such limit. It sends `x-producer-id`, `x-producer-epoch` and
+/// `x-producer-seq`, and numbers its requests to each partition from 0 in every epoch. A duplicate
+/// returns 200 with the original result (`[]` if more than 4 newer requests were appended) and the
+/// latest sequence number in `x-producer-seq`. The broker remembers a producer for at least 1 hour
+/// after its last publish. After partitions are added, a producer may map to another partition,
+/// which expects a new epoch.
 ///
-/// With `dry_run=true` nothing is stored: 200 says of each message in which partition it would be,
-/// on which brokers, and which subscriptions would deliver it.
+/// In a compacted topic, every message needs a key, and a message without a body is a tombstone
+/// that deletes its key.
 #[utoipa::path(post, path = "/v1/topics/{topic}/messages", tag = "topics",
-    params(("topic" = String, Path), ("dry_run" = Option<bool>, Query), ("x-key" = Option<String>, Header),
-        ("idempotency-key" = Option<String>, Header), ("x-producer-id" = Option<String>, Header),
-        ("x-producer-epoch" = Option<u64>, Header), ("x-producer-seq" = Option<u64>, Header)),
-    request_body(content((Vec<u8> = "application/octet-stream"),
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("dry_run" = Option<bool>, Query, description = "If true, stores nothing and reports where \
+            the messages would go. Default: false."),
+        ("x-key" = Option<String>, Header, description = "Message key, up to 256 bytes. It selects \
+            the partition. Default: round robin."),
+        ("idempotency-key" = Option<String>, Header,
+            description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes."),
+        ("x-producer-id" = Option<String>, Header, description = "Id of an idempotent producer. \
+            Requires the epoch and sequence headers and excludes `Idempotency-Key`."),
+        ("x-producer-epoch" = Option<u64>, Header,
+            description = "Producer epoch. A higher epoch fences all lower ones."),
+        ("x-producer-seq" = Option<u64>, Header, description = "Sequence number of this request in \
+            its epoch and partition, starting at 0.")),
+    request_body(content(
+        (Vec<u8> = "application/octet-stream", example = json!("hello")),
         (PublishLine = "application/x-ndjson"))),
-    responses((status = 201, body = Vec<Appended>),
-        (status = 200, body = Vec<Object>, description = "a repeat: Appended; dry_run: WouldPublish")))]
+    responses(
+        (status = 201, body = Vec<Appended>, description = "The appended offsets, per partition."),
+        (status = 200, body = Vec<Object>, description = "A duplicate from an idempotent producer \
+            (an array of `Appended`), or a dry run (the partition, brokers and subscriptions of \
+            each message)."),
+        (status = 404, description = "`topic-not-found`"),
+        (status = 409, description = "`producer-gap` (with `expected`) or `producer-fenced`"),
+        (status = 413, description = "`too-large`: a message or the batch exceeds its limit."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used with different messages.")))]
 pub(super) async fn publish(
     State(broker): State<Broker>,
     Path(topic): Path<Name>,
@@ -121,17 +139,31 @@ struct ReadQuery {
     wait_seconds: Option<f64>,
 }
 
-/// Reads a topic: a JSON page, `application/x-ndjson`, or a live `text/event-stream`, by `Accept`.
-/// Streams resume with `Last-Event-ID`.
+/// Read a topic
 ///
-/// `from` is `earliest`, `latest`, an RFC 3339 time, or `partition:offset,…` as `next` of a page (in
-/// NDJSON the header `x-next`) has it. Partitions that are not named are read from their beginning,
-/// for they were added since. A bare offset is of `partition`, or of the first one.
+/// Reads messages by position, without a subscription. The `Accept` header selects a JSON page (the
+/// default), an `application/x-ndjson` page with the next cursor in `x-next`, or a live
+/// `text/event-stream`.
 #[utoipa::path(get, path = "/v1/topics/{topic}/messages", tag = "topics",
-    params(("topic" = String, Path), ("partition" = Option<u32>, Query),
-        ("from" = Option<String>, Query), ("limit" = Option<u32>, Query),
-        ("wait_seconds" = Option<f64>, Query), ("last-event-id" = Option<String>, Header)),
-    responses((status = 200, body = Messages)))]
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("partition" = Option<u32>, Query,
+            description = "Reads only this partition. Default: all partitions."),
+        ("from" = Option<String>, Query, description = "Start position: `earliest`, `latest`, an \
+            RFC 3339 time, an offset (in `partition`, or else in the first partition), or a page's \
+            `next` cursor (`partition:offset,…`). Partitions that the cursor omits are read from \
+            their start. Default: `earliest` for a page, `latest` for SSE."),
+        ("limit" = Option<u32>, Query, description = "Maximum number of messages, 1 to 10,000. \
+            Default: 100 for a page, unlimited for SSE."),
+        ("wait_seconds" = Option<f64>, Query, description = "Maximum time to wait for the first \
+            message of a page, in seconds, 0 to 60. Default: 0."),
+        ("last-event-id" = Option<String>, Header,
+            description = "Resumes an SSE stream after the event with this id. Overrides `from`.")),
+    responses(
+        (status = 200, body = Messages, description = "One page of messages, or a live stream."),
+        (status = 404, description = "`topic-not-found` or `partition-not-found`"),
+        (status = 416, description = "`range-not-satisfiable`: the offset is beyond the end of the \
+            partition.")))]
 async fn read(
     State(broker): State<Broker>,
     Path(topic): Path<Name>,
@@ -144,7 +176,7 @@ async fn read(
     let accept = Accept::of(&request);
     if accept == Accept::Events {
         if query.wait_seconds.is_some() {
-            let detail = "a live stream waits anyway; leave wait_seconds out";
+            let detail = "wait_seconds does not apply to an SSE stream; omit it";
             return Err(Problem::new(Code::InvalidRequest, detail));
         }
         return live(broker, topic, query, &request).await;
@@ -179,7 +211,7 @@ async fn live(
         let mut part = match live.next().await {
             Ok(part) => part,
             Err(error) => {
-                tracing::debug!(%error, "a live stream ends");
+                tracing::debug!(%error, "SSE stream of a topic ended");
                 return None;
             }
         };

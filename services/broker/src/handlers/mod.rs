@@ -13,6 +13,7 @@ mod cluster;
 mod consume;
 mod events;
 mod messages;
+mod patch;
 pub(crate) mod peers;
 mod push;
 mod queues;
@@ -44,8 +45,26 @@ use telemetry::trace::TraceContext;
 use tower::layer::layer_fn;
 use utoipa::OpenApi as _;
 use utoipa::openapi::OpenApi;
+use utoipa::openapi::tag::TagBuilder;
 
 use crate::broker::Broker;
+
+/// The introduction of the API reference.
+const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. Any broker accepts \
+    any request and forwards it to the leader of the partition or queue. A publish, send or ack \
+    succeeds only after a majority of the replicas has it on disk. Errors are \
+    `application/problem+json` documents with a stable `code`; the SQS and Durable Streams APIs \
+    use the error formats of their protocols.";
+
+/// The sections of the API reference, in order.
+const TAGS: [(&str, &str); 6] = [
+    ("topics", "Partitioned, append-only logs that any number of clients can read by offset."),
+    ("subscriptions", "Durable consumer groups of a topic, with pull or webhook delivery."),
+    ("queues", "Work queues with priorities, delays, dead letters and request-reply."),
+    ("sqs", "The Amazon SQS JSON protocol, served from the same queues."),
+    ("streams", "The Durable Streams protocol: append-only byte or JSON streams at any path."),
+    ("cluster", "Broker membership, replica placement and leadership."),
+];
 
 /// Every path that users reach.
 pub(crate) fn router(broker: Broker) -> Router {
@@ -56,6 +75,7 @@ pub(crate) fn router(broker: Broker) -> Router {
         .merge(subscriptions::router())
         .merge(push::router())
         .merge(queues::router())
+        .merge(patch::router())
         .merge(redrives::router())
         .merge(requests::router())
         .merge(consume::router())
@@ -94,6 +114,7 @@ pub(crate) fn openapi() -> OpenApi {
     document.merge(subscriptions::Api::openapi());
     document.merge(push::Api::openapi());
     document.merge(queues::Api::openapi());
+    document.merge(patch::Api::openapi());
     document.merge(redrives::Api::openapi());
     document.merge(requests::Api::openapi());
     document.merge(consume::Api::openapi());
@@ -101,6 +122,10 @@ pub(crate) fn openapi() -> OpenApi {
     document.merge(streams::Api::openapi());
     document.merge(cluster::Api::openapi());
     document.info.title = "Quartet broker".to_owned();
+    document.info.description = Some(DESCRIPTION.to_owned());
+    let tag =
+        |(name, description)| TagBuilder::new().name(name).description(Some(description)).build();
+    document.tags = Some(TAGS.map(tag).into());
     document
 }
 
@@ -131,7 +156,7 @@ const fn created(changed: Changed) -> StatusCode {
 fn traceparent(context: TraceContext) -> [(HeaderName, HeaderValue); 1] {
     let name = HeaderName::from_static(api::headers::TRACEPARENT);
     let value = HeaderValue::try_from(context.text());
-    [(name, value.expect("a traceparent is hexadecimal and dashes"))]
+    [(name, value.expect("a traceparent is a valid header value"))]
 }
 
 fn age_seconds(broker: &Broker, since: Option<Millis>) -> Option<f64> {

@@ -69,7 +69,7 @@ pub(super) fn message(read: ReadMessage) -> Message {
 
 /// The same as JSON.
 pub(crate) fn text(read: ReadMessage) -> String {
-    serde_json::to_string(&message(read)).expect("a message is strings and numbers")
+    serde_json::to_string(&message(read)).expect("encoding a message as JSON cannot fail")
 }
 
 /// A message of a subscription.

@@ -25,7 +25,7 @@ pub(super) fn start(text: &str) -> Result<Start, Problem> {
     }
     let shown: String = text.chars().take(40).collect();
     let detail = format!(
-        "`{shown}` is no position: use earliest, latest, an offset such as 42, or a time such as \
+        "invalid position `{shown}`: use earliest, latest, an offset such as 42, or a time such as \
          2026-01-31T12:00:00Z"
     );
     Err(Problem::new(Code::InvalidRequest, detail))
@@ -43,7 +43,7 @@ pub(super) fn from(text: &str) -> Result<From, Problem> {
             partitions.sort_unstable();
             partitions.dedup();
             if partitions.len() < offsets.len() {
-                let detail = "a partition is named twice; give one offset for each";
+                let detail = "the position lists a partition twice; give one offset per partition";
                 return Err(Problem::new(Code::InvalidRequest, detail));
             }
             Ok(From::Offsets(offsets))

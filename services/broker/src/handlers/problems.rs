@@ -1,7 +1,9 @@
 //! What each failure is to a client.
 
+use std::fmt::Display;
+
 use api::problem::Code;
-use chassis::problem::Problem;
+use chassis::problem::{Problem, chain};
 use messaging::catalog::CatalogRefused;
 use messaging::partition::{Fenced, MAX_PRODUCERS};
 use messaging::queue::Refused;
@@ -22,24 +24,27 @@ impl From<NotFound> for Problem {
     }
 }
 
-impl From<LogError> for Problem {
-    fn from(error: LogError) -> Self {
-        let code = match &error {
-            LogError::Overloaded => Code::Overloaded,
-            LogError::TooLarge { .. } => Code::TooLarge,
-            LogError::DiskFull => Code::DiskFull,
-            LogError::NoLeader { .. } => Code::NoLeader,
-            LogError::NotHere
-            | LogError::OutOfReach { .. }
-            | LogError::Stopped
-            | LogError::Damaged { .. }
-            | LogError::NotYet { .. } => Code::Unavailable,
-            LogError::Outdated { .. } => Code::Conflict,
-            LogError::Indeterminate => Code::Indeterminate,
-            LogError::Unreadable { .. } | LogError::Misunderstood => Code::Internal,
-        };
-        Self::from_error(code, &error)
+/// The problem for a log error. `prefix` names the partition, the queue or the catalog.
+fn log_problem(error: &LogError, prefix: impl Display) -> Problem {
+    let code = match error {
+        LogError::Overloaded => Code::Overloaded,
+        LogError::TooLarge { .. } => Code::TooLarge,
+        LogError::DiskFull => Code::DiskFull,
+        LogError::NoLeader { .. } => Code::NoLeader,
+        LogError::NotHere
+        | LogError::OutOfReach { .. }
+        | LogError::Stopped
+        | LogError::Damaged { .. }
+        | LogError::NotYet { .. } => Code::Unavailable,
+        LogError::Outdated { .. } => Code::Conflict,
+        LogError::Indeterminate => Code::Indeterminate,
+        LogError::Unreadable { .. } | LogError::Misunderstood => Code::Internal,
+    };
+    if code == Code::Internal {
+        tracing::error!(error = format!("{prefix}{}", chain(error)), "request failed");
+        return Problem::new(code, format!("{prefix}{error}; the broker's log has the cause"));
     }
+    Problem::new(code, format!("{prefix}{error}"))
 }
 
 fn member(error: &MemberError) -> Code {
@@ -70,7 +75,12 @@ fn member(error: &MemberError) -> Code {
 impl From<AdminError> for Problem {
     fn from(error: AdminError) -> Self {
         let refused = match error {
-            AdminError::Log(error) => return error.into(),
+            AdminError::Log(error) => return log_problem(&error, "catalog: "),
+            AdminError::Group(error) => return error.into(),
+            AdminError::Rejected(rejection) => return Self::new(rejection.code, rejection.detail),
+            AdminError::Stale | AdminError::Outdated { .. } => {
+                return Self::from_error(Code::Conflict, &error);
+            }
             AdminError::Member(error) => return Self::from_error(member(&error), &error),
             AdminError::Overloaded => return Self::from_error(Code::Overloaded, &error),
             AdminError::Refused(refused) => refused,
@@ -113,7 +123,7 @@ impl From<MessageError> for Problem {
     fn from(error: MessageError) -> Self {
         match error {
             MessageError::NotFound(error) => error.into(),
-            MessageError::Log(error) => error.into(),
+            MessageError::Log(error, group) => log_problem(&error, group),
             MessageError::Priority(refused) => Self::from_error(Code::InvalidRequest, &refused),
             MessageError::TooManyTopics { max } => Self::from_error(Code::LimitReached, &error)
                 .with("limit", "topics")

@@ -37,10 +37,19 @@ pub(super) fn router() -> Router<Broker> {
         .route(PUSH_TEST, post(test))
 }
 
-/// Goes on pushing, after the endpoint had answered 410.
+/// Resume a paused webhook
+///
+/// A webhook is paused when its endpoint returns 410, or after
+/// `broker.webhooks.pause_after_seconds` of failures.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/resume",
-    tag = "subscriptions", params(("topic" = String, Path), ("name" = String, Path)),
-    responses((status = 200, body = SubscriptionView)))]
+    tag = "subscriptions",
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    responses(
+        (status = 200, body = SubscriptionView, description = "The subscription."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
+        (status = 409, description = "`conflict`: the subscription has no webhook.")))]
 async fn resume(
     State(broker): State<Broker>,
     Path((topic, name)): Path<(Name, Name)>,
@@ -50,11 +59,20 @@ async fn resume(
     describe(&broker, &*broker.directory().topic(&topic)?, &name).await.map(Json)
 }
 
-/// Signs with another secret: drawn, unless one is given. For a while calls are signed with the
-/// former one too.
+/// Rotate a webhook secret
+///
+/// Replaces the signing secret. For `keep_seconds`, requests are signed with both the new and the
+/// previous secret.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/rotate-secret",
-    tag = "subscriptions", params(("topic" = String, Path), ("name" = String, Path)),
-    request_body = RotateSecretRequest, responses((status = 200, body = RotatedSecret)))]
+    tag = "subscriptions",
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    request_body = RotateSecretRequest,
+    responses(
+        (status = 200, body = RotatedSecret, description = "The new secret."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
+        (status = 409, description = "`conflict`: the subscription has no webhook.")))]
 async fn rotate(
     State(broker): State<Broker>,
     Path((topic, name)): Path<(Name, Name)>,
@@ -70,11 +88,18 @@ async fn rotate(
     Ok(Json(RotatedSecret { secret: sign::show(&secret.0), former_until }))
 }
 
-/// Calls the endpoint once with a made-up, signed message (`webhook-id: msg_test_…`), and tells
-/// what it answered. Also while it is paused.
-#[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/test",
-    tag = "subscriptions", params(("topic" = String, Path), ("name" = String, Path)),
-    responses((status = 200, body = PushTested)))]
+/// Test a webhook
+///
+/// Sends one signed test message (`webhook-id: msg_test_…`) and reports the endpoint's response.
+/// This also works while the webhook is paused.
+#[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/test", tag = "subscriptions",
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    responses(
+        (status = 200, body = PushTested, description = "The result of the test request."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
+        (status = 409, description = "`conflict`: the subscription has no webhook.")))]
 async fn test(
     State(broker): State<Broker>,
     Path((topic, name)): Path<(Name, Name)>,
@@ -123,27 +148,37 @@ pub(super) fn asked(broker: &Broker, spec: PushSpec) -> Result<NewPush, Problem>
             PushFormat::CloudeventsBinary => catalog::PushFormat::CloudeventsBinary,
             PushFormat::CloudeventsStructured => catalog::PushFormat::CloudeventsStructured,
         },
-        max_in_flight: u32::try_from(in_flight).expect("at most 1,000"),
+        max_in_flight: u32::try_from(in_flight).expect("max_in_flight is at most 1,000"),
         timeout_ms: timeout.unwrap_or(default),
     })
 }
 
 fn check_url(broker: &Broker, text: &str) -> Result<(), Problem> {
-    if MAX_PUSH_URL < text.len() {
-        return Err(invalid(format!("push.url has at most {MAX_PUSH_URL} bytes")));
+    if text.is_empty() {
+        return Err(invalid("push.url is required, such as https://example.com/hook"));
+    }
+    if text.len() > MAX_PUSH_URL {
+        return Err(invalid(format!("push.url must be at most {MAX_PUSH_URL} bytes long")));
     }
     let url: Url = text.parse().map_err(|error| {
-        invalid(format!("push.url `{text}` is no URL ({error}); write https://host[:port]/path"))
+        invalid(format!(
+            "push.url `{text}` is not a valid URL ({error}); use https://host[:port]/path"
+        ))
     })?;
     match url.scheme() {
         "http" | "https" if url.has_host() => (),
-        _ => return Err(invalid("push.url begins with https:// or http://")),
+        _ => return Err(invalid("push.url must start with https:// or http://")),
     }
     if !url.username().is_empty() || url.password().is_some() || url.fragment().is_some() {
-        return Err(invalid("push.url has no user, password or fragment: calls are signed"));
+        return Err(invalid(
+            "push.url must not contain credentials or a fragment; authenticate requests by their \
+             signature",
+        ));
     }
     broker.shared.pushing.caller.check(&url).map_err(|forbidden| {
-        invalid(format!("push.url: {forbidden}; broker.webhooks.allow_private would allow it"))
+        invalid(format!(
+            "push.url: {forbidden}; set broker.webhooks.allow_private to allow private addresses"
+        ))
     })
 }
 

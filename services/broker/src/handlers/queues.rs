@@ -43,10 +43,19 @@ pub(super) fn router() -> Router<Broker> {
         .route(REDRIVE, post(redrive))
 }
 
-/// Creates a queue or changes its settings.
-#[utoipa::path(put, path = "/v1/queues/{queue}", tag = "queues", request_body = QueueSpec,
-    params(("queue" = String, Path)),
-    responses((status = 201, body = QueueView), (status = 200, body = QueueView)))]
+/// Create or replace a queue
+///
+/// Omitted fields take their defaults; use `PATCH` to change individual settings. The exception is
+/// `replicas`, which keeps its value.
+#[utoipa::path(put, path = "/v1/queues/{queue}", tag = "queues",
+    params(
+        ("queue" = String, Path, description = "Queue name: 1 to 80 characters from A-Z, a-z, 0-9, \
+            `.`, `_` and `-`.", example = "jobs")),
+    request_body = QueueSpec,
+    responses(
+        (status = 201, body = QueueView, description = "The queue was created."),
+        (status = 200, body = QueueView,
+            description = "The queue existed and now has these settings.")))]
 async fn put(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -61,9 +70,14 @@ async fn put(
     Ok((created(changed), Json(view(&broker, &queue).await?)))
 }
 
-/// A queue: its settings, what is in it, and where it lives.
+/// Get a queue
+///
+/// Returns the settings, depth, counters and replica placement.
 #[utoipa::path(get, path = "/v1/queues/{queue}", tag = "queues",
-    params(("queue" = String, Path)), responses((status = 200, body = QueueView)))]
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    responses(
+        (status = 200, body = QueueView, description = "The queue."),
+        (status = 404, description = "`queue-not-found`")))]
 async fn show(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -71,10 +85,12 @@ async fn show(
     view(&broker, &queue).await.map(Json)
 }
 
-/// All queues, by name.
+/// List queues
 #[utoipa::path(get, path = "/v1/queues", tag = "queues",
-    responses((status = 200, body = QueueList),
-        (status = 503, description = "unavailable: this broker does not have all of the catalog yet")))]
+    responses(
+        (status = 200, body = QueueList, description = "All queues, ordered by name."),
+        (status = 503,
+            description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
 async fn list(State(broker): State<Broker>) -> Result<Json<QueueList>, Problem> {
     let mut queues = Vec::new();
     for queue in broker.listed()?.queues.values() {
@@ -83,9 +99,15 @@ async fn list(State(broker): State<Broker>) -> Result<Json<QueueList>, Problem> 
     Ok(Json(QueueList { queues }))
 }
 
-/// Deletes a queue with its messages.
+/// Delete a queue
+///
+/// Also deletes its messages.
 #[utoipa::path(delete, path = "/v1/queues/{queue}", tag = "queues",
-    params(("queue" = String, Path)), responses((status = 204)))]
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    responses(
+        (status = 204, description = "The queue was deleted."),
+        (status = 404, description = "`queue-not-found`"),
+        (status = 409, description = "`conflict`: the queue is in use as a dead-letter queue.")))]
 async fn delete(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -94,26 +116,46 @@ async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Sends one message (the raw body) or a batch (`application/x-ndjson`), whole or not at all.
-/// Answers once all of it is on disk. A full queue answers 429 `queue-full`.
+/// Send messages
 ///
-/// A repeat under its `Idempotency-Key` answers the first result, for five minutes, and other messages
-/// under the same key 422 `idempotency-mismatch`; a message with a
-/// known `x-dedup-id` is stored once for as long as the queue says. A queue remembers the newest
-/// 100,000 keys and 1,000,000 dedup ids: where more come, the time is shorter.
+/// Sends the request body as one message, or a batch with `content-type: application/x-ndjson`. A
+/// batch is stored atomically, and the headers are defaults for its lines. `x-attr-*` headers
+/// become message attributes. The response is sent after the messages are durable.
 ///
-/// What is more than the queue may ever hold is 413 `too-large`. With `dry_run=true` nothing is stored:
-/// 200 says which brokers would have the messages.
+/// A retry with the same `Idempotency-Key` returns the first result for 5 minutes. A queue
+/// remembers the latest 100,000 idempotency keys and 1,000,000 deduplication ids, so both windows
+/// are shorter at high rates.
 #[utoipa::path(post, path = "/v1/queues/{queue}/messages", tag = "queues",
-    params(("queue" = String, Path), ("dry_run" = Option<bool>, Query),
-        ("x-priority" = Option<u8>, Header),
-        ("x-delay-ms" = Option<u64>, Header), ("x-ttl-ms" = Option<u64>, Header),
-        ("x-dedup-id" = Option<String>, Header),
-        ("x-correlation-id" = Option<String>, Header), ("x-group" = Option<String>, Header),
-        ("idempotency-key" = Option<String>, Header)),
-    request_body(content((Vec<u8> = "application/octet-stream"),
+    params(
+        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+        ("dry_run" = Option<bool>, Query, description = "If true, stores nothing and reports where \
+            the messages would go. Default: false."),
+        ("x-priority" = Option<u8>, Header, description = "Priority, from 0 to the queue's \
+            `max_priority`. Higher priorities are delivered first. Default: 0."),
+        ("x-delay-ms" = Option<u64>, Header, description = "Delay before the first delivery, in \
+            milliseconds, up to 365 days. Default: the queue's `delay_ms`."),
+        ("x-ttl-ms" = Option<u64>, Header,
+            description = "Time after which the message expires, in milliseconds, up to 365 days."),
+        ("x-dedup-id" = Option<String>, Header, description = "Deduplication id. Another message \
+            with the same id is not stored within the queue's `dedup_window_seconds`."),
+        ("x-correlation-id" = Option<String>, Header,
+            description = "Correlation id by which a peek can find the message."),
+        ("x-group" = Option<String>, Header, description = "Message group. Messages of one group \
+            are delivered in order, to one consumer at a time."),
+        ("idempotency-key" = Option<String>, Header,
+            description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes.")),
+    request_body(content(
+        (Vec<u8> = "application/octet-stream", example = json!("hello")),
         (SendLine = "application/x-ndjson"))),
-    responses((status = 201, body = Sent), (status = 200, body = WouldSend, description = "dry_run")))]
+    responses(
+        (status = 201, body = Sent, description = "The messages were stored."),
+        (status = 200, body = WouldSend, description = "The result of a dry run."),
+        (status = 404, description = "`queue-not-found`"),
+        (status = 413, description = "`too-large`: the request exceeds a size limit or the queue's \
+            total capacity."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used with different messages."),
+        (status = 429, description = "`queue-full`")))]
 pub(super) async fn send(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -150,13 +192,22 @@ struct PeekQuery {
     wait_seconds: Option<f64>,
 }
 
-/// The next messages in the order they would be delivered, or the one that was sent with this
-/// `x-correlation-id`, which `wait_seconds` waits for. Nothing is taken or counted. What waits behind
-/// a message of its group that a consumer holds is not among them.
+/// Peek at messages
+///
+/// Returns the next messages in delivery order without delivering them or changing any counter.
+/// Messages that wait behind an in-flight message of their group are not included.
 #[utoipa::path(get, path = "/v1/queues/{queue}/peek", tag = "queues",
-    params(("queue" = String, Path), ("limit" = Option<u32>, Query),
-        ("correlation_id" = Option<String>, Query), ("wait_seconds" = Option<f64>, Query)),
-    responses((status = 200, body = Peeked)))]
+    params(
+        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+        ("limit" = Option<u32>, Query,
+            description = "Maximum number of messages, 1 to 1,000. Default: 10."),
+        ("correlation_id" = Option<String>, Query, description = "Returns only the first message \
+            that was sent with this `x-correlation-id`."),
+        ("wait_seconds" = Option<f64>, Query, description = "Maximum time to wait for the message \
+            with `correlation_id`, in seconds, 0 to 60. Default: 0.")),
+    responses(
+        (status = 200, body = Peeked, description = "The messages, possibly none."),
+        (status = 404, description = "`queue-not-found`")))]
 async fn peek(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -169,7 +220,8 @@ async fn peek(
         return Ok(Json(Peeked { messages: found.into_iter().map(outgoing::peeked).collect() }));
     }
     if !wait.is_zero() {
-        let detail = "a peek waits for a correlation_id only; to wait for messages, receive them";
+        let detail =
+            "wait_seconds requires correlation_id in a peek; use receive to wait for any message";
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
     let max = settings::count("limit", query.limit, (DEFAULT_RECEIVE, MAX_RECEIVE))?;
@@ -182,9 +234,14 @@ async fn peek(
 #[serde(deny_unknown_fields)]
 struct PurgeQuery {}
 
-/// Removes every message, those in flight included.
+/// Purge a queue
+///
+/// Removes every message, including those in flight.
 #[utoipa::path(post, path = "/v1/queues/{queue}/purge", tag = "queues",
-    params(("queue" = String, Path)), responses((status = 200, body = Purged)))]
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    responses(
+        (status = 200, body = Purged, description = "The number of removed messages."),
+        (status = 404, description = "`queue-not-found`")))]
 async fn purge(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -194,11 +251,16 @@ async fn purge(
     Ok(Json(Purged { removed }))
 }
 
-/// Brings dead-lettered messages back. On a queue with a dead-letter queue: what came from this
-/// queue. On any other: what it holds, to where each message came from.
+/// Redrive a batch of dead letters
+///
+/// If the queue has a dead-letter queue, moves its own dead letters back from there. Otherwise,
+/// treats the queue as a dead-letter queue and returns each message to its source.
 #[utoipa::path(post, path = "/v1/queues/{queue}/redrive", tag = "queues",
-    params(("queue" = String, Path)), request_body = RedriveRequest,
-    responses((status = 200, body = Redriven)))]
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    request_body = RedriveRequest,
+    responses(
+        (status = 200, body = Redriven, description = "The numbers of moved and skipped messages."),
+        (status = 404, description = "`queue-not-found`")))]
 async fn redrive(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -216,7 +278,7 @@ async fn redrive(
     Ok(Json(Redriven { moved: done.moved, left: done.left, reason: done.reason }))
 }
 
-async fn view(broker: &Broker, queue: &Name) -> Result<QueueView, Problem> {
+pub(super) async fn view(broker: &Broker, queue: &Name) -> Result<QueueView, Problem> {
     let queue = broker.directory().queue(queue)?;
     let mut view = describe(broker, &queue).await?;
     view.placement = places(broker, [queue.port.id].into_iter()).await?.pop();

@@ -26,10 +26,19 @@ pub(super) fn router() -> Router<Broker> {
         .route(REDRIVE_TASK, get(show).delete(cancel))
 }
 
-/// Begins to move dead letters back. It goes on by itself, over restarts and changes of leaders.
+/// Start a redrive task
+///
+/// If the queue has a dead-letter queue, moves its own dead letters back from there. Otherwise,
+/// treats the queue as a dead-letter queue and returns each message to its source. The task runs in
+/// the background and survives restarts and leader changes.
 #[utoipa::path(post, path = "/v1/queues/{queue}/redrives", tag = "queues",
-    params(("queue" = String, Path)), request_body = BeginRedrive,
-    responses((status = 202, body = RedriveView)))]
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    request_body = BeginRedrive,
+    responses(
+        (status = 202, body = RedriveView,
+            description = "The task was started. `Location` is its URL."),
+        (status = 404, description = "`queue-not-found`"),
+        (status = 409, description = "`conflict`: another task is running.")))]
 async fn begin(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -41,7 +50,7 @@ async fn begin(
         return Err(invalid(format!("rate_per_second must be 1 to {MAX_REDRIVE_RATE}")));
     }
     if max == Some(0) {
-        return Err(invalid("max must be at least 1; leave it out to move all"));
+        return Err(invalid("max must be at least 1; omit it to move all messages"));
     }
     let to: Option<Name> =
         to.map(|to| to.parse()).transpose().map_err(|error| invalid(format!("to: {error}")))?;
@@ -53,9 +62,13 @@ async fn begin(
     Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(view(&from, task))))
 }
 
-/// The last redrives of a queue, the oldest first.
-#[utoipa::path(get, path = "/v1/queues/{queue}/redrives", tag = "queues", operation_id = "redrives",
-    params(("queue" = String, Path)), responses((status = 200, body = RedriveList)))]
+/// List redrive tasks
+#[utoipa::path(get, path = "/v1/queues/{queue}/redrives",
+    tag = "queues", operation_id = "redrives",
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    responses(
+        (status = 200, body = RedriveList, description = "The recent tasks, oldest first."),
+        (status = 404, description = "`queue-not-found`")))]
 async fn list(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -65,10 +78,15 @@ async fn list(
     Ok(Json(RedriveList { redrives }))
 }
 
-/// One redrive and how far it is.
-#[utoipa::path(get, path = "/v1/queues/{queue}/redrives/{id}", tag = "queues", operation_id = "redrive_state",
-    params(("queue" = String, Path), ("id" = u64, Path)),
-    responses((status = 200, body = RedriveView)))]
+/// Get a redrive task
+#[utoipa::path(get, path = "/v1/queues/{queue}/redrives/{id}",
+    tag = "queues", operation_id = "redrive_state",
+    params(
+        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+        ("id" = u64, Path, description = "Id of the redrive task.")),
+    responses(
+        (status = 200, body = RedriveView, description = "The task and its progress."),
+        (status = 404, description = "`queue-not-found`, or `not-found` for the task.")))]
 async fn show(
     State(broker): State<Broker>,
     Path((queue, id)): Path<(Name, u64)>,
@@ -77,10 +95,16 @@ async fn show(
     Ok(Json(view(&from, task)))
 }
 
-/// Ends a redrive. What it has moved stays moved; one that has ended stays as it is.
+/// Cancel a redrive task
+///
+/// Messages that were already moved stay in their destination. A finished task is not changed.
 #[utoipa::path(delete, path = "/v1/queues/{queue}/redrives/{id}", tag = "queues",
-    params(("queue" = String, Path), ("id" = u64, Path)),
-    responses((status = 200, body = RedriveView)))]
+    params(
+        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+        ("id" = u64, Path, description = "Id of the redrive task.")),
+    responses(
+        (status = 200, body = RedriveView, description = "The task in its final state."),
+        (status = 404, description = "`queue-not-found`, or `not-found` for the task.")))]
 async fn cancel(
     State(broker): State<Broker>,
     Path((queue, id)): Path<(Name, u64)>,

@@ -38,20 +38,31 @@ struct RequestQuery {
     wait_seconds: Option<f64>,
 }
 
-/// Asks whoever receives from this queue, and waits for the answer.
+/// Send a request and wait for the reply
 ///
-/// The body is the question. It is a message as any other, with the attributes `reply-to` and
-/// `correlation-id`, and `x-ttl-ms` says how long it waits to be received; absent: as long as the
-/// caller waits, an hour if it does not. 202: there is no answer yet; `Location` is where its caller
-/// finds it for an hour. With an `Idempotency-Key` a repeat asks no second time and finds the same
-/// answer, if it names the same `x-correlation-id`, which is the key itself if absent. Other callers
-/// and other queues have keys and ids of their own.
+/// Sends the body as a message with the attributes `reply-to` and `correlation-id`, then waits for
+/// a consumer to reply.
+///
+/// A retry with the same `Idempotency-Key` and correlation id does not send the request again and
+/// returns the same reply. Keys and correlation ids are scoped to the caller and the queue.
 #[utoipa::path(post, path = "/v1/queues/{queue}/requests", tag = "queues",
-    params(("queue" = String, Path), ("wait_seconds" = Option<f64>, Query),
-        ("x-correlation-id" = Option<String>, Header), ("x-ttl-ms" = Option<u64>, Header),
-        ("idempotency-key" = Option<String>, Header)),
-    request_body(content((Vec<u8> = "application/octet-stream"))),
-    responses((status = 200, body = Requested), (status = 202, body = Requested)))]
+    params(
+        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+        ("wait_seconds" = Option<f64>, Query,
+            description = "Maximum time to wait for the reply, in seconds, 0 to 60. Default: 30."),
+        ("x-correlation-id" = Option<String>, Header, description = "Id with which the reply can \
+            be fetched. Default: the `Idempotency-Key`, or else a random id."),
+        ("x-ttl-ms" = Option<u64>, Header, description = "Time for which the request waits for a \
+            consumer, in milliseconds. Default: `wait_seconds`, or 1 hour if that is 0."),
+        ("idempotency-key" = Option<String>, Header,
+            description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes.")),
+    request_body(content(
+        (Vec<u8> = "application/octet-stream", example = json!("hello")))),
+    responses(
+        (status = 200, body = Requested, description = "The reply."),
+        (status = 202, body = Requested, description = "No reply has arrived yet. Fetch it from \
+            `Location`, where it is kept for 1 hour."),
+        (status = 404, description = "`queue-not-found`")))]
 async fn request(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -92,11 +103,19 @@ struct AnswerQuery {
     wait_seconds: Option<f64>,
 }
 
-/// The answer to a request that the same caller has made, if it is there. It stays for an hour.
+/// Fetch the reply to a request
+///
+/// Returns the reply to an earlier request of the same caller. Replies are kept for 1 hour.
 #[utoipa::path(get, path = "/v1/queues/{queue}/requests", tag = "queues",
-    params(("queue" = String, Path), ("correlation_id" = String, Query),
-        ("wait_seconds" = Option<f64>, Query)),
-    responses((status = 200, body = Peeked)))]
+    params(
+        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+        ("correlation_id" = String, Query, description = "Correlation id of the request."),
+        ("wait_seconds" = Option<f64>, Query,
+            description = "Maximum time to wait for the reply, in seconds, 0 to 60. Default: 0.")),
+    responses(
+        (status = 200, body = Peeked,
+            description = "The reply, or no messages if it has not arrived."),
+        (status = 404, description = "`queue-not-found`")))]
 async fn find(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -115,10 +134,16 @@ fn problem(error: RequestError) -> Problem {
     }
 }
 
-/// Answers a request that was received, and settles it. `late` and `unknown`: nothing was done.
+/// Reply to a request
+///
+/// Stores the reply and acknowledges the delivered request.
 #[utoipa::path(post, path = "/v1/queues/{queue}/replies", tag = "queues",
-    params(("queue" = String, Path)), request_body = ReplyRequest,
-    responses((status = 200, body = Replied)))]
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    request_body = ReplyRequest,
+    responses(
+        (status = 200, body = Replied,
+            description = "The result. With `late` or `unknown`, nothing was stored."),
+        (status = 404, description = "`queue-not-found`")))]
 async fn reply(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
@@ -132,8 +157,8 @@ async fn reply(
         return Ok(Json(Replied { result: AckOutcome::Unknown, correlation_id: None }));
     };
     let Some((outcome, asked)) = broker.reply(&queue, id, message, &caller).await? else {
-        let detail = "this message asks for no answer: it has no reply-to and correlation-id; \
-                      acknowledge it";
+        let detail = "the message is not a request: it has no reply-to and correlation-id \
+            attributes; acknowledge it instead";
         return Err(Problem::new(Code::InvalidRequest, detail));
     };
     let result = match outcome {

@@ -80,7 +80,8 @@ pub(super) fn plain(name: &Name) -> Result<(), Problem> {
         return Ok(());
     }
     Err(invalid(format!(
-        "`{name}` is not a name for this: use 1 to 64 of a-z, 0-9, dot, underscore and dash"
+        "invalid name `{name}`: topic and subscription names use 1 to 64 characters from a-z, 0-9, \
+         `.`, `_` and `-`"
     )))
 }
 
@@ -98,7 +99,7 @@ pub(super) fn retention(spec: Retention) -> Result<config::Retention, Problem> {
     let seconds = spec.seconds.map(|seconds| seconds as f64);
     let age_ms = milliseconds("retention.seconds", seconds, (1.0, MAX_SECONDS))?;
     if spec.bytes == Some(0) {
-        return Err(invalid("retention.bytes must be at least 1; leave it out for no limit"));
+        return Err(invalid("retention.bytes must be at least 1; use null for no limit"));
     }
     Ok(config::Retention { age_ms, bytes: spec.bytes })
 }
@@ -118,7 +119,7 @@ pub(super) fn subscription(spec: SubscriptionSpec) -> Result<SubscriptionConfig,
         dead_letter.is_some(),
     )?;
     if MAX_CONDITIONS < spec.filter.len() {
-        return Err(invalid(format!("a filter has at most {MAX_CONDITIONS} conditions")));
+        return Err(invalid(format!("filter must have at most {MAX_CONDITIONS} conditions")));
     }
     let condition = |condition| match condition {
         Condition::Equals(text) => filter::Condition::Equals(text),
@@ -162,7 +163,7 @@ pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
     }
     let Capacity { messages, bytes } = spec.capacity;
     if messages == Some(0) || bytes == Some(0) {
-        return Err(invalid("a capacity must be at least 1"));
+        return Err(invalid("capacity.messages and capacity.bytes must be at least 1"));
     }
     let dead_letter = dead_letter(spec.dead_letter)?;
     let policy = policy(
@@ -175,10 +176,10 @@ pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
     let window = (0.0, MAX_DEDUP_SECONDS);
     let window = milliseconds("dedup_window_seconds", spec.dedup_window_seconds, window)?;
     if spec.max_in_flight == Some(0) {
-        return Err(invalid("max_in_flight must be at least 1; leave it out for no limit"));
+        return Err(invalid("max_in_flight must be at least 1; use null for no limit"));
     }
     if spec.delay_ms.is_some_and(|delay| MAX_AHEAD_MS < delay) {
-        return Err(invalid(format!("delay_ms is at most {MAX_AHEAD_MS}, 365 days")));
+        return Err(invalid(format!("delay_ms must be at most {MAX_AHEAD_MS} (365 days)")));
     }
     Ok(QueueConfig {
         max_messages: messages.unwrap_or(defaults.max_messages),
@@ -246,23 +247,29 @@ fn backoff(retry: Retry) -> Result<Backoff, Problem> {
     }
     let max_ms = if max_ms == 0 { Backoff::DEFAULT_MAX_MS.max(initial_ms) } else { max_ms };
     if MAX_BACKOFF_MS < max_ms {
-        return Err(invalid(format!("retry.max_ms is at most {MAX_BACKOFF_MS}, 24 hours")));
+        return Err(invalid(format!(
+            "retry.initial_ms and retry.max_ms must be at most {MAX_BACKOFF_MS} (24 hours)"
+        )));
     }
     if max_ms < initial_ms {
-        return Err(invalid("retry.initial_ms is above retry.max_ms"));
+        return Err(invalid("retry.initial_ms must not exceed retry.max_ms"));
     }
     Ok(Backoff::Doubling { initial_ms, max_ms })
 }
 
 fn listed(delays_ms: &[u64], alone: bool) -> Result<Backoff, Problem> {
     if !alone {
-        return Err(invalid("retry takes either delays_ms or initial_ms with max_ms, not both"));
+        return Err(invalid(
+            "retry.delays_ms cannot be combined with retry.initial_ms or retry.max_ms",
+        ));
     }
     if delays_ms.iter().any(|delay| MAX_BACKOFF_MS < *delay) {
-        return Err(invalid(format!("retry.delays_ms are at most {MAX_BACKOFF_MS}, 24 hours")));
+        return Err(invalid(format!(
+            "each entry of retry.delays_ms must be at most {MAX_BACKOFF_MS} (24 hours)"
+        )));
     }
     let delays = Delays::new(delays_ms);
-    let too_many = || invalid(format!("retry.delays_ms has at most {} entries", Delays::MAX));
+    let too_many = || invalid(format!("retry.delays_ms must have at most {} entries", Delays::MAX));
     delays.map(Backoff::Listed).ok_or_else(too_many)
 }
 

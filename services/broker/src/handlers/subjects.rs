@@ -46,13 +46,25 @@ struct SubjectsQuery {
     limit: Option<u32>,
 }
 
-/// Follows every topic that matches, also those made later: `text/event-stream`, each event a
-/// message as a topic's own stream has it, with its `topic`. Order holds in each partition. Streams
-/// resume with `Last-Event-ID`, unless more than 256 partitions match: their events have no id.
+/// Stream all topics that match a pattern
+///
+/// Sends the messages of every matching topic as server-sent events, including topics that are
+/// created later. Each event is a message with an additional `topic` field. Order is preserved
+/// within each partition. If more than 256 partitions match, events have no id and the stream
+/// cannot be resumed.
 #[utoipa::path(get, path = "/v1/subjects", tag = "topics",
-    params(("match" = String, Query), ("from" = Option<String>, Query),
-        ("limit" = Option<u32>, Query), ("last-event-id" = Option<String>, Header)),
-    responses((status = 200, content_type = "text/event-stream")))]
+    params(
+        ("match" = String, Query, description = "Pattern of dot-separated tokens. `*` matches one \
+            token, and a final `>` matches the rest.", example = "orders.>"),
+        ("from" = Option<String>, Query, description = "Start position: `earliest`, `latest` or an \
+            RFC 3339 time. Default: `latest`."),
+        ("limit" = Option<u32>, Query,
+            description = "Ends the stream after this number of messages. Default: unlimited."),
+        ("last-event-id" = Option<String>, Header,
+            description = "Resumes an SSE stream after the event with this id. Overrides `from`.")),
+    responses(
+        (status = 200, content_type = "text/event-stream",
+            description = "A live stream of messages.")))]
 async fn listen(
     State(broker): State<Broker>,
     Query(query): Query<SubjectsQuery>,
@@ -62,7 +74,8 @@ async fn listen(
         query.pattern.parse().map_err(|error| Problem::from_error(Code::InvalidRequest, &error))?;
     let from = position::start(query.from.as_deref().unwrap_or("latest"))?;
     if matches!(from, Start::Offset(_)) {
-        let detail = "topics have offsets of their own; use earliest, latest or a time";
+        let detail = "`from` cannot be an offset, because each topic has its own offsets; use \
+            earliest, latest or an RFC 3339 time";
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
     let known = sse::last_event_id(&request).map(known).transpose()?;
@@ -73,7 +86,7 @@ async fn listen(
         let mut heard = match listener.next().await {
             Ok(heard) => heard,
             Err(error) => {
-                tracing::debug!(%error, "a live stream of subjects ends");
+                tracing::debug!(%error, "SSE stream of a topic pattern ended");
                 return None;
             }
         };
@@ -113,7 +126,8 @@ fn id(at: &BTreeMap<Name, Positions>) -> String {
     for (topic, partitions) in at {
         for (partition, next) in partitions {
             let comma = if text.is_empty() { "" } else { "," };
-            write!(text, "{comma}{topic}:{partition}:{next}").expect("a string takes all");
+            write!(text, "{comma}{topic}:{partition}:{next}")
+                .expect("writing to a String cannot fail");
         }
     }
     text
@@ -131,7 +145,8 @@ fn known(id: &str) -> Result<BTreeMap<Name, Positions>, Problem> {
     let mut known: BTreeMap<Name, Positions> = BTreeMap::new();
     for text in id.split(',') {
         let Some((topic, partition, next)) = part(text) else {
-            let detail = "Last-Event-ID is none that this stream gave; leave it out to begin anew";
+            let detail =
+                "Last-Event-ID is not an event id of this stream; omit it to start a new stream";
             return Err(Problem::new(Code::InvalidRequest, detail));
         };
         known.entry(topic).or_default().insert(partition, next);

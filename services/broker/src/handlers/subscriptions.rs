@@ -11,7 +11,8 @@ use chassis::Caller;
 use chassis::extract::{Json, Path};
 use chassis::problem::Problem;
 use http::StatusCode;
-use messaging::config::Start;
+use messaging::catalog::{CatalogCommand, NewPush, Secret};
+use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
 
 use super::outgoing::rfc3339;
@@ -27,11 +28,22 @@ pub(super) fn router() -> Router<Broker> {
         .route(SEEK, post(seek))
 }
 
-/// Creates a subscription or changes its settings. An existing one keeps its position. With `push`
-/// its messages are sent to a webhook; a secret that was drawn is shown in this answer only.
+/// Create or replace a subscription
+///
+/// Omitted fields take their defaults; use `PATCH` to change individual settings. An existing
+/// subscription keeps its position and its webhook secret. With `push`, messages are delivered to a
+/// webhook; a generated secret appears only in this response.
 #[utoipa::path(put, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
-    params(("topic" = String, Path), ("name" = String, Path)), request_body = SubscriptionSpec,
-    responses((status = 201, body = SubscriptionView), (status = 200, body = SubscriptionView)))]
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name: 1 to 64 characters from a-z, \
+            0-9, `.`, `_` and `-`.", example = "billing")),
+    request_body = SubscriptionSpec,
+    responses(
+        (status = 201, body = SubscriptionView, description = "The subscription was created."),
+        (status = 200, body = SubscriptionView,
+            description = "The subscription existed and now has these settings."),
+        (status = 404, description = "`topic-not-found`")))]
 async fn put(
     State(broker): State<Broker>,
     Path((topic, name)): Path<(Name, Name)>,
@@ -39,26 +51,24 @@ async fn put(
     spec: Option<Json<SubscriptionSpec>>,
 ) -> Result<(StatusCode, Json<SubscriptionView>), Problem> {
     settings::plain(&name)?;
-    let Json(mut spec) = spec.unwrap_or_default();
-    let push = spec.push.take().map(|push| push::asked(&broker, push)).transpose()?;
-    let start = spec.start.as_deref().map_or(Ok(Start::Latest), position::start)?;
-    let config = settings::subscription(spec)?;
-    may_send_to(&caller, config.dead_letter.as_ref())?;
-    let names = (topic.clone(), name.clone());
-    let drawn = push.as_ref().filter(|push| push.is_drawn).map(|push| push.secret.clone());
-    let changed = broker.put_subscription(names, (config, push), start).await?;
-    let topic = broker.directory().topic(&topic)?;
-    let mut view = describe(&broker, &topic, &name).await?;
-    if let Some(drawn) = drawn {
-        push::show_new(&mut view, &*topic.subscription(&name)?, &drawn);
-    }
+    let Json(spec) = spec.unwrap_or_default();
+    let new = NewSettings::validate(&broker, &caller, spec)?;
+    let secret = new.generated_secret();
+    let changed = broker.change(new.into_command(topic.clone(), name.clone())).await?;
+    let view = view_with_secret(&broker, &topic, &name, secret).await?;
     Ok((created(changed), Json(view)))
 }
 
-/// A subscription: its settings and where it is.
+/// Get a subscription
+///
+/// Returns the settings, lag and counters.
 #[utoipa::path(get, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
-    params(("topic" = String, Path), ("name" = String, Path)),
-    responses((status = 200, body = SubscriptionView)))]
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    responses(
+        (status = 200, body = SubscriptionView, description = "The subscription."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn show(
     State(broker): State<Broker>,
     Path((topic, name)): Path<(Name, Name)>,
@@ -66,9 +76,13 @@ async fn show(
     describe(&broker, &*broker.directory().topic(&topic)?, &name).await.map(Json)
 }
 
-/// The subscriptions of a topic, by name.
+/// List the subscriptions of a topic
 #[utoipa::path(get, path = "/v1/topics/{topic}/subscriptions", tag = "subscriptions",
-    params(("topic" = String, Path)), responses((status = 200, body = SubscriptionList)))]
+    params(("topic" = String, Path, description = "Topic name.", example = "orders")),
+    responses(
+        (status = 200, body = SubscriptionList,
+            description = "The subscriptions, ordered by name."),
+        (status = 404, description = "`topic-not-found`")))]
 async fn list(
     State(broker): State<Broker>,
     Path(topic): Path<Name>,
@@ -81,9 +95,16 @@ async fn list(
     Ok(Json(SubscriptionList { subscriptions }))
 }
 
-/// Deletes a subscription with its position.
+/// Delete a subscription
+///
+/// Discards the subscription's position. The topic keeps its messages.
 #[utoipa::path(delete, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
-    params(("topic" = String, Path), ("name" = String, Path)), responses((status = 204)))]
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    responses(
+        (status = 204, description = "The subscription was deleted."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn delete(
     State(broker): State<Broker>,
     Path(names): Path<(Name, Name)>,
@@ -92,10 +113,17 @@ async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Moves a subscription. Messages in flight are no longer their consumers'.
+/// Seek a subscription
+///
+/// Moves the subscription to another position. The ack ids of messages in flight become invalid.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/seek", tag = "subscriptions",
-    params(("topic" = String, Path), ("name" = String, Path)), request_body = SeekRequest,
-    responses((status = 200, body = Sought)))]
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    request_body = SeekRequest,
+    responses(
+        (status = 200, body = Sought, description = "The new positions."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn seek(
     State(broker): State<Broker>,
     Path((topic, name)): Path<(Name, Name)>,
@@ -104,6 +132,53 @@ async fn seek(
     let to = position::from(&request.to)?;
     let positions = broker.seek((&topic, &name), &to).await?;
     Ok(Json(Sought { positions }))
+}
+
+/// Validated subscription settings from a request.
+pub(super) struct NewSettings {
+    config: SubscriptionConfig,
+    push: Option<NewPush>,
+    start: Start,
+}
+
+impl NewSettings {
+    /// Validates `spec` and checks that the caller may write to its dead-letter queue.
+    pub(super) fn validate(
+        broker: &Broker,
+        caller: &Caller,
+        mut spec: SubscriptionSpec,
+    ) -> Result<Self, Problem> {
+        let push = spec.push.take().map(|push| push::asked(broker, push)).transpose()?;
+        let start = spec.start.as_deref().map_or(Ok(Start::Latest), position::start)?;
+        let config = settings::subscription(spec)?;
+        may_send_to(caller, config.dead_letter.as_ref())?;
+        Ok(Self { config, push, start })
+    }
+
+    /// The random secret that the catalog stores if the webhook has none yet.
+    pub(super) fn generated_secret(&self) -> Option<Secret> {
+        self.push.as_ref().filter(|push| push.is_drawn).map(|push| push.secret.clone())
+    }
+
+    pub(super) fn into_command(self, topic: Name, name: Name) -> CatalogCommand {
+        let Self { config, push, start } = self;
+        CatalogCommand::PutSubscription { topic, name, config, start, push }
+    }
+}
+
+/// The subscription after a change, with the generated secret if the catalog stored it.
+pub(super) async fn view_with_secret(
+    broker: &Broker,
+    topic: &Name,
+    name: &Name,
+    generated: Option<Secret>,
+) -> Result<SubscriptionView, Problem> {
+    let topic = broker.directory().topic(topic)?;
+    let mut view = describe(broker, &topic, name).await?;
+    if let Some(secret) = generated {
+        push::show_new(&mut view, &*topic.subscription(name)?, &secret);
+    }
+    Ok(view)
 }
 
 pub(super) async fn describe(

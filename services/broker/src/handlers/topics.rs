@@ -7,6 +7,7 @@ use axum::routing::{get, put as put_method};
 use chassis::extract::{Json, Path};
 use chassis::problem::Problem;
 use http::StatusCode;
+use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
 
 use super::outgoing::rfc3339;
@@ -19,10 +20,21 @@ pub(super) fn router() -> Router<Broker> {
     Router::new().route(TOPICS, get(list)).route(TOPIC, put_method(put).get(show).delete(delete))
 }
 
-/// Creates a topic or changes its settings.
-#[utoipa::path(put, path = "/v1/topics/{topic}", tag = "topics", request_body = TopicSpec,
-    params(("topic" = String, Path)),
-    responses((status = 201, body = TopicView), (status = 200, body = TopicView)))]
+/// Create or replace a topic
+///
+/// Omitted fields take their defaults; use `PATCH` to change individual settings. The exceptions
+/// are `partitions`, `replicas` and `compact_by_key`, which keep their values.
+#[utoipa::path(put, path = "/v1/topics/{topic}", tag = "topics",
+    params(
+        ("topic" = String, Path, description = "Topic name: 1 to 64 characters from a-z, 0-9, `.`, \
+            `_` and `-`.", example = "orders")),
+    request_body = TopicSpec,
+    responses(
+        (status = 201, body = TopicView, description = "The topic was created."),
+        (status = 200, body = TopicView,
+            description = "The topic existed and now has these settings."),
+        (status = 409, description = "`conflict`: partitions cannot be removed, and compaction is \
+            fixed at creation.")))]
 async fn put(
     State(broker): State<Broker>,
     Path(topic): Path<Name>,
@@ -30,16 +42,18 @@ async fn put(
 ) -> Result<(StatusCode, Json<TopicView>), Problem> {
     settings::plain(&topic)?;
     let Json(spec) = spec.unwrap_or_default();
-    let replicas = settings::replicas(spec.replicas)?;
-    let retention = settings::retention(spec.retention)?;
-    let kept = (retention, spec.compact_by_key);
-    let changed = broker.put_topic(topic.clone(), spec.partitions, kept, replicas).await?;
+    let changed = broker.change(command(&broker, topic.clone(), &spec)?).await?;
     Ok((created(changed), Json(view(&broker, &topic).await?)))
 }
 
-/// A topic: its settings, partitions and subscriptions, and where they live.
+/// Get a topic
+///
+/// Returns the settings, partition statistics, subscription names and replica placement.
 #[utoipa::path(get, path = "/v1/topics/{topic}", tag = "topics",
-    params(("topic" = String, Path)), responses((status = 200, body = TopicView)))]
+    params(("topic" = String, Path, description = "Topic name.", example = "orders")),
+    responses(
+        (status = 200, body = TopicView, description = "The topic."),
+        (status = 404, description = "`topic-not-found`")))]
 async fn show(
     State(broker): State<Broker>,
     Path(topic): Path<Name>,
@@ -47,10 +61,12 @@ async fn show(
     view(&broker, &topic).await.map(Json)
 }
 
-/// All topics, by name.
+/// List topics
 #[utoipa::path(get, path = "/v1/topics", tag = "topics",
-    responses((status = 200, body = TopicList),
-        (status = 503, description = "unavailable: this broker does not have all of the catalog yet")))]
+    responses(
+        (status = 200, body = TopicList, description = "All topics, ordered by name."),
+        (status = 503,
+            description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
 async fn list(State(broker): State<Broker>) -> Result<Json<TopicList>, Problem> {
     let mut topics = Vec::new();
     for topic in broker.listed()?.topics.values() {
@@ -59,9 +75,14 @@ async fn list(State(broker): State<Broker>) -> Result<Json<TopicList>, Problem> 
     Ok(Json(TopicList { topics }))
 }
 
-/// Deletes a topic with its messages and subscriptions.
+/// Delete a topic
+///
+/// Also deletes its messages and subscriptions.
 #[utoipa::path(delete, path = "/v1/topics/{topic}", tag = "topics",
-    params(("topic" = String, Path)), responses((status = 204)))]
+    params(("topic" = String, Path, description = "Topic name.", example = "orders")),
+    responses(
+        (status = 204, description = "The topic was deleted."),
+        (status = 404, description = "`topic-not-found`")))]
 async fn delete(
     State(broker): State<Broker>,
     Path(topic): Path<Name>,
@@ -70,7 +91,23 @@ async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn view(broker: &Broker, topic: &Name) -> Result<TopicView, Problem> {
+/// Validates topic settings and builds the command that stores them.
+pub(super) fn command(
+    broker: &Broker,
+    name: Name,
+    spec: &TopicSpec,
+) -> Result<CatalogCommand, Problem> {
+    let copies = broker.replica_request(settings::replicas(spec.replicas)?);
+    let (partitions, retention) = (spec.partitions, settings::retention(spec.retention)?);
+    Ok(match spec.compact_by_key {
+        None => CatalogCommand::PutTopic { name, partitions, retention, copies },
+        Some(compacted) => {
+            CatalogCommand::PutTopicAs { name, partitions, retention, copies, compacted }
+        }
+    })
+}
+
+pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicView, Problem> {
     let topic = broker.directory().topic(topic)?;
     let mut view = describe(broker, &topic).await?;
     view.placement = places(broker, topic.partitions.iter().map(|one| one.port.id)).await?;

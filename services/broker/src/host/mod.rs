@@ -46,9 +46,6 @@ pub(crate) trait Keep: HasWhole {
     /// What runs beside it in a term, and ends with this.
     type Attended: Default + Send;
 
-    /// For people.
-    fn title(&self) -> String;
-
     /// Its settings as this node knows them; none if it is deleted.
     fn entry(&self, directory: &Directory) -> Option<Arc<Self::Entry>>;
 
@@ -79,7 +76,7 @@ pub(crate) fn spawn<H: Keep>(
             () = end.cancelled() => (),
             reason = host(&broker, &handle, &group) => {
                 let port = handle.port();
-                tracing::error!(group = group.id().0, title = handle.title(), %reason, "not served");
+                tracing::error!(group = port.id.0, title = port.title(), %reason, "replica stopped");
                 port.be(Here::Unserved(Unserved::Damaged(reason.to_string())));
                 report_damaged(&broker, port);
             }
@@ -138,8 +135,8 @@ async fn lead<H: Keep>(at: impl FnOnce(Led) -> At<H>, term: Term) {
     });
     // Whoever is alone has what there is.
     while !is_alone && !whole::is_whole(&at.group).await.unwrap_or(true) {
-        let (group, title) = (at.group.id().0, at.handle.title());
-        tracing::error!(group, title, "messages are missing in this copy: another has to lead");
+        let (group, title) = (at.group.id().0, at.handle.port().title());
+        tracing::error!(group, title, "replica is missing messages and cannot lead");
         say_damaged(&at.broker, at.group.id(), &at.handle.port().placement()).await;
         at.group.resign().await;
         tokio::time::sleep(UNFIT).await;

@@ -31,8 +31,8 @@ pub(super) async fn until<H: Keep>(at: &At<H>, next: Result<Next, MessageError>)
         }),
         Err(error) => {
             if !at.handle.port().gone.is_cancelled() {
-                let name = at.handle.title();
-                tracing::debug!(name, %error, "keeping a queue or partition is put off");
+                let name = at.handle.port().title();
+                tracing::debug!(name, %error, "leader maintenance postponed");
             }
             return tokio::time::sleep(RETRY).await;
         }

@@ -60,7 +60,7 @@ pub(super) async fn say_damaged(
     let command = CatalogCommand::ReportDamaged { node, group, since: replica.since };
     let said = broker.shared.catalog.propose_freeing(broker.payload(&command)).await;
     if let Err(error) = said {
-        tracing::debug!(group = group.0, %error, "a damaged copy is not reported yet");
+        tracing::debug!(group = group.0, %error, "cannot report a corrupt replica to the catalog");
     }
     true
 }

@@ -69,7 +69,7 @@ impl Run {
         self.named.get_or_init(|| {
             let name = |at| {
                 let data = self.events.data(at);
-                let rest = data.strip_prefix(OPENS).expect("a message is an object");
+                let rest = data.strip_prefix(OPENS).expect("a message is encoded as a JSON object");
                 Event::new(format!(r#"{{"topic":"{topic}",{rest}"#))
             };
             (0..self.offsets.len()).map(name).collect()

@@ -109,7 +109,7 @@ pub(super) async fn run(broker: Broker, partition: Arc<PartitionHandle>, tail: A
             () = partition.port.gone.cancelled() => break true,
             Err(error) = follow(&broker, &partition, &tail) => {
                 tracing::debug!(topic = %partition.topic, partition = partition.number, %error,
-                    "a partition is followed no more");
+                    "stopped following a partition");
                 break true;
             }
         }

@@ -75,11 +75,11 @@ pub(super) fn judge(
     };
     let wait = answered.retry_after;
     let status = answered.status;
-    let said = format!("the endpoint answered {status}");
+    let said = format!("the endpoint returned {status}");
     match status {
         200..=299 => (Judgement::Delivered, Success, None),
         410 => {
-            let reason = "the endpoint answered 410 Gone".to_owned();
+            let reason = "the endpoint returned 410 Gone".to_owned();
             (Judgement::Stop { reason }, Cancelled, None)
         }
         // Who says for how long is well; who does not is left alone ever longer.
@@ -87,7 +87,7 @@ pub(super) fn judge(
         429 => (away(said), Failure, Some(PAUSE)),
         502..=504 => (away(said), Failure, wait),
         500.. => (failed(said), Failure, wait),
-        300..=399 => (failed(format!("{said}, and redirects are not followed")), Success, wait),
+        300..=399 => (failed(format!("{said}; redirects are not followed")), Success, wait),
         _ => (failed(said), Success, wait),
     }
 }

@@ -19,6 +19,7 @@ mod pusher;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use chassis::StartError;
 use client::Trust;
 use client::Url;
 use client::webhook::{Caller, Reach};
@@ -48,7 +49,7 @@ impl Pushing {
     /// # Errors
     ///
     /// When the file of certificates is of no use.
-    pub(crate) fn new(config: &Config) -> Result<Self, client::Error> {
+    pub(crate) fn new(config: &Config) -> Result<Self, StartError> {
         let reach = match (config.broker.webhooks.allow_private, config.base.listen.ip()) {
             (true, _) => Reach::Everything,
             // Whoever can ask for it is on this machine already.
@@ -57,7 +58,9 @@ impl Pushing {
         };
         let trust = match &*config.broker.webhooks.ca_file {
             "" => Trust::default(),
-            file => Trust::with_file(file.as_ref())?,
+            file => Trust::with_file(file.as_ref()).map_err(|error| {
+                StartError::with_source("cannot load broker.webhooks.ca_file", error)
+            })?,
         };
         Ok(Self { caller: Caller::new(reach, trust), endpoints: Endpoints::default() })
     }

@@ -206,7 +206,8 @@ impl Pusher {
         if !is_over || matches!(judgement, Judgement::Stop { .. }) {
             return judgement;
         }
-        let reason = format!("no call has succeeded for {} s; last: {reason}", max / 1_000);
+        let reason =
+            format!("every webhook request has failed for {} s; last error: {reason}", max / 1_000);
         Judgement::Stop { reason }
     }
 
@@ -216,11 +217,11 @@ impl Pusher {
             None => (),
             Some(News::Fails(since)) => {
                 let since = rfc3339(since);
-                tracing::warn!(%topic, %subscription, since, reason, "no call of a webhook succeeds");
+                tracing::warn!(%topic, %subscription, since, reason, "webhook requests are failing");
             }
             Some(News::IsWell(since)) => {
                 let since = rfc3339(since);
-                tracing::info!(%topic, %subscription, since, "calls of a webhook succeed again");
+                tracing::info!(%topic, %subscription, since, "webhook requests succeed again");
             }
         }
     }
@@ -265,7 +266,7 @@ impl Pusher {
                 Ok(_) => return,
                 Err(error) => {
                     let offset = message.taken.id;
-                    tracing::debug!(offset, %error, "what a webhook answered is not kept yet");
+                    tracing::debug!(offset, %error, "cannot record the result of a webhook request");
                 }
             }
             tokio::time::sleep(PAUSE).await;
@@ -276,12 +277,12 @@ impl Pusher {
     /// All brokers stop: this one with the catalog's answer, before it takes anything more.
     async fn stop(&self, reason: String) {
         let (topic, name) = (self.at.handle.topic.clone(), self.subscription.name.clone());
-        tracing::warn!(%topic, subscription = %name, reason, "a subscription stops pushing");
+        tracing::warn!(%topic, subscription = %name, reason, "pausing a webhook");
         let broker = &self.at.broker;
         self.webhook.health.forget();
         let paused = broker.pause_push((topic, name), self.push.url.clone(), Some(reason)).await;
         if let Err(error) = paused {
-            tracing::warn!(%error, "the catalog does not know yet that a subscription is paused");
+            tracing::warn!(%error, "cannot record a webhook pause in the catalog");
             // Until the next answer says the same.
             self.webhook.gate.close(broker.shared.clock.now() + MAX_PAUSE);
         }

@@ -25,7 +25,7 @@ use std::time::Duration;
 pub(crate) use answered::who_answers;
 pub(crate) use late::Late;
 pub(crate) use op::{At, By, Handle, Kind, Op};
-pub(crate) use peer::Peers;
+pub(crate) use peer::{Call, Peers};
 pub(crate) use port::{Here, Led, Moment, Port, Route, Unserved};
 pub(crate) use propose::propose_leading;
 pub(crate) use pulse::{Now, PATH as TIME_PATH, listen};
@@ -56,12 +56,12 @@ impl Broker {
                 Err(error) if error.may_pass() && port.gone.is_cancelled() => return Err(on.gone()),
                 Err(error) if error.may_pass() => {
                     if until <= self.shared.clock.now() || self.shared.stop.is_cancelled() {
-                        return Err(error);
+                        return Err(error.in_group(port));
                     }
                     tries += 1;
                     Box::pin(port.settle()).await;
                 }
-                outcome => return outcome,
+                outcome => return outcome.map_err(|error| error.in_group(port)),
             }
         }
     }
@@ -78,7 +78,7 @@ impl Broker {
             let is_over = on.port().gone.is_cancelled() || self.shared.stop.is_cancelled();
             match outcome {
                 Err(error) if error.may_pass() && !is_over => {
-                    tracing::debug!(group = on.port().id.0, %error, "nobody is there yet");
+                    tracing::debug!(%error, "no replica is available; retrying");
                     Box::pin(tokio::time::sleep(STAY)).await;
                 }
                 outcome => return outcome,
@@ -121,7 +121,7 @@ impl Broker {
         let outcome = Box::pin(self.shared.peers.call(self, to, (port.id, op))).await;
         match &outcome {
             Ok(_) => port.hint(Some(to)),
-            Err(MessageError::Log(LogError::NoLeader { hint })) => port.hint(*hint),
+            Err(MessageError::Log(LogError::NoLeader { hint }, _)) => port.hint(*hint),
             Err(_) => (),
         }
         outcome
@@ -130,7 +130,7 @@ impl Broker {
 
 /// Carries an operation out on this node's copy, for as long as there is one.
 async fn run_here<O: Op>(op: O, at: At<O::On>) -> Result<O::Answer, MessageError> {
-    if !O::MAY_REPEAT || op.wait_ms() == 0 {
+    if !<O as Op>::MAY_REPEAT || Op::wait_ms(&op) == 0 {
         return op.run(at).await;
     }
     let handle = at.handle.clone();

@@ -109,6 +109,7 @@ pub(crate) enum Kind {
     HandOverStreams,
     PushLook,
     OldestLook,
+    WriteCatalog,
 }
 
 /// Who can carry out an operation.

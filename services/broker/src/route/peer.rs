@@ -9,10 +9,12 @@ use client::{Outcome, Trust, Url};
 use consensus::{GroupId, NodeId};
 use http::Method;
 use resilience::retry::Repeat;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::pulse::Pulse;
 use super::wire::{self, Head};
-use super::{Op, answered};
+use super::{Kind, Op, answered};
 use crate::broker::Broker;
 use crate::error::{LogError, MessageError};
 
@@ -20,6 +22,25 @@ use crate::error::{LogError, MessageError};
 const ANSWER: Duration = Duration::from_secs(10);
 
 pub(super) const USER_AGENT: &str = concat!("quartet-broker/", env!("CARGO_PKG_VERSION"));
+
+/// A request that one broker sends to another. The items mean the same as in [`Op`].
+pub(crate) trait Call: Serialize {
+    const KIND: Kind;
+    const MAY_REPEAT: bool;
+    type Answer: DeserializeOwned;
+
+    fn wait_ms(&self) -> u64;
+}
+
+impl<O: Op> Call for O {
+    const KIND: Kind = <O as Op>::KIND;
+    const MAY_REPEAT: bool = <O as Op>::MAY_REPEAT;
+    type Answer = <O as Op>::Answer;
+
+    fn wait_ms(&self) -> u64 {
+        Op::wait_ms(self)
+    }
+}
 
 /// The other brokers, as the catalog names them.
 #[derive(Debug, Default)]
@@ -56,7 +77,7 @@ impl Peers {
         let client =
             at.and_then(|at| Some((Client::new(config(&self.trust), [at.clone()]).ok()?, at)));
         let Some((client, at)) = client else {
-            return tracing::warn!(name, url, "a broker has an address that cannot be used");
+            return tracing::warn!(name, url, "broker has an invalid peer URL");
         };
         let pulse = Arc::new(Pulse::new(&at, &self.trust));
         let peer = Peer { name: name.into(), url: url.to_owned(), client, pulse };
@@ -95,14 +116,14 @@ impl Peers {
     }
 
     /// Asks this broker, and nobody else.
-    pub(crate) async fn call<O: Op>(
+    pub(crate) async fn call<O: Call>(
         &self,
         broker: &Broker,
         to: NodeId,
         (group, op): (GroupId, &O),
     ) -> Result<O::Answer, MessageError> {
         let Some(peer) = self.get(to) else {
-            let reason = format!("the address of broker {to} is not known here yet");
+            let reason = "the address of its broker is not known yet".to_owned();
             return Err(LogError::OutOfReach { reason }.into());
         };
         let (version, cluster, from) = (wire::VERSION, self.cluster, broker.node());
@@ -114,7 +135,7 @@ impl Peers {
             .timeout(ANSWER + Duration::from_millis(op.wait_ms()))
             .repeat(Repeat::Unsafe);
         let call = if op.wait_ms() == 0 { call } else { call.waits() };
-        let silent = || LogError::OutOfReach { reason: format!("{} does not answer", peer.name) };
+        let silent = || LogError::OutOfReach { reason: format!("{} does not respond", peer.name) };
         let sent = match O::MAY_REPEAT {
             false => call.send().await,
             true => tokio::select! {
@@ -133,7 +154,7 @@ impl Peers {
                 Err(LogError::OutOfReach { reason }.into())
             }
             Err(error) => {
-                tracing::debug!(broker = &*peer.name, %error, "a call to a broker has no answer");
+                tracing::debug!(broker = &*peer.name, %error, "no response from a peer broker");
                 Err(LogError::Indeterminate.into())
             }
         }

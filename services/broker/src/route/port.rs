@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::LogError;
+use crate::error::{LogError, MessageError};
 
 /// One group. It lives as long as what is in the group, wherever that moves.
 pub(crate) struct Port<M> {
@@ -108,6 +108,11 @@ impl<M> Port<M> {
         self.placement.borrow().clone()
     }
 
+    /// The name of the partition, queue or stream group, for errors and logs.
+    pub(crate) fn title(&self) -> String {
+        self.placement.borrow().kind.to_string()
+    }
+
     pub(crate) fn place(&self, placement: Arc<Placement>) {
         self.placement.send_replace(placement);
     }
@@ -151,11 +156,12 @@ impl<M> Port<M> {
     }
 
     /// Why it is not served, if it should be.
-    pub(crate) fn unserved(&self) -> Option<LogError> {
-        match &*self.here.borrow() {
-            Here::Unserved(unserved) => Some(unserved.error()),
-            _ => None,
-        }
+    pub(crate) fn unserved(&self) -> Option<MessageError> {
+        let error = match &*self.here.borrow() {
+            Here::Unserved(unserved) => unserved.error(),
+            _ => return None,
+        };
+        Some(MessageError::from(error).in_group(self))
     }
 
     /// It may start at the next attempt.

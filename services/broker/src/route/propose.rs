@@ -104,12 +104,14 @@ impl Broker {
         payload: Bytes,
         freeing: bool,
     ) -> Result<H::Reply, MessageError> {
-        if let Route::Leading { group, .. } | Route::Member { group, .. } = on.port().route()? {
+        let route =
+            on.port().route().map_err(|error| MessageError::from(error).in_group(on.port()))?;
+        if let Route::Leading { group, .. } | Route::Member { group, .. } = route {
             super::answered::note(&self.shared.name);
             match take(&group, payload.clone(), freeing).await {
                 // The copy here has gone meanwhile, and nothing was done.
-                Err(MessageError::Log(LogError::Stopped)) => (),
-                outcome => return outcome,
+                Err(MessageError::Log(LogError::Stopped, _)) => (),
+                outcome => return outcome.map_err(|error| error.in_group(on.port())),
             }
         }
         Box::pin(self.run(on, Propose::new(payload, freeing))).await
@@ -124,10 +126,10 @@ impl Broker {
     ) -> Result<H::Reply, MessageError> {
         let again = is_keyed.then(|| payload.clone());
         match (self.propose(on, payload, false).await, again) {
-            (Err(MessageError::Log(LogError::Indeterminate)), Some(payload)) => {
+            (Err(MessageError::Log(LogError::Indeterminate, _)), Some(payload)) => {
                 let outcome = Box::pin(self.run(on, Propose::new(payload, false))).await;
                 // That nothing was done is true of the second time only.
-                outcome.map_err(|_| LogError::Indeterminate.into())
+                outcome.map_err(|_| MessageError::from(LogError::Indeterminate).in_group(on.port()))
             }
             (outcome, _) => outcome,
         }

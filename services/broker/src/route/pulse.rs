@@ -157,8 +157,8 @@ impl Broker {
         let ahead_ms = time.ahead_ms();
         if ahead_ms != 0 {
             return Some(format!(
-                "this machine's is {} those of most brokers, whose time counts here too; set it \
-                 right, and keep it so with NTP",
+                "this machine's clock is {} the clocks of most brokers, so their time is used \
+                 instead; synchronize it with NTP",
                 seconds(ahead_ms)
             ));
         }
@@ -168,7 +168,10 @@ impl Broker {
         let (name, ahead_ms) =
             apart.find(|(_, ahead)| MAX_APART.as_millis() < ahead.unsigned_abs().into())?;
         let how = seconds(ahead_ms);
-        Some(format!("that of broker `{name}` is {how} this one's; set the wrong one right"))
+        Some(format!(
+            "the clock of broker `{name}` is {how} this broker's clock; synchronize the clocks \
+             with NTP"
+        ))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::problem::Code;
-use chassis::problem::Problem;
+use chassis::problem::{Problem, chain};
 use consensus::GroupId;
 use raft_node::Leadership;
 use tokio::sync::watch;
@@ -13,6 +13,7 @@ use super::pulse::Now;
 use super::wire::{self, Head};
 use super::{At, By, Handle as _, Kind, Late, Op, Route, run_here};
 use crate::broker::Broker;
+use crate::cluster::CatalogWrite;
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::host::Whole;
@@ -28,7 +29,9 @@ const ELECTIONS: u64 = 3;
 pub(crate) async fn serve(late: &Late, body: &[u8]) -> Result<Vec<u8>, Problem> {
     let broker = late.get().ok_or_else(starting)?;
     let Some((head, op)) = wire::decode_head(body) else {
-        return Err(refused("this is no call between brokers of this version"));
+        return Err(refused(
+            "cannot decode the peer request; the brokers may run different releases",
+        ));
     };
     check(broker, &head)?;
     let group = head.group;
@@ -67,19 +70,24 @@ pub(crate) async fn serve(late: &Late, body: &[u8]) -> Result<Vec<u8>, Problem> 
         Kind::HandOverStreams => run::<HandOver<StreamsHandle>>(broker, group, op).await,
         Kind::PushLook => run::<push::PushLook>(broker, group, op).await,
         Kind::OldestLook => run::<stats::OldestLook>(broker, group, op).await,
+        Kind::WriteCatalog => write_catalog(broker, op).await,
     };
-    answer.ok_or_else(|| refused("this operation is not understood here"))
+    answer.ok_or_else(|| {
+        refused("cannot decode the peer operation; the brokers may run different releases")
+    })
 }
 
 fn check(broker: &Broker, head: &Head) -> Result<(), Problem> {
     if head.version != wire::VERSION {
-        return Err(refused("brokers of different versions: upgrade this one"));
+        return Err(refused("incompatible peer protocol version; upgrade the older broker"));
     }
     if head.cluster != broker.shared.peers.cluster() {
-        return Err(refused("the caller is of another cluster; compare the cluster.token of both"));
+        return Err(refused(
+            "the calling broker belongs to another cluster; compare cluster.token on both brokers",
+        ));
     }
     if head.to != broker.node() {
-        return Err(refused("another broker is meant, which was at this address before"));
+        return Err(refused("the request is for another broker that previously used this address"));
     }
     Ok(())
 }
@@ -92,7 +100,17 @@ fn refused(detail: &'static str) -> Problem {
 /// Nothing, if the operation cannot be read.
 async fn run<O: Op>(broker: &Broker, group: GroupId, op: &[u8]) -> Option<Vec<u8>> {
     let op: O = wire::decode(op)?;
-    Some(wire::encode_answer(&carry_out(broker, group, op).await))
+    let outcome = carry_out(broker, group, op).await;
+    if let Err(MessageError::Log(error @ LogError::Unreadable { .. }, _)) = &outcome {
+        // The reply cannot carry the file and offset.
+        tracing::error!(group = group.0, error = chain(error), "peer request failed");
+    }
+    Some(wire::encode_answer(&outcome))
+}
+
+async fn write_catalog(broker: &Broker, write: &[u8]) -> Option<Vec<u8>> {
+    let write: CatalogWrite = wire::decode(write)?;
+    Some(wire::encode_answer(&write.execute(broker).await))
 }
 
 async fn carry_out<O: Op>(
@@ -144,5 +162,5 @@ pub(crate) fn time(late: &Late) -> Result<Now, Problem> {
 }
 
 fn starting() -> Problem {
-    Problem::new(Code::Unavailable, "this broker is starting; repeat shortly")
+    Problem::new(Code::Unavailable, "this broker is starting; retry shortly")
 }

@@ -30,11 +30,11 @@ pub(super) struct Head {
 pub(super) fn encode(head: &Head, op: &impl Serialize) -> Vec<u8> {
     let bytes =
         postcard::to_extend(head, Vec::new()).and_then(|head| postcard::to_extend(op, head));
-    bytes.expect("operations are plain data, a vector grows")
+    bytes.expect("encoding an operation into a Vec cannot fail")
 }
 
 pub(super) fn encode_answer(answer: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(answer, Vec::new()).expect("answers are plain data, a vector grows")
+    postcard::to_extend(answer, Vec::new()).expect("encoding a reply into a Vec cannot fail")
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {

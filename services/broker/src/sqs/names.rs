@@ -84,8 +84,8 @@ pub(crate) fn new_name(name: &str, is_fifo: bool) -> Result<Name, Fault> {
     }
     if stem.is_some() != is_fifo {
         let reason = "The name of a FIFO queue can only include alphanumeric characters, hyphens, \
-                      or underscores, must end with .fifo suffix and be 1 to 80 in length; set \
-                      the attribute FifoQueue to true for it, and only for it.";
+            or underscores, must end with .fifo suffix and be 1 to 80 in length. Set the attribute \
+            FifoQueue to true if and only if the name ends with .fifo.";
         return Err(Fault::value("QueueName", name, reason));
     }
     name.parse().map_err(|error| Fault::value("QueueName", name, &format!("{error}")))

@@ -34,7 +34,7 @@ impl Notes {
 
     /// For the catalog.
     pub(crate) fn text(&self) -> String {
-        serde_json::to_string(self).expect("maps of texts always encode")
+        serde_json::to_string(self).expect("encoding string maps as JSON cannot fail")
     }
 
     /// Adds tags, or replaces them.
@@ -43,15 +43,17 @@ impl Notes {
         for (key, value) in &tags {
             if !(1..=MAX_TAG.0).contains(&key.chars().count()) || MAX_TAG.1 < value.chars().count()
             {
-                return invalid("A tag has a key of 1 to 128 and a value of 0 to 256 characters.");
+                return invalid(
+                    "A tag key must be 1 to 128 characters long, and a tag value at most 256.",
+                );
             }
             if key.to_ascii_lowercase().starts_with("aws:") {
-                return invalid("The keys of tags cannot begin with aws:.");
+                return invalid("A tag key must not start with aws:.");
             }
         }
         self.tags.extend(tags);
         if MAX_TAGS < self.tags.len() {
-            return invalid("Too many tags for the queue: it can have 50.");
+            return invalid("Too many tags: a queue can have at most 50.");
         }
         Ok(())
     }

@@ -122,7 +122,7 @@ fn system_attributes(
         }
         let attribute = MessageAttribute::read(&name, wire)?;
         if attribute.data_type != "String" {
-            let reason = "AWSTraceHeader is of type String.";
+            let reason = "AWSTraceHeader must be of type String.";
             return Err(Fault::value("MessageSystemAttributes", name, reason));
         }
         Ok((name, attribute))
@@ -170,7 +170,7 @@ fn extension(
     match number.filter(|number| *number <= max) {
         Some(number) => Ok(Some(number)),
         None => {
-            let reason = format!("{name} is a whole number from 0 to {max}.");
+            let reason = format!("{name} must be an integer from 0 to {max}.");
             Err(Fault::value(name, text_of(attribute).unwrap_or("(binary)"), &reason))
         }
     }

@@ -30,7 +30,11 @@ pub(crate) fn grant(
 ) -> Result<String, Fault> {
     let fits = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
     if !(1..=MAX_LABEL).contains(&label.len()) || !label.bytes().all(fits) {
-        return Err(Fault::value("Label", label, "1 to 80 letters, digits, hyphens, underscores."));
+        return Err(Fault::value(
+            "Label",
+            label,
+            "Must be 1 to 80 letters, digits, hyphens or underscores.",
+        ));
     }
     if MAX_ACTIONS < actions.len() {
         let message = format!("{} Actions were found, maximum allowed is 7.", actions.len());
@@ -87,7 +91,7 @@ fn statements(policy: &mut Value) -> &mut Vec<Value> {
         let only = statement.take();
         *statement = if only.is_null() { json!([]) } else { json!([only]) };
     }
-    statement.as_array_mut().expect("it has just been made one")
+    statement.as_array_mut().expect("Statement was just made an array")
 }
 
 fn one_or_many(mut texts: Vec<String>) -> Value {

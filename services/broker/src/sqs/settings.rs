@@ -111,7 +111,7 @@ impl Settings {
         }
         let per_group = self.note(THROUGHPUT_LIMIT) == Some("perMessageGroupId");
         if per_group && self.note(DEDUP_SCOPE) != Some("messageGroup") {
-            let reason = "perMessageGroupId needs DeduplicationScope messageGroup.";
+            let reason = "perMessageGroupId requires DeduplicationScope to be messageGroup.";
             return Err(Fault::attribute(THROUGHPUT_LIMIT, reason));
         }
         Ok(())
@@ -119,6 +119,9 @@ impl Settings {
 
     fn set(&mut self, name: &str, value: &str, home: &Home) -> Result<(), Fault> {
         let config = &mut self.config;
+        // Policies are JSON documents, often read from a file with a byte order mark.
+        let is_json = matches!(name, "RedrivePolicy" | REDRIVE_ALLOW | POLICY);
+        let value = if is_json { value.trim_start_matches('\u{feff}') } else { value };
         match name {
             "VisibilityTimeout" => {
                 config.policy.ack_timeout_ms = number(name, value, (0, 43_200))? * 1_000;
@@ -137,7 +140,7 @@ impl Settings {
             }
             POLICY => {
                 if !value.is_empty() && !is_object(value) {
-                    return Err(Fault::attribute(name, "It is no JSON object."));
+                    return Err(Fault::attribute(name, "Must be a JSON object."));
                 }
                 self.keep(name, value, "");
             }
@@ -153,7 +156,7 @@ impl Settings {
             }
             "MaxPriority" => {
                 let max = number(name, value, (0, LEVELS as u64 - 1))?;
-                config.max_priority = u8::try_from(max).expect("it is below 32");
+                config.max_priority = u8::try_from(max).expect("the priority is below 32");
             }
             "MaxMessages" => config.max_messages = number(name, value, (1, u64::MAX))?,
             "MaxBytes" => config.max_bytes = number(name, value, (1, u64::MAX))?,
@@ -165,7 +168,7 @@ impl Settings {
                 config.overflow = match value {
                     "reject" => Overflow::Reject,
                     "drop-oldest" => Overflow::DropOldest,
-                    _ => return Err(Fault::attribute(name, "It is reject or drop-oldest.")),
+                    _ => return Err(Fault::attribute(name, "Must be reject or drop-oldest.")),
                 };
             }
             _ => return Err(unknown(name)),
@@ -183,10 +186,12 @@ impl Settings {
         let policy: RedrivePolicy = serde_json::from_str(value)
             .map_err(|_| invalid("Redrive policy is not a valid JSON map."))?;
         let arn = policy.dead_letter_target_arn;
-        let arn = arn.ok_or_else(|| invalid("It does not contain deadLetterTargetArn."))?;
+        let arn =
+            arn.ok_or_else(|| invalid("Redrive policy does not contain deadLetterTargetArn."))?;
         let target = home.queue_of_arn(&arn);
-        let target =
-            target.ok_or_else(|| invalid("Dead letter target is no ARN of a queue here."))?;
+        let target = target.ok_or_else(|| {
+            invalid("Dead letter target is not the ARN of a queue on this broker.")
+        })?;
         let max = match policy.max_receive_count {
             None => Some(u64::from(DEFAULT_RECEIVES)),
             Some(Value::String(text)) => text.parse().ok(),
@@ -349,7 +354,7 @@ impl Settings {
     fn keep_choice(&mut self, name: &str, value: &str, choices: [&str; 2]) -> Result<(), Fault> {
         let chosen = choices.iter().find(|choice| choice.eq_ignore_ascii_case(value));
         let chosen = chosen.ok_or_else(|| {
-            Fault::attribute(name, &format!("It is {} or {}.", choices[0], choices[1]))
+            Fault::attribute(name, &format!("Must be {} or {}.", choices[0], choices[1]))
         })?;
         self.keep(name, chosen, choices[0]);
         Ok(())
@@ -368,9 +373,9 @@ fn check_allow(value: &str) -> Result<(), Fault> {
     match policy.redrive_permission.as_deref() {
         Some("allowAll" | "denyAll") if sources == 0 => Ok(()),
         Some("byQueue") if (1..=MAX_SOURCES).contains(&sources) => Ok(()),
-        Some("byQueue") => invalid("byQueue needs 1 to 10 sourceQueueArns."),
-        Some("allowAll" | "denyAll") => invalid("sourceQueueArns are only for byQueue."),
-        _ => invalid("redrivePermission is allowAll, denyAll or byQueue."),
+        Some("byQueue") => invalid("byQueue requires 1 to 10 sourceQueueArns."),
+        Some("allowAll" | "denyAll") => invalid("sourceQueueArns is only valid with byQueue."),
+        _ => invalid("redrivePermission must be allowAll, denyAll or byQueue."),
     }
 }
 
@@ -380,12 +385,13 @@ fn is_object(text: &str) -> bool {
 
 fn number(name: &str, value: &str, (min, max): (u64, u64)) -> Result<u64, Fault> {
     let number = value.parse().ok().filter(|number| (min..=max).contains(number));
-    number.ok_or_else(|| Fault::attribute(name, &format!("It is a number from {min} to {max}.")))
+    number
+        .ok_or_else(|| Fault::attribute(name, &format!("Must be an integer from {min} to {max}.")))
 }
 
 fn boolean(name: &str, value: &str) -> Result<bool, Fault> {
     let value = value.to_ascii_lowercase().parse();
-    value.map_err(|_| Fault::attribute(name, "It is true or false."))
+    value.map_err(|_| Fault::attribute(name, "Must be true or false."))
 }
 
 fn unknown(name: &str) -> Fault {

@@ -25,7 +25,7 @@ impl Task {
             let (group, id) = text.strip_prefix("move/")?.split_once('/')?;
             Some(Self { group: group.parse().ok()?, id: id.parse().ok()? })
         };
-        parsed().ok_or_else(|| Fault::value("TaskHandle", text, "It is no handle of a task."))
+        parsed().ok_or_else(|| Fault::value("TaskHandle", text, "The value is not a task handle."))
     }
 }
 

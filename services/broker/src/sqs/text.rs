@@ -13,7 +13,7 @@ pub(super) fn check_body(body: &str) -> Result<(), Fault> {
         c => ' ' <= c,
     };
     if body.is_empty() {
-        let message = "The message body is empty; it has at least one character.";
+        let message = "The message body must contain at least one character.";
         return Err(Fault::new(Code::InvalidMessageContents, message));
     }
     match body.chars().find(|c| !fits(*c)) {

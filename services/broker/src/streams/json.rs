@@ -1,16 +1,18 @@
 //! JSON streams: what is appended, as it is stored and read.
 
+use chassis::extract::decode_json;
 use serde_json::value::RawValue;
 
-/// A body that is no JSON.
+/// A body that is not valid JSON, with the parser's description.
 #[derive(Debug, thiserror::Error)]
-#[error("the body is no JSON")]
-pub(crate) struct NoJson(#[from] serde_json::Error);
+#[error("{0}")]
+pub(crate) struct NoJson(String);
 
 /// The messages of a body, with commas between them: the elements of an array, or the value
 /// itself. They stay as they were written. Empty if there are none.
 pub(crate) fn messages(body: &[u8]) -> Result<Vec<u8>, NoJson> {
-    let value: &RawValue = serde_json::from_slice(body)?;
+    let value: Box<RawValue> =
+        decode_json(body).map_err(|problem| NoJson(problem.details().detail.clone()))?;
     let text = value.get();
     let Some(inside) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) else {
         return Ok(text.as_bytes().to_vec());

@@ -18,10 +18,6 @@ impl Keep for StreamsHandle {
     type Entry = StreamsEntry;
     type Attended = ();
 
-    fn title(&self) -> String {
-        format!("streams, group {}", self.number)
-    }
-
     fn entry(&self, _: &Directory) -> Option<Arc<StreamsEntry>> {
         Some(self.entry.clone())
     }

@@ -100,7 +100,7 @@ impl Broker {
         if matches!(config.lifetime, Lifetime::Idle(_)) {
             let used = Used { path: path.clone(), is_new: false };
             if let Err(error) = self.run(home, used).await {
-                tracing::debug!(%error, "the leader of a stream does not know that it is read");
+                tracing::debug!(%error, "cannot report a stream read to its leader");
             }
         }
     }

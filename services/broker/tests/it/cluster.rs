@@ -490,7 +490,7 @@ async fn a_leader_with_a_wrong_clock_lets_nothing_expire_and_tells() {
     trio.until_ready(leader, "[+]clock ok").await;
     trio.nodes[leader].clock.shift(DAY_MS);
     assert_eq!(trio.send(leader, "/v1/queues/q/messages", "after").await.status(), 201);
-    trio.until_ready(leader, "[!]clock notice: this machine's is 86").await;
+    trio.until_ready(leader, "[!]clock notice: this machine's clock is 86").await;
     let other = (leader + 1) % 3;
     let told = format!("[!]clock notice: that of broker `{}` is 86", trio.nodes[leader].name);
     trio.until_ready(other, &told).await;

@@ -155,7 +155,7 @@ async fn a_numbered_producer_that_belongs_elsewhere_goes_on_with_a_new_epoch() {
             moved += 1;
             assert_eq!((status, &answer["code"]), (409, &json!("producer-gap")), "{answer}");
             assert_eq!(answer["expected"], 0);
-            assert!(answer["detail"].as_str().unwrap().contains("begin a new one"), "{answer}");
+            assert!(answer["detail"].as_str().unwrap().contains("start a new epoch"), "{answer}");
         }
         assert_eq!(publish(id, "1", "0").await.0, 201);
     }

@@ -155,7 +155,7 @@ async fn who_refuses_everything_is_asked_ever_less_and_what_waits_is_shown() {
     let seen = broker.get(BASE).await;
     let (stats, failing) = (&seen["stats"], &seen["push_failing"]);
     assert_eq!((&stats["lag"], &stats["dead_lettered"]), (&json!(20), &json!(0)), "{seen}");
-    assert_eq!(failing["reason"], "the endpoint answered 400");
+    assert_eq!(failing["reason"], "the endpoint returned 400");
     assert!(failing["since"].as_str().unwrap() < failing["next_try"].as_str().unwrap(), "{seen}");
     endpoint.now(OK);
     until_done(&broker, 20).await;
@@ -177,7 +177,7 @@ async fn what_is_refused_as_often_as_the_settings_say_is_a_dead_letter() {
     assert_eq!(broker.take("/v1/queues/dead/receive", 100, 0.0).await.len(), 30);
     assert_eq!(endpoint.count(), 60);
     let failing = broker.get(BASE).await["push_failing"].clone();
-    assert_eq!(failing["reason"], "the endpoint answered 404");
+    assert_eq!(failing["reason"], "the endpoint returned 404");
     assert!(failing["next_try"].is_null(), "nothing is left to try: {failing}");
     broker.stop().await;
 }
@@ -194,7 +194,7 @@ async fn who_fails_for_too_long_is_left_alone_if_the_configuration_says_so() {
     broker.until(BASE, |seen| !seen["push_paused"].is_null()).await;
     let seen = broker.get(BASE).await;
     let reason = seen["push_paused"]["reason"].as_str().unwrap();
-    assert_eq!(reason, "no call has succeeded for 1 s; last: the endpoint answered 400");
+    assert_eq!(reason, "no call has succeeded for 1 s; last: the endpoint returned 400");
     assert_eq!((&seen["stats"]["lag"], &seen["push_failing"]), (&json!(1), &Value::Null));
     endpoint.now(OK);
     broker.post(&format!("{BASE}/resume"), json!({})).await;

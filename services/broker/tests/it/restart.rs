@@ -116,7 +116,10 @@ async fn what_changes_on_disk_is_not_handed_out_and_said() {
     broker.until_status(Method::GET, "/readyz", 503).await;
     let refused = broker.raw("/v1/queues/q/messages", &[], "x").await;
     assert_eq!(refused.status(), 503);
-    assert!(refused.text().await.unwrap().contains("is not served"));
+    let readiness = broker.request(Method::GET, "/readyz?verbose").send().await.unwrap();
+    for text in [refused.text().await.unwrap(), readiness.text().await.unwrap()] {
+        assert!(text.contains("queue `q`: the replica is unusable"), "{text}");
+    }
     assert_eq!(data(&broker.take("/v1/queues/other/receive", 9, 0.0).await), ["stays"]);
     broker.stop().await;
 }

@@ -11,6 +11,7 @@ mod topics;
 
 use bytes::Bytes;
 use consensus::GroupId;
+use serde::{Deserialize, Serialize};
 
 use super::{Catalog, CatalogCommand};
 use crate::frame::{self, Decoded};
@@ -19,7 +20,7 @@ use crate::ids::Name;
 pub use refused::CatalogRefused;
 
 /// What a command did.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Changed {
     /// It is new.
     Created,

@@ -44,23 +44,25 @@ impl Catalog {
             let leaving = self.state.leaving.get(&group);
             let broker = self.state.brokers.get(&node);
             if broker.is_none_or(|broker| broker.draining) {
-                return Some("the broker that gets a copy is unknown or being emptied");
+                return Some("the target broker is unknown or draining");
             }
             if placement.replica(node).is_some() {
-                return Some("the broker that gets a copy has one");
+                return Some("the target broker already hosts a replica");
             }
             if leaving.is_some_and(|nodes| nodes.contains_key(&node))
                 || placement.has_just_left(node, self.state.now)
             {
-                return Some("the broker that gets a copy is just removing its former one");
+                return Some("the target broker is still removing its previous replica");
             }
         }
         match remove {
-            Some(node) if placement.replica(node).is_none() => Some("the copy to go is not there"),
-            Some(_) if add.is_none() && placement.replicas.len() == 1 => {
-                Some("the last copy stays")
+            Some(node) if placement.replica(node).is_none() => {
+                Some("the source broker hosts no replica")
             }
-            None if add.is_none() => Some("nothing would change"),
+            Some(_) if add.is_none() && placement.replicas.len() == 1 => {
+                Some("the last replica cannot be removed")
+            }
+            None if add.is_none() => Some("neither a source nor a target broker is given"),
             _ => None,
         }
     }
@@ -107,7 +109,7 @@ impl Catalog {
             return placement.preferred;
         }
         let least = nodes.min_by_key(|node| (self.load.of(*node).preferred, *node));
-        least.expect("a group has a copy, as the last one stays")
+        least.expect("a group always has at least one replica")
     }
 
     pub(super) fn cancel_move(&mut self, (group, generation): (GroupId, u64)) -> CatalogReply {

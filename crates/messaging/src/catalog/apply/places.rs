@@ -29,7 +29,7 @@ impl Catalog {
     /// Whether there is room for more groups, and a broker to put them on.
     pub(super) fn check_groups(&self, more: usize) -> Result<(), CatalogRefused> {
         if MAX_GROUPS < self.state.groups.len() + more {
-            let what = "partitions and queues together";
+            let what = "partitions and queues in total";
             return Err(CatalogRefused::Limit { what, max: MAX_GROUPS });
         }
         if 0 < more && self.state.brokers.values().all(|broker| !broker.up || broker.draining) {
@@ -42,7 +42,7 @@ impl Catalog {
     pub(super) fn found(&mut self, kind: Kind, wanted: u8) -> GroupId {
         let group = self.new_group();
         let placement = place(&self.state.brokers, &self.load, wanted, kind);
-        let placement = placement.expect("some broker takes new groups, as was checked");
+        let placement = placement.expect("check_groups found an eligible broker");
         self.load.add(&placement);
         self.state.groups.insert(group, Arc::new(placement));
         self.touch(Touched::Group(group));

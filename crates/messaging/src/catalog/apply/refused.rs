@@ -12,7 +12,7 @@ pub enum CatalogRefused {
     #[error("topic `{0}` does not exist; create it with PUT /v1/topics/{0}")]
     NoTopic(Name),
     /// No such subscription.
-    #[error("topic `{topic}` has no subscription `{name}`")]
+    #[error("subscription `{name}` of topic `{topic}` does not exist")]
     NoSubscription {
         /// The topic, which exists.
         topic: Name,
@@ -20,7 +20,7 @@ pub enum CatalogRefused {
         name: Name,
     },
     /// It has no webhook.
-    #[error("subscription `{name}` of topic `{topic}` does not push; give it `push` first")]
+    #[error("subscription `{name}` of topic `{topic}` has no webhook; set `push` first")]
     NoPush {
         /// The topic.
         topic: Name,
@@ -31,19 +31,22 @@ pub enum CatalogRefused {
     #[error("queue `{0}` does not exist; create it with PUT /v1/queues/{0}")]
     NoQueue(Name),
     /// It is not as its proposer saw it.
-    #[error("queue `{0}` was created, changed or deleted by somebody else just now; repeat")]
+    #[error("queue `{0}` was modified concurrently; retry the request")]
     QueueChanged(Name),
     /// Notes that are too long.
-    #[error("a queue's tags, policies and other notes have at most {MAX_NOTES} bytes")]
+    #[error("the tags and policies of a queue must not exceed {MAX_NOTES} bytes in total")]
     Notes,
     /// The dead-letter queue must exist.
-    #[error("the dead-letter queue `{0}` does not exist; create it first")]
+    #[error("dead-letter queue `{0}` does not exist; create it with PUT /v1/queues/{0}")]
     NoDeadLetterQueue(Name),
     /// A queue cannot be its own dead-letter queue.
     #[error("queue `{0}` cannot be its own dead-letter queue")]
     OwnDeadLetterQueue(Name),
     /// Others send their dead letters to the queue.
-    #[error("queue `{name}` takes the dead letters of {users}; change those first")]
+    #[error(
+        "cannot delete queue `{name}`: it is the dead-letter queue of {users}; change their \
+         `dead_letter` setting first"
+    )]
     InUse {
         /// The queue.
         name: Name,
@@ -51,7 +54,7 @@ pub enum CatalogRefused {
         users: String,
     },
     /// Partitions hold messages, so there are never fewer.
-    #[error("topic `{name}` has {has} partitions; there cannot be fewer")]
+    #[error("topic `{name}` has {has} partitions, and the partition count cannot be reduced")]
     FewerPartitions {
         /// The topic.
         name: Name,
@@ -60,14 +63,14 @@ pub enum CatalogRefused {
     },
     /// What is dropped does not come back, and of what is there already no keys are known.
     #[error(
-        "whether topic `{0}` is compacted by key was settled when it was created; create another \
-         topic and publish its messages there"
+        "cannot change `compact_by_key` of topic `{0}`: it is fixed at creation; create a new \
+         topic and republish the messages"
     )]
     Compaction(Name),
     /// Older messages and tombstones of a key would be in another partition than newer ones.
     #[error(
-        "topic `{name}` is compacted by key and stays at {has} partitions, as keys would move to \
-         others; create another topic and publish its messages there"
+        "cannot add partitions to compacted topic `{name}`, which has {has}: its keys would move \
+         between partitions; create a new topic and republish the messages"
     )]
     KeysWouldMove {
         /// The topic.
@@ -76,13 +79,16 @@ pub enum CatalogRefused {
         has: u32,
     },
     /// Zero or too many.
-    #[error("a topic has 1 to {MAX_PARTITIONS} partitions")]
+    #[error("partitions must be 1 to {MAX_PARTITIONS}")]
     Partitions,
     /// Zero or too many.
-    #[error("there are 1 to {MAX_REPLICAS} replicas")]
+    #[error("replicas must be 1 to {MAX_REPLICAS}")]
     Replicas,
     /// More copies than brokers.
-    #[error("{asked} replicas need as many brokers, and there are {has}; leave `replicas` out")]
+    #[error(
+        "{asked} replicas require {asked} brokers, but the cluster has {has}; lower or omit \
+         `replicas`"
+    )]
     TooFewBrokers {
         /// Copies.
         asked: u8,
@@ -90,10 +96,13 @@ pub enum CatalogRefused {
         has: usize,
     },
     /// Nowhere to put it.
-    #[error("no broker takes anything new right now; start one, or end a drain, and repeat")]
+    #[error(
+        "no broker can host new replicas: all are down or draining; start or undrain a broker, \
+         then retry"
+    )]
     NoBrokers,
     /// Too many of something.
-    #[error("there can be at most {max} {what}; delete some first")]
+    #[error("the limit of {max} {what} is reached; delete some first")]
     Limit {
         /// Of what.
         what: &'static str,
@@ -101,13 +110,16 @@ pub enum CatalogRefused {
         max: usize,
     },
     /// A text that a broker says of itself is empty or too long.
-    #[error("a broker's name and addresses have 1 to {MAX_BROKER_TEXT} bytes")]
+    #[error("a broker's name and addresses must be 1 to {MAX_BROKER_TEXT} bytes long")]
     BrokerText,
     /// No such broker.
-    #[error("no broker has the id {0}")]
+    #[error("broker {0} is not a member of the cluster")]
     NoBroker(NodeId),
     /// Brokers are told apart by name.
-    #[error("another broker is called `{name}`: {node}; forget that one or choose another name")]
+    #[error(
+        "the name `{name}` belongs to another broker (id {node}); remove that broker or choose \
+         another name"
+    )]
     NameTaken {
         /// The name.
         name: String,
@@ -115,10 +127,16 @@ pub enum CatalogRefused {
         node: NodeId,
     },
     /// It has been given up, and others have what it had.
-    #[error("broker {0} was forgotten; empty its data directory and start it anew")]
+    #[error(
+        "broker {0} was removed from the cluster; to rejoin, empty its data directory and add it \
+         again"
+    )]
     Forgotten(NodeId),
     /// It would not understand what the others have logged.
-    #[error("the broker understands version {version}, and {min} is in use; upgrade it")]
+    #[error(
+        "the broker supports catalog version {version}, but the cluster uses version {min}; \
+         upgrade the broker"
+    )]
     TooOld {
         /// Of the broker.
         version: u32,
@@ -126,7 +144,10 @@ pub enum CatalogRefused {
         min: u32,
     },
     /// It has copies, or gets one.
-    #[error("broker {node} still has {copies} copies; drain it first, or delete what is lost")]
+    #[error(
+        "cannot remove {node}: it still hosts {copies} replicas; run `quartet broker drain {node}` \
+         first, or delete the topics and queues that were lost with it"
+    )]
     StillNeeded {
         /// Which.
         node: NodeId,
@@ -134,10 +155,10 @@ pub enum CatalogRefused {
         copies: u32,
     },
     /// No such group.
-    #[error("no group has the id {0}")]
+    #[error("Raft group {0} does not exist")]
     NoGroup(GroupId),
     /// A move that must not begin.
-    #[error("the move of group {group} cannot begin: {why}")]
+    #[error("cannot reassign a replica of Raft group {group}: {why}")]
     NoMove {
         /// Which group.
         group: GroupId,
@@ -145,12 +166,12 @@ pub enum CatalogRefused {
         why: &'static str,
     },
     /// Only a cancelled move ends where it began.
-    #[error("the move of group {0} was not cancelled")]
+    #[error("the replica reassignment of Raft group {0} was not cancelled")]
     NotCancelled(GroupId),
     /// Too long a command.
-    #[error("at most {MAX_PREFERRED} groups get another leader at a time")]
+    #[error("at most {MAX_PREFERRED} preferred leaders can be set in one command")]
     TooManyPreferred,
     /// The entry is not a command of this version.
-    #[error("the command was not understood")]
+    #[error("cannot decode the catalog command")]
     NotUnderstood,
 }

@@ -13,7 +13,7 @@ impl Catalog {
         }
         if !(1..=MAX_STREAM_GROUPS).contains(&groups) {
             let max = MAX_STREAM_GROUPS as usize;
-            return Err(CatalogRefused::Limit { what: "groups of streams", max });
+            return Err(CatalogRefused::Limit { what: "stream groups", max });
         }
         let replicas = self.wanted(copies, None)?;
         self.check_groups(groups as usize)?;

@@ -105,7 +105,7 @@ impl Catalog {
         }
         if known.is_none() {
             if MAX_SUBSCRIPTIONS <= topic.subscriptions.len() {
-                let what = "subscriptions of one topic";
+                let what = "subscriptions per topic";
                 return Err(CatalogRefused::Limit { what, max: MAX_SUBSCRIPTIONS });
             }
             self.state.next_subscription += 1;

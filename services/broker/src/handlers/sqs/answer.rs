@@ -25,7 +25,7 @@ pub(super) fn fault(fault: &Fault) -> Response {
     let mut headers = head();
     let blame = if fault.code.is_senders() { "Sender" } else { "Receiver" };
     let code = format!("{};{blame}", fault.code.query_code());
-    let code = HeaderValue::try_from(code).expect("codes are letters and dots");
+    let code = HeaderValue::try_from(code).expect("an error code is a valid header value");
     headers.insert(QUERY_ERROR, code);
     let status = StatusCode::from_u16(fault.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
@@ -57,8 +57,8 @@ pub(super) fn query_protocol() -> Response {
     let body = format!(
         "<?xml version=\"1.0\"?>\n\
          <ErrorResponse xmlns=\"http://queue.amazonaws.com/doc/2012-11-05/\"><Error>\
-         <Type>Sender</Type><Code>{}</Code><Message>The query protocol is not spoken here: use an \
-         SDK of 2023-11 or later, which speaks the JSON protocol.</Message></Error>\
+         <Type>Sender</Type><Code>{}</Code><Message>The query protocol is not supported. Use an \
+         SDK from November 2023 or later, which uses the JSON protocol.</Message></Error>\
          <RequestId>{}</RequestId></ErrorResponse>",
         Code::UnsupportedOperation.query_code(),
         request_id()

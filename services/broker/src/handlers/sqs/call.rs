@@ -7,6 +7,7 @@ use api::auth::Role;
 use axum::extract::Request;
 use chassis::Caller;
 use chassis::deadline::Deadline;
+use chassis::extract::{decode_json, strip_bom};
 use chassis::problem::Problem;
 use http::{HeaderMap, header};
 use messaging::catalog::CatalogRefused;
@@ -70,9 +71,10 @@ impl Call {
         match self.role {
             Some(role) => self.caller.may(role, name.as_str()).map_err(|problem| denied(&problem)),
             None if self.is_shown(name) => Ok(()),
-            None => {
-                Err(Fault::new(Code::AccessDenied, format!("The token does not reach {name}.")))
-            }
+            None => Err(Fault::new(
+                Code::AccessDenied,
+                format!("The token does not grant access to queue {name}."),
+            )),
         }
     }
 
@@ -109,7 +111,7 @@ impl Call {
                 result => return result.map(|_changed| ()).map_err(Fault::from),
             }
         }
-        let message = "The queue is being changed by many at once; repeat.";
+        let message = "The queue is being modified concurrently. Retry the request.";
         Err(Fault::new(Code::ServiceUnavailable, message))
     }
 }
@@ -125,9 +127,10 @@ pub(super) fn settings(queue: &QueueHandle) -> Settings {
 
 /// A request's members. Those that are not known are newer than this broker, and left alone.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Fault> {
-    let body = if body.is_empty() { b"{}" } else { body };
-    serde_json::from_slice(body).map_err(|error| {
-        Fault::new(Code::SerializationException, format!("The request cannot be read: {error}"))
+    let body = if strip_bom(body).trim_ascii().is_empty() { b"{}" } else { body };
+    decode_json(body).map_err(|problem| {
+        let message = format!("Cannot parse the request: {}", problem.details().detail);
+        Fault::new(Code::SerializationException, message)
     })
 }
 

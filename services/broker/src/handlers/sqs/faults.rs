@@ -21,9 +21,10 @@ impl From<NotFound> for Fault {
     }
 }
 
-impl From<LogError> for Fault {
-    fn from(error: LogError) -> Self {
-        let code = match &error {
+impl Fault {
+    /// The fault for a log error. `prefix` names the queue or the catalog.
+    fn from_log(error: &LogError, prefix: impl std::fmt::Display) -> Self {
+        let code = match error {
             LogError::Overloaded
             | LogError::DiskFull
             | LogError::NoLeader { .. }
@@ -35,23 +36,29 @@ impl From<LogError> for Fault {
             | LogError::NotYet { .. } => Code::ServiceUnavailable,
             LogError::TooLarge { .. } => Code::BatchRequestTooLong,
             LogError::Indeterminate => {
-                let message = "The outcome is unknown: it may or may not have been done.";
+                let message =
+                    "The outcome is unknown: the request may or may not have been applied.";
                 return Self { status: Some(504), ..Self::new(Code::InternalFailure, message) };
             }
             LogError::Unreadable { .. } | LogError::Misunderstood => {
-                tracing::error!(error = chassis::problem::chain(&error), "request failed");
+                tracing::error!(error = chassis::problem::chain(error), "request failed");
                 Code::InternalFailure
             }
         };
-        Self::new(code, error)
+        Self::new(code, format!("{prefix}{error}"))
     }
 }
 
 impl From<AdminError> for Fault {
     fn from(error: AdminError) -> Self {
         let refused = match error {
-            AdminError::Log(error) => return error.into(),
-            AdminError::Overloaded | AdminError::Member(_) => {
+            AdminError::Log(error) => return Self::from_log(&error, "catalog: "),
+            AdminError::Group(error) => return error.into(),
+            AdminError::Overloaded
+            | AdminError::Member(_)
+            | AdminError::Rejected(_)
+            | AdminError::Stale
+            | AdminError::Outdated { .. } => {
                 return Self::new(Code::ServiceUnavailable, error);
             }
             AdminError::Refused(refused) => refused,
@@ -96,7 +103,7 @@ impl From<MessageError> for Fault {
     fn from(error: MessageError) -> Self {
         match error {
             MessageError::NotFound(error) => error.into(),
-            MessageError::Log(error) => error.into(),
+            MessageError::Log(error, group) => Self::from_log(&error, group),
             MessageError::QueueFull { refused: Refused::Priority { .. }, .. }
             | MessageError::Priority(_)
             | MessageError::Fenced { .. }

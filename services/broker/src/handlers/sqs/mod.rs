@@ -48,11 +48,19 @@ pub(super) fn router() -> Router<Broker> {
         .layer(Extension(attempts))
 }
 
-/// The SQS JSON protocol: `x-amz-target: AmazonSQS.<Action>`.
+/// Call an SQS action
+///
+/// Implements the Amazon SQS JSON protocol. Point an AWS SDK or the AWS CLI at the broker as its
+/// endpoint URL. Requests, responses and errors follow the SQS API reference.
 #[utoipa::path(post, path = "/", tag = "sqs",
-    params(("x-amz-target" = String, Header, description = "`AmazonSQS.SendMessage`, for example")),
-    request_body(content((Object = "application/x-amz-json-1.0"))),
-    responses((status = 200, content_type = "application/x-amz-json-1.0", body = Object)))]
+    params(
+        ("x-amz-target" = String, Header,
+            description = "The action, as `AmazonSQS.ACTION`.", example = "AmazonSQS.CreateQueue")),
+    request_body(content((Object = "application/x-amz-json-1.0",
+        example = json!({"QueueName": "jobs"})))),
+    responses(
+        (status = 200, content_type = "application/x-amz-json-1.0", body = Object,
+            description = "The result of the action.")))]
 async fn serve(
     State(broker): State<Broker>,
     Extension(attempts): Extension<Arc<Mutex<Attempts>>>,

@@ -31,7 +31,7 @@ pub(super) struct Request {
 fn queue_of(call: &Call, arn: Option<&str>, parameter: &str) -> Result<Arc<QueueHandle>, Fault> {
     let arn = arn.filter(|arn| !arn.is_empty()).ok_or_else(|| Fault::missing(parameter))?;
     if !arn.starts_with("arn:") {
-        return Err(Fault::value(parameter, arn, "It is no ARN."));
+        return Err(Fault::value(parameter, arn, "The value is not an ARN."));
     }
     let name = call.home.queue_of_arn(arn);
     if let Some(name) = &name {

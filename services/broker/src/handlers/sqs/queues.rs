@@ -158,7 +158,9 @@ fn page<'a>(
         Some(token) => {
             let name = BASE64.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
             let name: Option<Name> = name.and_then(|name| name.parse().ok());
-            Some(name.ok_or_else(|| Fault::value("NextToken", token, "It is no token of ours."))?)
+            Some(name.ok_or_else(|| {
+                Fault::value("NextToken", token, "The token was not issued by this service.")
+            })?)
         }
     };
     let names = names.filter(|name| call.is_shown(name));

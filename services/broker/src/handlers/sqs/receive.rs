@@ -95,8 +95,9 @@ async fn check_in_flight(call: &Call, queue: &Arc<QueueHandle>) -> Result<(), Fa
     if ready == 0 || held < max {
         return Ok(());
     }
-    let message =
-        format!("{held} messages are in flight, as many as MaxInFlight allows: delete some.");
+    let message = format!(
+        "{held} messages are in flight, which is the MaxInFlight limit. Delete some messages first."
+    );
     Err(Fault::new(Code::OverLimit, message))
 }
 

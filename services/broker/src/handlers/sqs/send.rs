@@ -106,5 +106,5 @@ fn sent(queue: &QueueHandle, stored: SendReply, digests: [Option<String>; 3]) ->
 }
 
 fn lost() -> Fault {
-    Fault::new(Code::InternalFailure, "The queue did not say what became of the message.")
+    Fault::new(Code::InternalFailure, "The queue returned no result for the message.")
 }

@@ -132,7 +132,7 @@ async fn change_one(call: &Call, queue: &QueueHandle, entry: &Entry) -> Result<(
         Some(Outcome::Ok) => Ok(()),
         Some(Outcome::Late) => Err(Fault::new(
             Code::MessageNotInflight,
-            "The message referred to is not in flight: its visibility timeout is over.",
+            "The message referred to is not in flight: its visibility timeout has expired.",
         )),
         Some(Outcome::Unknown) | None => {
             let reason =

@@ -13,17 +13,36 @@ use crate::broker::Broker;
 use crate::error::LogError;
 use crate::streams::json;
 
-/// Appends to a stream, closes it with `Stream-Closed: true`, or both at once. With `Producer-Id`,
-/// `Producer-Epoch` and `Producer-Seq` a request is carried out once however often it is repeated.
+/// Append to a stream
+///
+/// Appends the body, closes the stream, or does both atomically. In a JSON stream, each element of
+/// an array becomes one message. With the producer headers, retries are deduplicated.
 #[utoipa::path(post, path = "/streams/{path}", tag = "streams",
-    params(("path" = String, Path), ("stream-seq" = Option<String>, Header),
-        ("stream-closed" = Option<bool>, Header), ("producer-id" = Option<String>, Header),
-        ("producer-epoch" = Option<u64>, Header), ("producer-seq" = Option<u64>, Header)),
-    request_body(content((Vec<u8> = "application/octet-stream"))),
-    responses((status = 204, description = "Stream-Next-Offset; Stream-Closed if it is closed"),
-              (status = 200, description = "appended for a producer: Producer-Epoch, Producer-Seq"),
-              (status = 400), (status = 403, description = "an older epoch than the newest"), (status = 404),
-              (status = 409, description = "closed, of another content type, or out of sequence")))]
+    params(
+        ("path" = String, Path,
+            description = "Stream path. It may contain slashes.", example = "chat"),
+        ("stream-seq" = Option<String>, Header, description = "Writer sequence. It must be \
+            lexicographically greater than the previous one."),
+        ("stream-closed" = Option<bool>, Header,
+            description = "If true, closes the stream after this append."),
+        ("producer-id" = Option<String>, Header, description = "Id of an idempotent producer. \
+            Requires `Producer-Epoch` and `Producer-Seq`."),
+        ("producer-epoch" = Option<u64>, Header,
+            description = "Producer epoch. A higher epoch fences all lower ones."),
+        ("producer-seq" = Option<u64>, Header,
+            description = "Sequence number of this request in its epoch, starting at 0.")),
+    request_body(content(
+        (Vec<u8> = "application/octet-stream", example = json!("hello")))),
+    responses(
+        (status = 204, description = "Appended, closed or a duplicate. Headers: \
+            `Stream-Next-Offset`, `Stream-Closed`."),
+        (status = 200, description = "Appended for an idempotent producer. Headers: \
+            `Producer-Epoch`, `Producer-Seq`."),
+        (status = 400, description = "A header, parameter or JSON body is invalid."),
+        (status = 403, description = "The producer is fenced by a newer epoch."),
+        (status = 404, description = "The stream does not exist."),
+        (status = 409, description = "The stream is closed, or the content type or sequence number \
+            does not match.")))]
 pub(super) async fn append(
     State(broker): State<Broker>,
     Path(path): Path<String>,
@@ -62,18 +81,19 @@ fn content(
     close: bool,
 ) -> Result<(Option<String>, Bytes), Failure> {
     if body.is_empty() {
-        let wanted = "an append has a body; to close the stream, send `Stream-Closed: true`";
+        let wanted = "an append requires a body; to close the stream without one, send \
+            `Stream-Closed: true`";
         return if close { Ok((None, body)) } else { Err(request::invalid(wanted)) };
     }
     let content_type = request::content_type(headers)?;
     let content_type =
-        content_type.ok_or_else(|| request::invalid("say with Content-Type what the body is"))?;
+        content_type.ok_or_else(|| request::invalid("an append requires a Content-Type header"))?;
     if !media_type(&content_type).eq_ignore_ascii_case("application/json") {
         return Ok((Some(content_type), body));
     }
     let messages = json::messages(&body).map_err(request::invalid)?;
     if messages.is_empty() {
-        return Err(request::invalid("an empty array appends nothing"));
+        return Err(request::invalid("the JSON array is empty; append at least one message"));
     }
     Ok((Some(content_type), messages.into()))
 }

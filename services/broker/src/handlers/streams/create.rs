@@ -18,15 +18,30 @@ use crate::streams::json;
 /// What a stream is of whose creator does not say it.
 const BYTES: &str = "application/octet-stream";
 
-/// Creates a stream, with its first content if there is a body. Answers 200 if it is there and has
-/// the same content type, lifetime and end.
+/// Create a stream
+///
+/// The `Content-Type` header sets the stream's content type, and the body, if any, is its initial
+/// content. With `application/json`, the stream is a sequence of JSON messages.
 #[utoipa::path(put, path = "/streams/{path}", tag = "streams",
-    params(("path" = String, Path), ("stream-ttl" = Option<u64>, Header),
-        ("stream-expires-at" = Option<String>, Header), ("stream-closed" = Option<bool>, Header)),
-    request_body(content((Vec<u8> = "application/octet-stream"))),
-    responses((status = 201, description = "Location, Content-Type, Stream-Next-Offset"), (status = 200),
-              (status = 400), (status = 409, description = "it is another"),
-              (status = 501, description = "forks and subscriptions are not supported")))]
+    params(
+        ("path" = String, Path,
+            description = "Stream path. It may contain slashes.", example = "chat"),
+        ("stream-ttl" = Option<u64>, Header, description = "Deletes the stream after this number \
+            of seconds without a read or write."),
+        ("stream-expires-at" = Option<String>, Header,
+            description = "Deletes the stream at this RFC 3339 time. Excludes `Stream-TTL`."),
+        ("stream-closed" = Option<bool>, Header,
+            description = "If true, creates the stream closed.")),
+    request_body(content(
+        (Vec<u8> = "application/octet-stream", example = json!("hello")))),
+    responses(
+        (status = 201, description = "The stream was created. Headers: `Location`, `Content-Type`, \
+            `Stream-Next-Offset`."),
+        (status = 200,
+            description = "A stream with the same content type, lifetime and closed state exists."),
+        (status = 400, description = "A header, parameter or JSON body is invalid."),
+        (status = 409, description = "A stream with different settings exists."),
+        (status = 501, description = "Forks and subscriptions are not supported.")))]
 pub(super) async fn create(
     State(broker): State<Broker>,
     Path(path): Path<String>,

@@ -72,13 +72,7 @@ impl From<Problem> for Failure {
 
 impl From<LogError> for Failure {
     fn from(error: LogError) -> Self {
-        if matches!(error, LogError::Indeterminate) {
-            // Streams have no idempotency keys.
-            let detail = "the outcome is unknown; repeat the request with the same Producer-Id, \
-                          Producer-Epoch and Producer-Seq, or read the stream before repeating it";
-            return Problem::new(Code::Indeterminate, detail).into();
-        }
-        Problem::from(error).into()
+        MessageError::from(error).into()
     }
 }
 
@@ -96,7 +90,12 @@ impl From<MessageError> for Failure {
     fn from(error: MessageError) -> Self {
         match error {
             MessageError::Stream(refused) => refused.into(),
-            MessageError::Log(error) => error.into(),
+            MessageError::Log(LogError::Indeterminate, _) => {
+                // Streams have no idempotency keys.
+                let detail = "the outcome is unknown; retry with the same Producer-Id, \
+                    Producer-Epoch and Producer-Seq, or read the stream before retrying";
+                Problem::new(Code::Indeterminate, detail).into()
+            }
             MessageError::NoSuchPosition => {
                 Self::new(StatusCode::BAD_REQUEST, INVALID_OFFSET, &error)
             }

@@ -74,7 +74,7 @@ impl Telling {
                 Ok(Waiting::Over) => {}
                 Ok(Waiting::TimedOut) => return None,
                 Err(error) => {
-                    tracing::debug!(%error, "a live reader of a stream ends");
+                    tracing::debug!(%error, "SSE read of a stream ended");
                     return None;
                 }
             }

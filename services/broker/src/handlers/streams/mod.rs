@@ -1,5 +1,5 @@
 //! The face of Durable Streams, <https://github.com/durable-streams/durable-streams>: streams of
-//! bytes at `/streams/{path}`. See `docs/durable-streams.md`.
+//! bytes at `/streams/{path}`. See `docs/guides/broker/durable-streams.md`.
 
 mod append;
 mod cors;
@@ -61,10 +61,17 @@ fn secure(headers: &mut HeaderMap) {
     headers.insert(RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
 }
 
-/// What is known of a stream, without its content. Does not count as a use of it.
-#[utoipa::path(head, path = "/streams/{path}", tag = "streams", params(("path" = String, Path)),
-    responses((status = 200, description = "Content-Type, Stream-Next-Offset, Stream-TTL or Stream-Expires-At, Stream-Closed"),
-              (status = 404)))]
+/// Get stream metadata
+///
+/// This request does not reset the stream's TTL.
+#[utoipa::path(head, path = "/streams/{path}", tag = "streams",
+    params(
+        ("path" = String, Path,
+            description = "Stream path. It may contain slashes.", example = "chat")),
+    responses(
+        (status = 200, description = "Headers: `Content-Type`, `Stream-Next-Offset`, `Stream-TTL` \
+            or `Stream-Expires-At`, `Stream-Closed`."),
+        (status = 404, description = "The stream does not exist.")))]
 async fn head(State(broker): State<Broker>, Path(path): Path<String>) -> Result<Response, Failure> {
     let path = request::path(&path)?;
     let (_, view) = broker.look_at_stream(&path, Start::Tail).await?;
@@ -83,9 +90,16 @@ async fn head(State(broker): State<Broker>, Path(path): Path<String>) -> Result<
     Ok(headers.into_response())
 }
 
-/// Deletes a stream with everything in it. Another may be created in its place.
-#[utoipa::path(delete, path = "/streams/{path}", tag = "streams", params(("path" = String, Path)),
-    responses((status = 204), (status = 404)))]
+/// Delete a stream
+///
+/// Deletes the stream and its data. The path can then be reused.
+#[utoipa::path(delete, path = "/streams/{path}", tag = "streams",
+    params(
+        ("path" = String, Path,
+            description = "Stream path. It may contain slashes.", example = "chat")),
+    responses(
+        (status = 204, description = "The stream was deleted."),
+        (status = 404, description = "The stream does not exist.")))]
 async fn delete(
     State(broker): State<Broker>,
     Path(path): Path<String>,

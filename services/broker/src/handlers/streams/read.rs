@@ -23,15 +23,28 @@ use crate::wait::Patience;
 const CACHED: HeaderValue =
     HeaderValue::from_static("public, max-age=60, stale-while-revalidate=300");
 
-/// Reads a stream from `offset` on: what is there (at most about 1 MiB at a time), with
-/// `live=long-poll` also what comes within the wait, with `live=sse` for as long as it comes.
+/// Read a stream
+///
+/// Returns up to about 1 MiB from `offset`. Continue with the `Stream-Next-Offset` of the response.
 #[utoipa::path(get, path = "/streams/{path}", tag = "streams",
-    params(("path" = String, Path),
-        ("offset" = Option<String>, Query, description = "`-1` (if absent), `now`, or one that was given"),
-        ("live" = Option<String>, Query, description = "`long-poll` or `sse`"),
-        ("cursor" = Option<u64>, Query), ("if-none-match" = Option<String>, Header)),
-    responses((status = 200, description = "Stream-Next-Offset, Stream-Up-To-Date, Stream-Closed, Stream-Cursor, ETag"),
-              (status = 204, description = "nothing came within the wait"), (status = 304), (status = 400), (status = 404)))]
+    params(
+        ("path" = String, Path,
+            description = "Stream path. It may contain slashes.", example = "chat"),
+        ("offset" = Option<String>, Query, description = "Start position: `-1` (the beginning), \
+            `now`, or an offset that the server returned. Required with `live`. Default: `-1`."),
+        ("live" = Option<String>, Query, description = "`long-poll` waits for new data, and `sse` \
+            streams it as server-sent events."),
+        ("cursor" = Option<u64>, Query, description = "The `Stream-Cursor` of the previous live \
+            response. It lets caches collapse requests."),
+        ("if-none-match" = Option<String>, Header,
+            description = "The `ETag` of an earlier response for the same range.")),
+    responses(
+        (status = 200, description = "The data. Headers: `Stream-Next-Offset`, \
+            `Stream-Up-To-Date`, `Stream-Closed`, `Stream-Cursor`, `ETag`."),
+        (status = 204, description = "No data arrived before the long poll ended."),
+        (status = 304, description = "The range matches `If-None-Match`."),
+        (status = 400, description = "A header, parameter or JSON body is invalid."),
+        (status = 404, description = "The stream does not exist.")))]
 pub(super) async fn read(
     State(broker): State<Broker>,
     Path(path): Path<String>,

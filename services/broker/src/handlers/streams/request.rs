@@ -17,8 +17,8 @@ const FORK: &str = "stream-fork";
 pub(super) fn path(text: &str) -> Result<StreamPath, Failure> {
     text.parse().map_err(|error| match error {
         InvalidPath::Reserved => {
-            let message = "subscriptions (paths below `__ds`) are not supported; read live with \
-                           live=long-poll or live=sse, or use subscriptions of /v1/topics";
+            let message = "subscriptions (paths under `__ds`) are not supported; use \
+                live=long-poll, live=sse or the subscriptions of /v1/topics";
             Failure::new(StatusCode::NOT_IMPLEMENTED, failure::NOT_IMPLEMENTED, message)
         }
         InvalidPath::Length | InvalidPath::Segment | InvalidPath::Control => invalid(error),
@@ -30,7 +30,7 @@ pub(super) fn no_fork(headers: &HeaderMap) -> Result<(), Failure> {
     match headers.keys().any(|name| name.as_str().starts_with(FORK)) {
         false => Ok(()),
         true => {
-            let message = "forks are not supported; create a stream and append what it needs";
+            let message = "forks are not supported; create a new stream and append the data to it";
             Err(Failure::new(StatusCode::NOT_IMPLEMENTED, failure::NOT_IMPLEMENTED, message))
         }
     }
@@ -44,11 +44,11 @@ pub(super) fn value<'a>(
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
-        return Err(invalid(format!("send {name} once")));
+        return Err(invalid(format!("the {name} header occurs more than once")));
     }
     let value = value.to_str().map_err(|_| invalid(format!("{name} must be printable ASCII")))?;
     if MAX_TEXT < value.len() {
-        return Err(invalid(format!("{name} has at most {MAX_TEXT} bytes")));
+        return Err(invalid(format!("{name} must be at most {MAX_TEXT} bytes long")));
     }
     Ok(Some(value))
 }
@@ -71,7 +71,8 @@ pub(super) fn lifetime(headers: &HeaderMap) -> Result<Lifetime, Failure> {
             let seconds = whole(ttl).filter(|_| ttl == "0" || !ttl.starts_with('0'));
             let wanted = || {
                 invalid(format!(
-                    "{TTL} is a number of seconds without sign, point or leading zeros"
+                    "{TTL} must be a number of seconds without a sign, decimal point or leading \
+                     zeros"
                 ))
             };
             seconds.map(Lifetime::Idle).ok_or_else(wanted)
@@ -79,7 +80,9 @@ pub(super) fn lifetime(headers: &HeaderMap) -> Result<Lifetime, Failure> {
         (None, Some(at)) => {
             let at = OffsetDateTime::parse(at, &Rfc3339);
             let at = at.map_err(|_| {
-                invalid(format!("{EXPIRES_AT} is an RFC 3339 time such as 2030-01-31T12:00:00Z"))
+                invalid(format!(
+                    "{EXPIRES_AT} must be an RFC 3339 timestamp such as 2030-01-31T12:00:00Z"
+                ))
             })?;
             let ms = at.unix_timestamp_nanos() / 1_000_000;
             Ok(Lifetime::Until(u64::try_from(ms).unwrap_or(0)))
@@ -97,12 +100,16 @@ pub(super) fn producer(headers: &HeaderMap) -> Result<Option<Producer>, Failure>
         (Some(id), Some(epoch), Some(seq)) if !id.is_empty() => (id, epoch, seq),
         _ => {
             let all = format!("{PRODUCER_ID}, {PRODUCER_EPOCH} and {PRODUCER_SEQ}");
-            return Err(invalid(format!("send all of {all}, none of them empty, or none")));
+            return Err(invalid(format!(
+                "send all of {all} with non-empty values, or none of them"
+            )));
         }
     };
     let number = |name: HeaderName, text: &str| {
         let number = whole(text).filter(|number| *number <= MAX_PRODUCER_NUMBER);
-        number.ok_or_else(|| invalid(format!("{name} is a number from 0 to {MAX_PRODUCER_NUMBER}")))
+        number.ok_or_else(|| {
+            invalid(format!("{name} must be an integer from 0 to {MAX_PRODUCER_NUMBER}"))
+        })
     };
     let (epoch, seq) = (number(PRODUCER_EPOCH, epoch)?, number(PRODUCER_SEQ, seq)?);
     Ok(Some(Producer { id: id.to_owned(), epoch, seq }))
@@ -134,7 +141,7 @@ pub(super) fn wanted(parameters: &[(String, String)]) -> Result<Wanted, Failure>
     let once = |name: &str| {
         let mut values = parameters.iter().filter(|(key, _)| key == name);
         match (values.next(), values.next()) {
-            (_, Some(_)) => Err(invalid(format!("give `{name}` once"))),
+            (_, Some(_)) => Err(invalid(format!("the `{name}` parameter occurs more than once"))),
             (value, None) => Ok(value.map(|(_, value)| value.as_str())),
         }
     };
@@ -142,11 +149,13 @@ pub(super) fn wanted(parameters: &[(String, String)]) -> Result<Wanted, Failure>
         None => Mode::CatchUp,
         Some("long-poll") => Mode::LongPoll,
         Some("sse") => Mode::Events,
-        Some(_) => return Err(invalid("`live` is long-poll or sse")),
+        Some(_) => return Err(invalid("`live` must be long-poll or sse")),
     };
     let start = match once("offset")? {
         None if mode != Mode::CatchUp => {
-            return Err(invalid("say with `offset` from where to read live: -1, now or an offset"));
+            return Err(invalid(
+                "a live read requires `offset`: -1, now or an offset of the stream",
+            ));
         }
         None | Some("-1") => Start::Beginning,
         Some("now") => Start::Tail,

@@ -1,0 +1,257 @@
+//! Compare-and-set for topic and subscription settings, enforced by the catalog leader.
+//!
+//! The catalog's log has no conditional command for topics and subscriptions, and a new command
+//! would make the log unreadable for older releases. Instead, every broker sends the commands that
+//! replace or delete these settings to the catalog leader, which orders them with a lock:
+//!
+//! - An unconditional write holds the lock in shared mode until its entry is applied.
+//! - A conditional write holds it exclusively. It first commits a no-op, which flushes the entries
+//!   of cancelled requests and earlier terms, then checks its precondition and proposes.
+//!
+//! **Invariant:** the leader proposes only in the term in which it took the request, so an entry
+//! never bypasses the lock of a later leader.
+//!
+//! Older releases propose without the lock. While one is a member, unconditional writes are
+//! proposed directly and conditional writes are rejected.
+
+use std::time::Duration;
+
+use chassis::problem::Problem;
+use consensus::{GroupId, NodeId, Term};
+use messaging::catalog::{CATALOG, Catalog, CatalogCommand, Changed, SubscriptionEntry};
+use raft_node::{Leadership, ProposeError};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::broker::Broker;
+use crate::error::{AdminError, LogError, MessageError, Rejection};
+use crate::route::{Call, Kind, propose_leading};
+
+/// The command version that a broker announces to show that it uses the sequencer. No log entry has
+/// this version.
+pub(super) const VERSION: u32 = 5;
+const _: () = assert!(VERSION > messaging::frame::VERSION as u32, "announce the newer version");
+
+/// Maximum time to wait for a reachable catalog leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between attempts to reach the leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(25);
+/// Time that a replaced leader has to respond before the outcome counts as unknown.
+const REPLACED_LEADER_GRACE: Duration = Duration::from_secs(1);
+
+/// The identity and settings version of a topic or subscription.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum SettingsVersion {
+    /// Group ids are never reused, so the first partition identifies the topic.
+    Topic { first_partition: GroupId, version: u64 },
+    /// The whole entry, because its version does not count webhook changes.
+    Subscription(Box<SubscriptionEntry>),
+}
+
+impl SettingsVersion {
+    /// The current version of the topic or subscription that `command` overwrites, if it exists.
+    pub(crate) fn of(catalog: &Catalog, command: &CatalogCommand) -> Option<Self> {
+        match command {
+            CatalogCommand::PutTopic { name, .. } | CatalogCommand::PutTopicAs { name, .. } => {
+                let topic = catalog.topics().get(name)?;
+                let first_partition = *topic.partitions.first()?;
+                Some(Self::Topic { first_partition, version: topic.version })
+            }
+            CatalogCommand::PutSubscription { topic, name, .. } => {
+                let entry = catalog.topics().get(topic)?.subscriptions.get(name)?;
+                Some(Self::Subscription(Box::new(entry.clone())))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A catalog command with an optional precondition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CatalogWrite {
+    pub(crate) command: CatalogCommand,
+    /// If set, the command is applied only while its target has this version.
+    pub(crate) expected: Option<SettingsVersion>,
+}
+
+/// The leader's reply to a [`CatalogWrite`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum WriteReply {
+    Applied(AppliedWrite),
+    /// The precondition failed, and nothing was written.
+    Stale,
+    Rejected(Rejection),
+}
+
+/// The effect of a catalog command.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AppliedWrite {
+    pub(crate) changed: Changed,
+    /// A catalog revision that includes the change.
+    pub(crate) revision: u64,
+}
+
+impl Call for CatalogWrite {
+    const KIND: Kind = Kind::WriteCatalog;
+    const MAY_REPEAT: bool = false;
+    type Answer = WriteReply;
+
+    fn wait_ms(&self) -> u64 {
+        0
+    }
+}
+
+impl CatalogWrite {
+    /// Pausing a webhook and rotating its secret need no ordering: `PutSubscription` preserves both.
+    /// Queue commands carry their own precondition.
+    fn needs_sequencer(&self) -> bool {
+        matches!(
+            self.command,
+            CatalogCommand::PutTopic { .. }
+                | CatalogCommand::PutTopicAs { .. }
+                | CatalogCommand::DeleteTopic { .. }
+                | CatalogCommand::PutSubscription { .. }
+                | CatalogCommand::DeleteSubscription { .. }
+        )
+    }
+
+    /// Commands that reclaim space are accepted on a full disk.
+    fn reclaims_space(&self) -> bool {
+        matches!(
+            self.command,
+            CatalogCommand::DeleteTopic { .. } | CatalogCommand::DeleteQueue { .. }
+        )
+    }
+
+    /// Executes the write on the catalog leader.
+    pub(crate) async fn execute(&self, broker: &Broker) -> Result<WriteReply, MessageError> {
+        let (catalog, lock) = (&broker.shared.catalog, &broker.shared.catalog_lock);
+        let Leadership { is_here, leader, term, .. } = *catalog.leadership().borrow();
+        if !is_here {
+            return Err(LogError::NoLeader { hint: leader }.into());
+        }
+        if self.expected.is_none() {
+            let _shared = lock.read().await;
+            return self.propose(broker, term).await;
+        }
+        let _exclusive = lock.write().await;
+        // The first check only saves the no-op for a write that has already lost.
+        if !self.is_current(broker).await? {
+            return Ok(WriteReply::Stale);
+        }
+        flush(broker, term).await?;
+        if !self.is_current(broker).await? {
+            return Ok(WriteReply::Stale);
+        }
+        self.propose(broker, term).await
+    }
+
+    async fn is_current(&self, broker: &Broker) -> Result<bool, MessageError> {
+        let catalog = broker.shared.catalog.local(|machine| machine.0.clone()).await?;
+        Ok(SettingsVersion::of(&catalog, &self.command) == self.expected)
+    }
+
+    async fn propose(&self, broker: &Broker, term: Term) -> Result<WriteReply, MessageError> {
+        let catalog = &broker.shared.catalog;
+        let proposal = (broker.payload(&self.command), self.reclaims_space());
+        let changed = match propose_leading(catalog, term, proposal).await? {
+            Ok(changed) => changed,
+            Err(refused) => {
+                let problem = Problem::from(AdminError::Refused(refused));
+                return Ok(WriteReply::Rejected(Rejection::from(&problem)));
+            }
+        };
+        // The command is applied, so this error must not invite a retry.
+        let revision = catalog.local(|machine| machine.0.revision()).await;
+        let revision = revision.map_err(|_| LogError::Indeterminate)?;
+        Ok(WriteReply::Applied(AppliedWrite { changed, revision }))
+    }
+}
+
+/// Commits a no-op. When it returns, every earlier entry is applied on this broker.
+async fn flush(broker: &Broker, term: Term) -> Result<(), LogError> {
+    let no_op = broker.payload(&CatalogCommand::SetPreferred { moves: Vec::new() });
+    match propose_leading(&broker.shared.catalog, term, (no_op, false)).await {
+        Ok(_) => Ok(()),
+        // The write itself was not proposed.
+        Err(ProposeError::Indeterminate) => Err(LogError::NoLeader { hint: None }),
+        Err(error) => Err(error.into()),
+    }
+}
+
+impl Broker {
+    /// Applies a command to the catalog. Fails with [`AdminError::Stale`] if its precondition does
+    /// not hold.
+    pub(crate) async fn write_catalog(
+        &self,
+        write: &CatalogWrite,
+    ) -> Result<AppliedWrite, AdminError> {
+        if !write.needs_sequencer() {
+            return self.propose_directly(write).await;
+        }
+        match self.outdated_member().await? {
+            Some(broker) if write.expected.is_some() => Err(AdminError::Outdated { broker }),
+            Some(_) => self.propose_directly(write).await,
+            None => match self.send_to_leader(write).await {
+                Ok(WriteReply::Applied(applied)) => Ok(applied),
+                Ok(WriteReply::Stale) => Err(AdminError::Stale),
+                Ok(WriteReply::Rejected(rejection)) => Err(AdminError::Rejected(rejection)),
+                Err(MessageError::Log(error, _)) => Err(error.into()),
+                Err(error) => Err(error.into()),
+            },
+        }
+    }
+
+    async fn propose_directly(&self, write: &CatalogWrite) -> Result<AppliedWrite, AdminError> {
+        let (catalog, payload) = (&self.shared.catalog, self.payload(&write.command));
+        let proposed = match write.reclaims_space() {
+            true => catalog.propose_freeing(payload).await,
+            false => catalog.propose(payload).await,
+        };
+        if let Err(ProposeError::Outdated { member }) = proposed {
+            return Err(AdminError::Outdated { broker: self.name_of(member) });
+        }
+        let changed = proposed?.reply?;
+        let revision = catalog.local(|machine| machine.0.revision()).await?;
+        Ok(AppliedWrite { changed, revision })
+    }
+
+    /// The name of a member whose release does not use the sequencer.
+    async fn outdated_member(&self) -> Result<Option<String>, AdminError> {
+        let members = self.shared.groups.members(CATALOG).list().await?.members;
+        let mut others = members.into_iter().filter(|member| member.node != self.node());
+        let outdated =
+            others.find(|member| !member.info.is_awaited && member.info.commands < VERSION);
+        Ok(outdated.map(|member| member.info.name))
+    }
+
+    async fn send_to_leader(&self, write: &CatalogWrite) -> Result<WriteReply, MessageError> {
+        let deadline = self.shared.clock.now() + LEADER_TIMEOUT;
+        loop {
+            let leadership = self.shared.catalog.leadership();
+            let leader = leadership.borrow().leader;
+            let outcome = match leader {
+                None => Err(LogError::NoLeader { hint: None }.into()),
+                Some(leader) if leader == self.node() => write.execute(self).await,
+                Some(leader) => tokio::select! {
+                    outcome = self.shared.peers.call(self, leader, (CATALOG, write)) => outcome,
+                    () = replaced(leadership, leader) => Err(LogError::Indeterminate.into()),
+                },
+            };
+            let may_wait = self.shared.clock.now() < deadline && !self.shared.stop.is_cancelled();
+            match outcome {
+                Err(error) if error.may_pass() && may_wait => {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+}
+
+/// Resolves shortly after `leader` has lost its leadership.
+async fn replaced(mut leadership: watch::Receiver<Leadership>, leader: NodeId) {
+    // An error means that the catalog has stopped, which also ends the wait.
+    let _ = leadership.wait_for(|now| now.leader != Some(leader)).await;
+    tokio::time::sleep(REPLACED_LEADER_GRACE).await;
+}

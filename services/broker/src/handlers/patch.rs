@@ -1,0 +1,175 @@
+//! `PATCH` of topics, subscriptions and queues: JSON merge patches (RFC 7396).
+//!
+//! Each handler converts the stored settings to the body that `PUT` takes, applies the patch and
+//! validates the result as `PUT` does. [`Broker::update`] makes the read and the write atomic.
+
+use api::broker::{
+    QUEUE, QueueSpec, QueueView, Retry, SUBSCRIPTION, SubscriptionSpec, SubscriptionView, TOPIC,
+    TopicSpec, TopicView,
+};
+use axum::Router;
+use axum::extract::State;
+use axum::routing::patch;
+use chassis::Caller;
+use chassis::extract::{Json, MergePatch, Path};
+use chassis::problem::Problem;
+use messaging::catalog::{Catalog, CatalogCommand, QueueEntry};
+use messaging::config::QueueConfig;
+use messaging::ids::Name;
+
+use super::rules::may_send_to;
+use super::subscriptions::NewSettings;
+use super::{queues, settings, subscriptions, topics};
+use crate::broker::Broker;
+use crate::error::NotFound;
+
+pub(super) fn router() -> Router<Broker> {
+    Router::new()
+        .route(TOPIC, patch(patch_topic))
+        .route(SUBSCRIPTION, patch(patch_subscription))
+        .route(QUEUE, patch(patch_queue))
+}
+
+/// Update a topic
+///
+/// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. Omitted fields keep
+/// their values, and `null` has the effect of omitting the field from a `PUT`.
+#[utoipa::path(patch, path = "/v1/topics/{topic}", tag = "topics",
+    params(("topic" = String, Path, description = "Topic name.", example = "orders")),
+    request_body(content((TopicSpec = "application/merge-patch+json",
+        example = json!({"retention": {"seconds": 86400}})))),
+    responses((status = 200, body = TopicView, description = "The updated topic."),
+        (status = 404, description = "`topic-not-found`"),
+        (status = 409, description = "`conflict`: the setting cannot be changed, or a broker runs \
+            an older release.")))]
+async fn patch_topic(
+    State(broker): State<Broker>,
+    Path(name): Path<Name>,
+    patch: MergePatch,
+) -> Result<Json<TopicView>, Problem> {
+    let edit = |catalog: &Catalog| {
+        let topic = catalog.topics().get(&name).ok_or_else(|| NotFound::Topic(name.clone()))?;
+        let spec = patch.apply(&TopicSpec {
+            partitions: Some(topic.partition_count()),
+            replicas: Some(topic.replicas.into()),
+            retention: settings::shown_retention(topic.retention),
+            compact_by_key: None,
+        })?;
+        topics::command(&broker, name.clone(), &spec)
+    };
+    broker.update(edit).await?;
+    topics::view(&broker, &name).await.map(Json)
+}
+
+/// Update a subscription
+///
+/// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. Omitted fields keep
+/// their values, including the webhook secret, and `null` has the effect of omitting the field from
+/// a `PUT`. Setting one form of `retry` replaces the other. Removing `dead_letter` keeps
+/// `max_deliveries`, so remove both unless failed messages should be discarded.
+#[utoipa::path(patch, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
+    params(("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    request_body(content((SubscriptionSpec = "application/merge-patch+json",
+        example = json!({"ack_deadline_seconds": 120})))),
+    responses((status = 200, body = SubscriptionView, description = "The updated subscription."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
+        (status = 409, description = "`conflict`: a broker runs an older release.")))]
+async fn patch_subscription(
+    State(broker): State<Broker>,
+    Path((topic, name)): Path<(Name, Name)>,
+    caller: Caller,
+    patch: MergePatch,
+) -> Result<Json<SubscriptionView>, Problem> {
+    let mut generated_secret = None;
+    let edit = |catalog: &Catalog| {
+        let entry = catalog.topics().get(&topic).ok_or_else(|| NotFound::Topic(topic.clone()))?;
+        let missing = || NotFound::Subscription { topic: topic.clone(), name: name.clone() };
+        let entry = entry.subscriptions.get(&name).ok_or_else(missing)?;
+        // The secret is absent here, which keeps the stored one.
+        let stored = settings::shown_subscription(entry);
+        let mut spec = patch.apply(&stored)?;
+        drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());
+        let new = NewSettings::validate(&broker, &caller, spec)?;
+        generated_secret = new.generated_secret();
+        Ok::<_, Problem>(new.into_command(topic.clone(), name.clone()))
+    };
+    broker.update(edit).await?;
+    subscriptions::view_with_secret(&broker, &topic, &name, generated_secret).await.map(Json)
+}
+
+/// Update a queue
+///
+/// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. Omitted fields keep
+/// their values, as do attributes and tags that were set through the SQS API, and `null` has the
+/// effect of omitting the field from a `PUT`. Setting one form of `retry` replaces the other.
+/// Removing `dead_letter` keeps `max_deliveries`, so remove both unless failed messages should be
+/// discarded.
+#[utoipa::path(patch, path = "/v1/queues/{queue}", tag = "queues",
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    request_body(content((QueueSpec = "application/merge-patch+json",
+        example = json!({"capacity": {"messages": 20000}})))),
+    responses((status = 200, body = QueueView, description = "The updated queue."),
+        (status = 404, description = "`queue-not-found`")))]
+async fn patch_queue(
+    State(broker): State<Broker>,
+    Path(name): Path<Name>,
+    caller: Caller,
+    patch: MergePatch,
+) -> Result<Json<QueueView>, Problem> {
+    let edit = |catalog: &Catalog| {
+        let queue = catalog.queues().get(&name).ok_or_else(|| NotFound::Queue(name.clone()))?;
+        let (config, replicas) = patched_queue(queue, &patch)?;
+        may_send_to(&caller, config.dead_letter.as_ref())?;
+        Ok::<_, Problem>(CatalogCommand::PutQueueAs {
+            name: name.clone(),
+            seen: Some((queue.group, queue.version)),
+            config,
+            notes: queue.notes.to_string(),
+            copies: broker.replica_request(replicas),
+        })
+    };
+    broker.update(edit).await?;
+    queues::view(&broker, &name).await.map(Json)
+}
+
+/// The settings and the replica count of a queue after the patch.
+fn patched_queue(
+    queue: &QueueEntry,
+    patch: &MergePatch,
+) -> Result<(QueueConfig, Option<u8>), Problem> {
+    // SQS allows an ack deadline of 0, which this API rejects, so the stored value is not validated.
+    let keeps_deadline = patch.document().get("ack_deadline_seconds").is_none();
+    let stored = QueueSpec {
+        replicas: Some(queue.replicas.into()),
+        ack_deadline_seconds: None,
+        ..settings::shown_queue(&queue.config)
+    };
+    let mut spec = patch.apply(&stored)?;
+    drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());
+    let replicas = settings::replicas(spec.replicas)?;
+    let mut config = settings::queue(spec)?;
+    config.drop_expired = queue.config.drop_expired;
+    if keeps_deadline {
+        config.policy.ack_timeout_ms = queue.config.policy.ack_timeout_ms;
+    }
+    Ok((config, replicas))
+}
+
+/// The two forms of `retry` exclude each other. If the merge produced both, removes the stored one.
+fn drop_replaced_retry(stored: Option<&Retry>, merged: Option<&mut Retry>) {
+    let (Some(stored), Some(merged)) = (stored, merged) else { return };
+    let is_exponential = merged.initial_ms > 0 || merged.max_ms > 0;
+    if !is_exponential || merged.delays_ms.is_empty() {
+        return;
+    }
+    if merged.delays_ms == stored.delays_ms {
+        merged.delays_ms.clear();
+    } else if (merged.initial_ms, merged.max_ms) == (stored.initial_ms, stored.max_ms) {
+        (merged.initial_ms, merged.max_ms) = (0, 0);
+    }
+}
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(patch_topic, patch_subscription, patch_queue))]
+pub(super) struct Api;

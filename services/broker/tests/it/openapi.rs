@@ -1,0 +1,33 @@
+//! The served API description is complete.
+
+use serde_json::Value;
+
+use crate::server::Broker;
+
+fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+fn has_text(value: &Value, key: &str) -> bool {
+    value[key].as_str().is_some_and(|text| !text.is_empty())
+}
+
+#[tokio::test]
+async fn every_operation_parameter_and_response_is_described() {
+    let broker = Broker::start().await;
+    let document = broker.get("/openapi.json").await;
+    assert!(document["paths"]["/v1/queues/{queue}"]["patch"].is_object());
+    for (path, item) in entries(&document["paths"]) {
+        for (method, operation) in entries(item) {
+            assert!(has_text(operation, "summary"), "{method} {path}");
+            for parameter in operation["parameters"].as_array().into_iter().flatten() {
+                assert!(has_text(parameter, "description"), "{method} {path}: {parameter}");
+            }
+            for (status, response) in entries(&operation["responses"]) {
+                let is_described = has_text(response, "description") || has_text(response, "$ref");
+                assert!(is_described, "{method} {path}: {status}");
+            }
+        }
+    }
+    broker.stop().await;
+}
