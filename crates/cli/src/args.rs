@@ -23,30 +23,37 @@ use crate::commands::token::TokenCommand;
 use crate::commands::top::TopArgs;
 use crate::commands::topic::TopicCommand;
 use crate::output::Output;
+use crate::url::{self, Segment};
 
-/// Quartet: coordinator, broker, replica and gateway, from the command line.
+/// Command-line client for Quartet: coordinator, broker, replica and gateway.
+///
+/// Runs a local cluster and calls the HTTP APIs of the four services. Commands connect to the local
+/// cluster unless --endpoint is given. Data goes to stdout and diagnostics to stderr. The exit
+/// code is 0 on success, 1 on failure and 2 for invalid arguments.
 #[derive(Debug, Parser)]
 #[command(name = "quartet", version, propagate_version = true)]
 pub(crate) struct Args {
-    #[command(flatten)]
-    pub(crate) global: GlobalArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
+
+    #[command(flatten)]
+    pub(crate) global: GlobalArgs,
 }
 
 /// Flags that every command accepts, including those of `quartet-bench`.
 #[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Global options")]
 pub struct GlobalArgs {
-    /// Tables for people, JSON for programs.
+    /// Output format.
     #[arg(long, short, global = true, value_enum, default_value = "table", value_name = "FORMAT")]
     pub output: Output,
 
-    /// The service to talk to, in place of the local one: http://host:7070, or through a gateway
-    /// http://host:8080/broker.
-    #[arg(long, global = true, value_name = "URL")]
+    /// Base URL of the service, such as http://host:7070, or http://host:8080/broker through a
+    /// gateway. Default: the first node of the local cluster.
+    #[arg(long, global = true, value_name = "URL", value_parser = url::endpoint)]
     pub endpoint: Option<String>,
 
-    /// Who you are, where services ask: a token of `quartet token new`.
+    /// Bearer token, as created by `quartet token new`.
     #[arg(
         long,
         global = true,
@@ -56,11 +63,11 @@ pub struct GlobalArgs {
     )]
     pub token: Option<String>,
 
-    /// File with certificates of further authorities that services on https may have theirs from, in PEM.
+    /// PEM file with additional CA certificates to trust.
     #[arg(long, global = true, env = "QUARTET_CA_FILE", value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
 
-    /// Add this to every standard port, so that several local clusters fit on one machine.
+    /// Number added to every default port, to run several local clusters on one machine.
     #[arg(long, global = true, default_value = "0", value_name = "N",
           value_parser = clap::value_parser!(u16).range(..=i64::from(Cluster::MAX_PORT_OFFSET)))]
     pub port_offset: u16,
@@ -68,82 +75,103 @@ pub struct GlobalArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Start a local cluster; Ctrl-C stops it.
+    /// Start a local cluster.
+    ///
+    /// Runs until Ctrl-C unless --detach is given. Processes that are already running are left
+    /// alone. The service programs are looked up next to `quartet`, then on PATH.
     Up(UpArgs),
     /// Stop the local cluster.
     Down {
         #[command(flatten)]
         data: DataDir,
-        /// Also remove its data, logs and configuration.
+        /// Also delete the cluster's data, logs and configuration.
         #[arg(long)]
         wipe: bool,
     },
-    /// Which processes run, and which of them are ready.
+    /// Show the processes of the local cluster and their readiness.
     Status(DataDir),
-    /// Replay a real data set through all services, kill one on the way, and check every total.
+    /// Replay flight data through all four services and verify the totals.
+    ///
+    /// Starts a temporary cluster, publishes every flight, kills the broker halfway through and
+    /// restarts it. The totals that the workers stored are then compared with totals computed
+    /// directly from the input. Exits with 1 if they differ.
     Demo(DemoArgs),
-    /// Keys of the coordinator, or with --store replica of the replicated store.
+    /// Read and write keys in the coordinator or the replica service.
     Kv(KvArgs),
-    /// Topics: publish and read.
+    /// Manage topics, and publish and read messages.
     #[command(subcommand)]
     Topic(TopicCommand),
-    /// Subscriptions of a topic: pull and acknowledge.
+    /// Manage subscriptions, and pull and acknowledge messages.
     #[command(subcommand)]
     Sub(SubCommand),
-    /// Work queues: send, receive, acknowledge.
+    /// Manage queues, and send, receive and acknowledge messages.
     #[command(subcommand)]
     Queue(QueueCommand),
-    /// The brokers of a cluster: what each carries, where groups live.
+    /// Manage the broker cluster: members, replica placement and leadership.
     #[command(subcommand)]
     Broker(BrokerCommand),
-    /// The replicated store: who leads and how far the others are, batches, changes, digests, snapshots.
+    /// Manage the replica service: replication, failover, batches, snapshots and sharding.
     #[command(subcommand)]
     Replica(ReplicaCommand),
-    /// The coordinator's cluster: members, history, backup.
+    /// Manage the coordinator cluster: members, compaction and snapshots.
     #[command(subcommand)]
     Coordinator(CoordinatorCommand),
-    /// Leases of the coordinator: keys that go with their owner.
+    /// Manage coordinator leases, which delete their keys when they expire.
     #[command(subcommand)]
     Lease(LeaseCommand),
-    /// Locks of the coordinator: one holder at a time, with a fencing token.
+    /// Acquire and release distributed locks.
     #[command(subcommand)]
     Lock(LockCommand),
-    /// Elections of the coordinator: one leader at a time, with a fencing token.
+    /// Take part in and observe leader elections.
     #[command(subcommand)]
     Election(ElectionCommand),
-    /// What is registered in the coordinator.
+    /// Register and discover service instances.
     #[command(subcommand)]
     Service(ServiceCommand),
-    /// Call a method through the gateway: quartet rpc echo '{"hello":"world"}'.
+    /// Call an RPC method through the gateway.
+    ///
+    /// Example: quartet rpc echo '{"hello":"world"}'
     Rpc(RpcArgs),
-    /// Methods that the gateway calls by name.
+    /// Manage the gateway's RPC methods.
     #[command(subcommand)]
     Method(MethodCommand),
-    /// The gateway's own routes.
+    /// Manage the gateway's routes.
     #[command(subcommand)]
     Route(RouteCommand),
-    /// What happens now: requests, queues and topics, again and again. Asks through the gateway.
+    /// Show live request, queue and topic rates, read through the gateway.
     Top(TopArgs),
-    /// Look for what usually goes wrong, and say what to do. Asks through the gateway.
+    /// Check the cluster for common problems and suggest fixes.
+    ///
+    /// Queries the gateway and every node that it knows. Exits with 1 if it finds an error;
+    /// warnings do not affect the exit code.
     Doctor,
-    /// Every endpoint behind the gateway: breaker, latency, failures.
+    /// Show the gateway's upstream endpoints with breaker state, latency and failures.
     Upstreams,
-    /// How reliable each service was, as the gateway saw it.
+    /// Show each service's availability and outages, as observed by the gateway.
     Availability,
-    /// Send any request to any service: quartet api broker GET /v1/cluster/groups
+    /// Send an HTTP request to a service and print the response body.
+    ///
+    /// Example: quartet api broker GET /v1/cluster/groups
     Api(ApiArgs),
-    /// Tokens: who may do what.
+    /// Create and list access tokens.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Show where a trace can be seen, and the trace itself if Jaeger answers.
+    /// Print the Jaeger link of a trace, and its spans if Jaeger is reachable.
     Trace(TraceArgs),
-    /// Measure: throughput, latency and CPU time, next to what others use for the same.
+    /// Run a benchmark (requires the separate program quartet-bench).
     Bench(BenchArgs),
-    /// Print a completion script for a shell: quartet completion bash >> ~/.bashrc.
-    Completion { shell: clap_complete::Shell },
-    /// Print the manual page: quartet man | man -l -
+    /// Print a shell completion script.
+    ///
+    /// Example: quartet completion bash >> ~/.bashrc
+    Completion {
+        /// Shell to generate the script for.
+        shell: clap_complete::Shell,
+    },
+    /// Print the man page.
+    ///
+    /// Example: quartet man | man -l -
     Man {
-        /// Write it and the pages of all commands into this directory instead, such as /usr/local/share/man/man1.
+        /// Write the man pages of all commands to this directory instead.
         #[arg(long, value_name = "DIR")]
         to: Option<PathBuf>,
     },
@@ -151,38 +179,42 @@ pub(crate) enum Command {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DataDir {
-    /// Where the cluster keeps its data, logs, configuration and pid files.
+    /// Directory for the cluster's data, logs, configuration and PID files.
     #[arg(long, default_value = "data", value_name = "DIR")]
     pub(crate) data: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct UpArgs {
-    /// Nodes of each service but the gateway: 1 or 3.
+    /// Number of nodes per service: 1 or 3. There is always one gateway.
     #[arg(long, default_value = "1", value_name = "N")]
     pub(crate) nodes: u16,
-    /// Nodes of the replica service: one primary, the others follow it. Three choose another when it is
-    /// gone.
+    /// Number of replica service nodes, 1 to 3. Automatic failover needs 3 nodes and a
+    /// coordinator. Default: the value of --nodes.
     #[arg(long, value_name = "N",
           value_parser = clap::value_parser!(u16).range(1..=i64::from(Node::MAX_PER_SERVICE)))]
     pub(crate) replicas: Option<u16>,
-    /// Only these services.
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "SERVICE,…")]
+    /// Start only these services (comma-separated).
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "SERVICE")]
     pub(crate) only: Vec<Service>,
     #[command(flatten)]
     pub(crate) data: DataDir,
-    /// Return when every process is ready, and leave them running.
+    /// Exit once all processes are ready, leaving them running.
     #[arg(long)]
     pub(crate) detach: bool,
     #[command(flatten)]
     pub(crate) otlp: Otlp,
 }
 
-/// The services read the variable themselves; this is for what we print.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Otlp {
-    /// Where traces go, OTLP over HTTP; off when unset.
-    #[arg(long = "otlp-endpoint", env = "OTEL_EXPORTER_OTLP_ENDPOINT", value_name = "URL")]
+    /// OTLP/HTTP endpoint that the services export traces to, such as http://localhost:4318.
+    #[arg(
+        long = "otlp-endpoint",
+        id = "otlp_endpoint",
+        env = "OTEL_EXPORTER_OTLP_ENDPOINT",
+        value_name = "URL"
+    )]
     pub(crate) endpoint: Option<String>,
 }
 
@@ -191,50 +223,53 @@ pub(crate) struct DemoArgs {
     /// Replay only the first N flights.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) rows: Option<u64>,
-    /// Replay this file; it needs the columns carrier, flight and dep_delay.
+    /// CSV file to replay instead of the built-in data. It needs the columns carrier and dep_delay
+    /// (whole minutes; empty or NA for a cancelled flight), separated by commas, semicolons or
+    /// tabs.
     #[arg(long, value_name = "CSV")]
     pub(crate) file: Option<PathBuf>,
-    /// Where the demo's own cluster lives; a directory that is removed at the end if not given.
+    /// Directory for the demo's cluster, whose files are deleted after a successful run. Default: a
+    /// temporary directory.
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// Leave the cluster and its data as they are at the end.
+    /// Leave the cluster running and keep its data once the replay has finished.
     #[arg(long)]
     pub(crate) keep: bool,
     #[command(flatten)]
     pub(crate) otlp: Otlp,
-    /// Where Jaeger shows traces.
+    /// URL of the Jaeger UI. If Jaeger is running at the default URL, the demo exports traces to it.
     #[arg(long, env = "JAEGER_URL", default_value = JAEGER_UI, value_name = "URL")]
     pub(crate) jaeger: String,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RpcArgs {
-    /// Such as echo, kv.get, kv.put, queue.send, topic.publish, or a registered one.
+    /// Method name: a built-in one such as echo, kv.get or queue.send, or a registered one.
     #[arg(required_unless_present = "result")]
     pub(crate) method: Option<String>,
-    /// JSON; a dash reads it from stdin.
+    /// Input of the call as JSON, or - to read it from stdin.
     pub(crate) data: Option<String>,
-    /// Comes back in the answer.
+    /// Request ID to echo in the response.
     #[arg(long)]
     pub(crate) id: Option<String>,
-    /// Goes on to the service. Those of Quartet answer a repeat with the first result, and so does the
-    /// gateway with --respond-async.
+    /// Idempotency key, forwarded to the service. On a retry, Quartet's services return the first
+    /// result, as does the gateway with --respond-async.
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
-    /// Do not wait for the answer: prints the call's id for --result.
+    /// Call asynchronously and print a call ID for --result.
     #[arg(long)]
     pub(crate) respond_async: bool,
-    /// The answer to a call that was not waited for.
+    /// Fetch the result of the asynchronous call with this ID.
     #[arg(long, value_name = "CALL",
           conflicts_with_all = ["method", "data", "id", "idempotency_key", "respond_async"])]
-    pub(crate) result: Option<String>,
+    pub(crate) result: Option<Segment>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct TraceArgs {
-    /// 32 hex digits, as in the response header x-trace-id.
+    /// Trace ID: 32 hex digits, as in the x-trace-id response header.
     pub(crate) id: String,
-    /// Where Jaeger shows traces.
+    /// URL of the Jaeger UI.
     #[arg(long, env = "JAEGER_URL", default_value = JAEGER_UI, value_name = "URL")]
     pub(crate) jaeger: String,
 }
@@ -248,6 +283,19 @@ mod tests {
     #[test]
     fn the_definition_is_consistent() {
         Args::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_and_argument_has_help() {
+        let mut commands = vec![Args::command()];
+        while let Some(command) = commands.pop() {
+            let name = command.get_name();
+            assert!(command.get_about().is_some(), "{name}");
+            for argument in command.get_arguments() {
+                assert!(argument.get_help().is_some(), "{name} {}", argument.get_id());
+            }
+            commands.extend(command.get_subcommands().cloned());
+        }
     }
 
     #[test]

@@ -55,13 +55,14 @@ impl Http {
     pub(crate) fn new(
         (token, ca_file): (Option<&str>, Option<&std::path::Path>),
     ) -> anyhow::Result<Self> {
-        let trust = ca_file.map(Trust::with_file).transpose().context("--ca-file")?;
+        let trust = ca_file.map(Trust::with_file).transpose().context("cannot load --ca-file")?;
         let trust = Arc::new(trust.unwrap_or_default());
         let Some(token) = token.filter(|token| !token.is_empty()) else {
             return Ok(Self { trust, ..Self::default() });
         };
         let value = HeaderValue::try_from(format!("Bearer {token}"));
-        let mut value = value.context("--token has characters that no token has")?;
+        let mut value =
+            value.context("--token contains characters that are not valid in a token")?;
         value.set_sensitive(true);
         Ok(Self { authorization: Some(value), trust, ..Self::default() })
     }
@@ -79,12 +80,19 @@ impl Http {
 
     fn call(&self, request: Request) -> Result<Call, HttpError> {
         let Request { method, url, headers, content_type, body, timeout } = request;
-        let (origin, path, query) = parts(&url);
+        let (origin, path, query) = crate::url::split(&url).map_err(HttpError::local)?;
         let client = self.client(origin)?;
-        let method = method.parse().expect("methods are constants of this crate");
+        let method = method.parse().expect("the method is a valid constant");
         let query = Query::raw(query);
         let mut call = client.call(method, Path::encoded(path)).query(query).timeout(timeout);
         for (name, value) in headers {
+            // The server would strip the whitespace and use a different key or ID.
+            if value.trim_matches([' ', '\t']) != value {
+                return Err(HttpError::local(format!(
+                    "cannot send `{value}` in the {name} header: HTTP headers do not preserve \
+                     leading or trailing whitespace"
+                )));
+            }
             call = call.header(&name, &value);
         }
         if !body.is_empty() {
@@ -97,7 +105,7 @@ impl Http {
     pub(crate) async fn json<T: DeserializeOwned>(&self, request: Request) -> anyhow::Result<T> {
         let url = request.url.clone();
         let response = self.send(request).await?;
-        response.parse().with_context(|| format!("{url} answered something else than expected"))
+        response.parse().with_context(|| format!("unexpected response from {url}"))
     }
 
     /// Follows a stream of events, across broken connections.
@@ -124,26 +132,20 @@ impl Http {
         if let Some(client) = clients.get(origin) {
             return Ok(client.clone());
         }
-        let base = client::Url::parse(origin).map_err(|error| HttpError {
-            status: None,
-            answer: None,
-            text: format!("`{origin}` is not a URL: {error}"),
-        })?;
+        let base = client::Url::parse(origin)
+            .map_err(|error| HttpError::local(format!("`{origin}` is not a URL: {error}")))?;
         let client = Client::new(self.config(), [base]).map_err(|error| HttpError::new(&error))?;
         clients.insert(origin.to_owned(), client.clone());
         Ok(client)
     }
 }
 
-/// `http://host:port`, `/path`, `a=1&b=2`.
-fn parts(url: &str) -> (&str, &str, &str) {
-    let (url, query) = url.split_once('?').unwrap_or((url, ""));
-    let authority = url.find("://").map_or(0, |at| at + 3);
-    let path = url[authority..].find('/').map_or(url.len(), |at| authority + at);
-    (&url[..path], &url[path..], query)
-}
-
 impl HttpError {
+    /// An error that was detected before anything was sent.
+    const fn local(text: String) -> Self {
+        Self { status: None, answer: None, text }
+    }
+
     fn new(error: &client::Error) -> Self {
         let mut text = error.detail.to_string();
         let status = error.status.map(|status| status.as_u16());
@@ -151,11 +153,13 @@ impl HttpError {
             Some(status) => {
                 let _ = write!(text, " ({status} {})", error.code);
             }
-            None if is_refused(error) => text.push_str(" `quartet up` starts a local cluster."),
+            None if is_refused(error) => text.push_str(
+                "\nhint: start a local cluster with `quartet up`, or pass --endpoint URL",
+            ),
             None => (),
         }
         if let Some(trace) = &error.trace_id {
-            let _ = write!(text, "\ntrace {trace}");
+            let _ = write!(text, "\ntrace ID: {trace}");
         }
         Self { status, answer: error.answer().map(|body| body.to_vec()), text }
     }
@@ -223,7 +227,7 @@ impl Request {
     }
 
     pub(crate) fn json<T: Serialize>(self, value: &T) -> Self {
-        let body = serde_json::to_vec(value).expect("our own types have string keys only");
+        let body = serde_json::to_vec(value).expect("request types have only string keys");
         self.body("application/json", body)
     }
 
@@ -247,72 +251,14 @@ impl Response {
     }
 }
 
-/// One segment of a path, or a value of a query, percent-encoded.
-pub(crate) fn encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for &byte in text.as_bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                encoded.push(char::from(byte));
-            }
-            _ => {
-                let _ = write!(encoded, "%{byte:02X}");
-            }
-        }
-    }
-    encoded
-}
-
-/// Like [`encode`], for keys: a slash separates segments and stays.
-pub(crate) fn encode_key(key: &str) -> String {
-    key.split('/').map(encode).collect::<Vec<_>>().join("/")
-}
-
-/// A key of the replicated store as people type it. One that is not text stays encoded.
-pub(crate) fn decode_key(encoded: String) -> String {
-    let decoded = percent_encoding::percent_decode_str(&encoded).decode_utf8().map(Into::into);
-    decoded.unwrap_or(encoded)
-}
-
-/// `?a=1&b=2` of the values that are there; empty if none is.
-pub(crate) fn query(pairs: &[(&str, Option<String>)]) -> String {
-    let given: Vec<String> = pairs
-        .iter()
-        .filter_map(|(name, value)| Some(format!("{name}={}", encode(value.as_deref()?))))
-        .collect();
-    if given.is_empty() { String::new() } else { format!("?{}", given.join("&")) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn what_a_path_cannot_hold_is_escaped() {
-        assert_eq!(encode("a/b c%"), "a%2Fb%20c%25");
-        assert_eq!(encode_key("a/b c"), "a/b%20c");
-    }
-
-    #[test]
-    fn a_key_that_was_listed_can_be_typed() {
-        for key in ["x y?z/\u{fc}%20", "a~b", "a+b", "a/../b"] {
-            assert_eq!(decode_key(encode_key(key)), key);
-        }
-        assert_eq!(decode_key("%FF".into()), "%FF");
-    }
-
-    #[test]
-    fn a_query_holds_only_what_is_given() {
-        assert_eq!(query(&[("a", None)]), "");
-        assert_eq!(
-            query(&[("a", Some("1".into())), ("b", None), ("c", Some("&".into()))]),
-            "?a=1&c=%26"
-        );
-    }
-
-    #[test]
-    fn a_url_is_taken_apart() {
-        assert_eq!(parts("http://a:1/b/c?d=1"), ("http://a:1", "/b/c", "d=1"));
-        assert_eq!(parts("http://a:1"), ("http://a:1", "", ""));
+    fn header_value_with_surrounding_whitespace_is_rejected() {
+        let request = Request::post("http://host/v1/topics/t/messages").header("x-key", "a ");
+        let error = Http::default().call(request).err().unwrap();
+        assert!(error.to_string().contains("x-key"), "{error}");
     }
 }

@@ -9,14 +9,15 @@
 //!
 //! **Invariant:** no retries in commands: a person wants the first answer. The demo retries where
 //! the contract says that it is safe, and nowhere else.
-//! **Invariant:** the demo's expected totals come from a pass over the file that shares no code
-//! with what the services and workers compute.
+//! **Invariant:** the demo's expected totals come from a pass over the input rows that shares no
+//! code with what the services and workers compute.
 
 mod args;
 pub mod output;
 
 mod http;
 mod program;
+mod url;
 
 pub mod cluster;
 mod commands;
@@ -32,7 +33,8 @@ pub use args::GlobalArgs;
 /// Parses the command line and executes the command.
 #[must_use]
 pub fn run() -> ExitCode {
-    block_on(commands::run(args::Args::parse()))
+    let line = commands::bench::forward_help(std::env::args_os().collect());
+    block_on(commands::run(args::Args::parse_from(line)))
 }
 
 /// Runs a command on a new Tokio runtime. An error is printed with all its causes.
@@ -40,7 +42,7 @@ pub fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            crate::output::note!("error: cannot start: {error}");
+            crate::output::note!("error: cannot start the async runtime: {error}");
             return ExitCode::FAILURE;
         }
     };

@@ -22,9 +22,9 @@ pub use note;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Output {
-    /// For people.
+    /// Human-readable tables and text.
     Table,
-    /// For programs: one JSON document.
+    /// JSON; commands that follow a stream print one document per line.
     Json,
 }
 
@@ -52,6 +52,11 @@ pub(crate) fn bytes(bytes: &[u8]) {
     if out.write_all(bytes).and_then(|()| out.flush()).is_err() {
         std::process::exit(0);
     }
+}
+
+/// `1 key`, `2 keys`.
+pub(crate) fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Columns without borders: easy to read, and `awk` takes it too.

@@ -42,9 +42,11 @@ fn text(cluster: &Cluster, plan: &Plan, detached: bool) -> String {
     }
     lines.push(String::new());
     lines.push(match &plan.otlp {
-        Some(endpoint) => format!("  traces  to {endpoint} (OTLP); look at {JAEGER_UI}"),
+        Some(endpoint) => {
+            format!("  traces  exported to {endpoint} (OTLP); Jaeger UI: {JAEGER_UI}")
+        }
         None => format!(
-            "  traces  off; run scripts/jaeger, then start with OTEL_EXPORTER_OTLP_ENDPOINT={JAEGER_OTLP}"
+            "  traces  off; to export them to a local Jaeger, add --otlp-endpoint {JAEGER_OTLP}"
         ),
     });
     lines.push(format!("  data    {}", cluster.data.display()));

@@ -13,8 +13,8 @@ pub fn write_file(cluster: &Cluster, node: Node, plan: &Plan) -> anyhow::Result<
 
 fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
     let mut text = format!(
-        "# {name} of a local cluster. `quartet up` writes this file at every start.\n\
-         # All settings with their defaults: deploy/config/{service}.toml\n\n\
+        "# Configuration of {name} in a local cluster. `quartet up` overwrites this file.\n\
+         # Settings that are not listed keep the defaults of quartet-{service}.\n\n\
          node = {quoted_name}\n\
          listen = \"127.0.0.1:{port}\"\n\
          peer_listen = \"127.0.0.1:{peer_port}\"\n\

@@ -1,6 +1,7 @@
 //! `quartet down`: stops every process of the data directory, users' entrance first.
 
 use std::fs;
+use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 
@@ -10,7 +11,10 @@ use super::{Cluster, Node, Service};
 /// Stops what runs. With `wipe`, also removes everything that `up` has put into the directory.
 pub(crate) async fn run(cluster: &Cluster, wipe: bool) -> anyhow::Result<()> {
     if !cluster.data.join("run").is_dir() {
-        bail!("{} holds no local cluster; name its directory with --data", cluster.data.display());
+        bail!(
+            "no local cluster found in {}; pass its directory with --data",
+            cluster.data.display()
+        );
     }
     stop_all(cluster).await?;
     if wipe {
@@ -24,16 +28,19 @@ pub(crate) async fn run(cluster: &Cluster, wipe: bool) -> anyhow::Result<()> {
 pub(crate) async fn stop_all(cluster: &Cluster) -> anyhow::Result<()> {
     let waves =
         [&[Service::Gateway][..], &[Service::Broker, Service::Replica], &[Service::Coordinator]];
+    // A process that cannot be stopped must not keep the others running.
+    let mut result = Ok(());
     for wave in waves {
         let stops = Node::all()
             .filter(|node| wave.contains(&node.service))
             .filter_map(|node| Some((node, process::running(cluster, node)?)))
             .map(|(node, pid)| async move { (node, process::stop(cluster, node, pid).await) });
         for (node, stopped) in futures_util::future::join_all(stops).await {
-            match stopped? {
-                Stopped::Drained => crate::output::note!("  {:<14} stopped", node.name()),
-                Stopped::Killed => crate::output::note!(
-                    "  {:<14} killed: it did not drain within {} s; see {}",
+            match stopped {
+                Err(error) => result = result.and(Err(error)),
+                Ok(Stopped::Drained) => crate::output::note!("  {:<14} stopped", node.name()),
+                Ok(Stopped::Killed) => crate::output::note!(
+                    "  {:<14} killed: it did not shut down within {} s; see {}",
                     node.name(),
                     STOP_TIMEOUT.as_secs(),
                     cluster.log_file(node).display()
@@ -41,14 +48,18 @@ pub(crate) async fn stop_all(cluster: &Cluster) -> anyhow::Result<()> {
             }
         }
     }
-    Ok(())
+    result
+}
+
+/// The directories that `up` creates.
+pub(crate) fn own_directories(cluster: &Cluster) -> impl Iterator<Item = PathBuf> {
+    let shared = ["run", "log", "config"].map(str::to_owned).into_iter();
+    shared.chain(Node::all().map(Node::name)).map(|name| cluster.data.join(name))
 }
 
 /// Removes only what `up` made: the directory may hold a user's own files.
 pub(crate) fn wipe_all(cluster: &Cluster) -> anyhow::Result<()> {
-    let own = ["run", "log", "config"].map(str::to_owned).into_iter();
-    for name in own.chain(Node::all().map(Node::name)) {
-        let path = cluster.data.join(name);
+    for path in own_directories(cluster) {
         if path.exists() {
             fs::remove_dir_all(&path)
                 .with_context(|| format!("cannot remove {}", path.display()))?;

@@ -94,7 +94,7 @@ impl Cluster {
 
     pub fn new(data: &Path, port_offset: u16) -> anyhow::Result<Self> {
         let data = std::path::absolute(data)
-            .with_context(|| format!("cannot make {} an absolute path", data.display()))?;
+            .with_context(|| format!("cannot resolve the path {}", data.display()))?;
         Ok(Self { data, port_offset, binaries: program::own_directory()? })
     }
 
@@ -114,6 +114,19 @@ impl Cluster {
     pub fn binary(&self, service: Service) -> PathBuf {
         let name = format!("quartet-{}", service.name());
         program::find(&self.binaries, &name).unwrap_or_else(|| self.binaries.join(name))
+    }
+
+    /// Like [`Self::binary`], but fails if the service is not installed.
+    pub(crate) fn installed(&self, service: Service) -> anyhow::Result<PathBuf> {
+        let binary = self.binary(service);
+        anyhow::ensure!(
+            binary.exists(),
+            "cannot find quartet-{} in {} or on PATH; install it, or run `cargo build --bins` in \
+             the Quartet sources",
+            service.name(),
+            self.binaries.display()
+        );
+        Ok(binary)
     }
 
     pub fn config_file(&self, node: Node) -> PathBuf {

@@ -23,7 +23,7 @@ pub fn check_free(cluster: &Cluster, nodes: &[Node]) -> anyhow::Result<()> {
         return Ok(());
     }
     bail!(
-        "{}\nstop it (`quartet down --data DIR` for another local cluster), leave the service out with --only, or move all ports with --port-offset N",
+        "{}\nhint: stop that process (`quartet down --data DIR` stops another local cluster), or shift all ports with --port-offset N",
         taken.join("\n")
     )
 }

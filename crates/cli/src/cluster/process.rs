@@ -44,12 +44,12 @@ pub(crate) fn start(cluster: &Cluster, node: Node) -> anyhow::Result<Child> {
     command
         .arg(cluster.script(node))
         .stdin(Stdio::null())
-        .stdout(log.try_clone().context("cannot share the log file")?)
+        .stdout(log.try_clone().context("cannot duplicate the log file handle")?)
         .stderr(log)
         // A group of its own: Ctrl-C reaches `quartet up` alone, which then stops all in order.
         .process_group(0);
     let child = command.spawn().with_context(|| format!("cannot start {}", node.name()))?;
-    let pid = child.id().context("a child that was just started has a pid")?;
+    let pid = child.id().context("the new process has no PID")?;
     write_pid(cluster, node, pid)?;
     Ok(child)
 }
@@ -133,7 +133,7 @@ pub(crate) async fn stop(cluster: &Cluster, node: Node, pid: Pid) -> anyhow::Res
     } else {
         signal(node, pid, Signal::KILL)?;
         if !ended(cluster, node, STOP_TIMEOUT).await {
-            bail!("{} (pid {}) survives SIGKILL", node.name(), pid.as_raw_nonzero());
+            bail!("{} (pid {}) is still running after SIGKILL", node.name(), pid.as_raw_nonzero());
         }
         Stopped::Killed
     };
@@ -145,10 +145,10 @@ pub(crate) async fn stop(cluster: &Cluster, node: Node, pid: Pid) -> anyhow::Res
 /// SIGKILL, and back when the process is gone: what a crash looks like to everyone else.
 pub(crate) async fn kill(cluster: &Cluster, node: Node) -> anyhow::Result<()> {
     let pid = running(cluster, node)
-        .with_context(|| format!("{} does not run, so it cannot be killed", node.name()))?;
+        .with_context(|| format!("cannot kill {}: it is not running", node.name()))?;
     signal(node, pid, Signal::KILL)?;
     if !ended(cluster, node, STOP_TIMEOUT).await {
-        bail!("{} survives SIGKILL", node.name());
+        bail!("{} is still running after SIGKILL", node.name());
     }
     Ok(())
 }

@@ -39,7 +39,7 @@ pub(crate) async fn wait(
         if let Some(child) = child.as_deref_mut()
             && let Some(exit) = child.try_wait()?
         {
-            bail!("{}", why(cluster, node, &format!("ended at once ({exit})")));
+            bail!("{}", why(cluster, node, &format!("exited during startup ({exit})")));
         }
         if READY_TIMEOUT <= start.elapsed() {
             let problem = format!("is not ready after {} s", READY_TIMEOUT.as_secs());
@@ -51,7 +51,7 @@ pub(crate) async fn wait(
 
 fn why(cluster: &Cluster, node: Node, problem: &str) -> String {
     format!(
-        "{} {problem}; the end of {}:\n{}",
+        "{} {problem}; last lines of {}:\n{}",
         node.name(),
         cluster.log_file(node).display(),
         log_tail(cluster, node)

@@ -17,7 +17,7 @@ pub(crate) async fn run(cluster: &Cluster, output: Output) -> anyhow::Result<()>
         Output::Json => output.json(&Value::from_iter(rows.iter().map(Row::json))),
         Output::Table => {
             if rows.is_empty() {
-                say!("nothing runs here; start a local cluster with `quartet up`");
+                say!("no local cluster is running; start one with `quartet up`");
                 return Ok(());
             }
             let mut table = Table::new(["PROCESS", "STATE", "PID", "URL", "LOG"]);

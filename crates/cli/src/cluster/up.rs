@@ -28,7 +28,7 @@ impl Plan {
     /// One node of each service, or three of each that can be several in this version.
     pub fn new(nodes: u16, replicas: Option<u16>, only: &[Service]) -> anyhow::Result<Self> {
         if nodes != 1 && nodes != 3 {
-            bail!("--nodes {nodes}: a local cluster has 1 or 3 nodes");
+            bail!("--nodes must be 1 or 3, not {nodes}");
         }
         let replicas = replicas.unwrap_or(nodes);
         let nodes = Node::all()
@@ -52,8 +52,10 @@ pub(crate) async fn run(
 ) -> anyhow::Result<()> {
     // Before anything else: what runs already goes on running.
     check_members(cluster, plan)?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot watch for Ctrl-C")?;
-    let mut terminate = signal(SignalKind::terminate()).context("cannot watch for SIGTERM")?;
+    let mut interrupt =
+        signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
+    let mut terminate =
+        signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
     let mut stop = async || {
         tokio::select! {
             _ = interrupt.recv() => (),
@@ -131,8 +133,9 @@ fn check_members(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
         let with_data = (1..=Node::MAX_PER_SERVICE).filter(|number| has_data(*number)).count();
         if 0 < planned && 0 < with_data && planned != with_data {
             bail!(
-                "{} holds the data of {with_data} {}(s) and {planned} are to run; use another \
-                 --data, or `quartet down --wipe` if it is not needed any more",
+                "{} contains the data of a {with_data}-node {} cluster, which cannot be started \
+                 with --nodes {planned}; use another --data directory, or delete the data with \
+                 `quartet down --wipe`",
                 cluster.data.display(),
                 service.name()
             );
@@ -148,13 +151,7 @@ fn prepare(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
             .with_context(|| format!("cannot create {}", directory.display()))?;
     }
     for &node in &plan.nodes {
-        let binary = cluster.binary(node.service);
-        if !binary.exists() {
-            bail!(
-                "{} is missing: `quartet` starts the services that lie beside it; build them with `cargo build --bins`, or use scripts/up",
-                binary.display()
-            );
-        }
+        cluster.installed(node.service)?;
         config::write_file(cluster, node, plan)?;
         process::write_script(cluster, node)?;
     }
@@ -171,7 +168,7 @@ async fn watch(cluster: &Cluster, children: Vec<(Node, Child)>) {
         let Ok((node, status)) = end else { continue };
         let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
         crate::output::note!(
-            "{} ended ({how}); start it again with {} or `quartet up`; its log: {}",
+            "{} exited ({how}); restart it with {} or `quartet up`; see {}",
             node.name(),
             cluster.script(node).display(),
             cluster.log_file(node).display()
@@ -196,7 +193,7 @@ impl Progress {
         let bar = bars.add(ProgressBar::new_spinner());
         bar.set_style(
             ProgressStyle::with_template("  {spinner} {prefix:<14} {msg}")
-                .expect("the template names known fields only"),
+                .expect("the template is valid"),
         );
         bar.set_prefix(node.name());
         bar.set_message("starting");
@@ -206,7 +203,7 @@ impl Progress {
 
     fn ready(&self, cluster: &Cluster, node: Node, bar: &ProgressBar, took: Option<Duration>) {
         let how = took.map_or_else(
-            || "was running already".to_owned(),
+            || "already running".to_owned(),
             |took| format!("ready in {} ms", took.as_millis()),
         );
         if self.bars.is_some() {

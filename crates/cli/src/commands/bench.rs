@@ -19,6 +19,15 @@ pub(crate) struct BenchArgs {
     arguments: Vec<OsString>,
 }
 
+/// Turns `quartet help bench NAME` into `quartet bench help NAME`: only `quartet-bench` knows the
+/// individual benchmarks.
+pub(crate) fn forward_help(mut line: Vec<OsString>) -> Vec<OsString> {
+    if matches!(&line[..], [_, help, bench, _, ..] if help == "help" && bench == "bench") {
+        line.swap(1, 2);
+    }
+    line
+}
+
 /// Replaces this process, so signals and the exit code are those of the benchmark.
 pub(crate) fn run(args: BenchArgs, port_offset: u16, output: Output) -> anyhow::Result<()> {
     let path = program::find(&program::own_directory()?, PROGRAM).with_context(|| {
@@ -52,7 +61,8 @@ mod tests {
     use crate::args::{Args, Command};
 
     fn forwarded(line: &str) -> String {
-        let Args { global, command } = Args::try_parse_from(line.split(' ')).unwrap();
+        let line = forward_help(line.split(' ').map(OsString::from).collect());
+        let Args { global, command } = Args::try_parse_from(line).unwrap();
         let Command::Bench(args) = command else { panic!("not bench") };
         let arguments = arguments(args, global.port_offset, global.output);
         arguments.join(" ".as_ref()).into_string().unwrap()
@@ -61,6 +71,7 @@ mod tests {
     #[test]
     fn bench_arguments_and_global_flags_are_forwarded() {
         assert_eq!(forwarded("quartet bench --help"), "--help");
+        assert_eq!(forwarded("quartet help bench broker"), "help broker");
         assert_eq!(forwarded("quartet bench broker -h"), "broker -h");
         assert_eq!(
             forwarded("quartet -o json bench --port-offset 7 broker --runs 1"),

@@ -7,53 +7,65 @@ use clap::Subcommand;
 
 use super::{Session, or_dash};
 use crate::cluster::Service;
-use crate::http::{Request, encode, query};
+use crate::http::Request;
 use crate::output::{Table, say};
+use crate::url::{Segment, query};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BrokerCommand {
-    /// The brokers, and what each carries.
+    /// List the brokers with their state and number of replicas.
     Ls,
-    /// Where partitions and queues live: who has copies, who leads, what moves.
+    /// List the Raft groups of partitions, queues and streams with their leader and replicas.
     Groups {
-        /// Only those with a copy on this broker.
+        /// Show only groups with a replica on this broker.
         #[arg(long, value_name = "BROKER")]
         node: Option<String>,
     },
-    /// Make a place for another broker, and say how to start it.
+    /// Add a broker and print the command that starts it.
     Add {
-        /// Where the others will reach it.
-        #[arg(value_name = "http://HOST:PORT")]
+        /// Peer URL of the new broker, such as http://host:7071.
         peer_url: String,
+        /// Node name of the new broker.
         #[arg(long)]
         name: Option<String>,
     },
-    /// Take a broker out of the cluster for good: after a drain, or a dead one.
-    Rm { broker: String },
-    /// Let another broker lead: one partition, queue or group of streams, or everything that a broker leads.
+    /// Permanently remove a broker that has been drained or has failed.
+    Rm {
+        /// Broker name or ID.
+        broker: Segment,
+    },
+    /// Transfer the leadership of one group, or of all groups that a broker leads.
     #[command(group(clap::ArgGroup::new("what").required(true).args(["topic", "queue", "streams", "from"])))]
     Transfer {
+        /// Transfer a partition of this topic.
         #[arg(long)]
         topic: Option<String>,
-        /// Which partition; may be left out if the topic has only one.
+        /// Partition number. Optional if the topic has only one partition.
         #[arg(long, value_name = "N", requires = "topic")]
         partition: Option<u32>,
+        /// Transfer this queue.
         #[arg(long)]
         queue: Option<String>,
-        /// One of the groups that hold streams.
+        /// Transfer the Durable Streams group with this number.
         #[arg(long, value_name = "N")]
         streams: Option<u32>,
-        /// Everything that this broker leads.
+        /// Transfer all groups that this broker leads.
         #[arg(long, value_name = "BROKER")]
         from: Option<String>,
-        /// Who is to lead; with --from it may be left out.
+        /// New leader. Optional with --from.
         #[arg(long, value_name = "BROKER", required_unless_present = "from")]
         to: Option<String>,
     },
-    /// Move everything off a broker.
-    Drain { broker: String },
-    /// Let a broker have copies again.
-    Undrain { broker: String },
+    /// Start moving all replicas off a broker.
+    Drain {
+        /// Broker name or ID.
+        broker: Segment,
+    },
+    /// Allow a drained broker to host replicas again.
+    Undrain {
+        /// Broker name or ID.
+        broker: Segment,
+    },
 }
 
 pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Result<()> {
@@ -69,35 +81,43 @@ pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Re
         BrokerCommand::Add { peer_url, name } => {
             let request = Request::post(url("/members")).json(&BrokerAddRequest { name, peer_url });
             let Some(added) = session.ask::<BrokerAdded>(request).await? else { return Ok(()) };
-            say!("broker {} has a place; start it:\n{}", added.id, added.command);
+            say!("added broker {}; start it with:\n{}", added.id, added.command);
             Ok(())
         }
         BrokerCommand::Rm { broker } => {
-            let request = Request::delete(url(&format!("/members/{}", encode(&broker))));
-            session.tell(request, &format!("broker {broker} is gone")).await
+            let request = Request::delete(url(&format!("/members/{}", broker.encoded())));
+            session.tell(request, &format!("removed broker {broker}")).await
         }
         BrokerCommand::Transfer { topic, partition, queue, streams, from, to } => {
             let body = TransferRequest { topic, partition, queue, streams, from, to };
             transfer(session, Request::post(url("/transfer")).json(&body)).await
         }
         BrokerCommand::Drain { broker } => {
-            let request = Request::post(url(&format!("/members/{}/drain", encode(&broker))));
-            session.tell(request, &format!("broker {broker} is being emptied")).await
+            let request = Request::post(url(&format!("/members/{}/drain", broker.encoded())));
+            session.tell(request, &format!("draining broker {broker}")).await
         }
         BrokerCommand::Undrain { broker } => {
-            let request = Request::post(url(&format!("/members/{}/undrain", encode(&broker))));
-            session.tell(request, &format!("broker {broker} gets copies again")).await
+            let request = Request::post(url(&format!("/members/{}/undrain", broker.encoded())));
+            session.tell(request, &format!("broker {broker} accepts replicas again")).await
         }
     }
 }
 
 async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
     let Some(cluster) = session.ask::<Cluster>(request).await? else { return Ok(()) };
-    let mut table =
-        Table::new(["BROKER", "ID", "STATE", "ZONE", "COPIES", "TO LEAD", "CLIENTS", "PEERS"]);
+    let mut table = Table::new([
+        "BROKER",
+        "ID",
+        "STATE",
+        "ZONE",
+        "REPLICAS",
+        "PREFERRED LEADER",
+        "CLIENT URL",
+        "PEER URL",
+    ]);
     for broker in cluster.brokers {
         let state = match (broker.awaited, broker.up, broker.draining) {
-            (true, ..) => "awaited",
+            (true, ..) => "unstarted",
             (_, false, _) => "down",
             (_, _, true) => "draining",
             _ => "up",
@@ -115,27 +135,27 @@ async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
     }
     table.print();
     let (leader, groups, moving) = (or_dash(cluster.leader), cluster.groups, cluster.moving);
-    let pace = cluster.move_mib_per_second.map(|pace| format!(" at {pace} MiB/s at most"));
+    let pace = cluster.move_mib_per_second.map(|pace| format!(" (limit {pace} MiB/s)"));
     let pace = pace.unwrap_or_default();
-    say!("catalog led by {leader}; {groups} groups, {moving} of them moving{pace}");
+    say!("catalog leader: {leader}, groups: {groups}, moving: {moving}{pace}");
     Ok(())
 }
 
 async fn transfer(session: &Session, request: Request) -> anyhow::Result<()> {
     let Some(done) = session.ask::<Transferred>(request).await? else { return Ok(()) };
     match done.leader {
-        Some(leader) => say!("led by {leader} in term {}", or_dash(done.term)),
-        None => say!("{} groups are led by others now", done.moved),
+        Some(leader) => say!("{leader} is the leader in term {}", or_dash(done.term)),
+        None => say!("groups transferred: {}", done.moved),
     }
     for stayed in done.stayed {
-        say!("group {} stays: {}", stayed.group, stayed.reason);
+        say!("group {} was not transferred: {}", stayed.group, stayed.reason);
     }
     Ok(())
 }
 
 /// A table of where groups live.
 pub(super) fn places(groups: &[GroupView]) {
-    let mut table = Table::new(["GROUP", "OF", "LEADER", "TERM", "COPIES", "MOVING"]);
+    let mut table = Table::new(["GROUP", "RESOURCE", "LEADER", "TERM", "REPLICAS", "MOVING"]);
     for group in groups {
         table.row([
             group.group.to_string(),
@@ -159,11 +179,11 @@ fn what(group: &GroupView) -> String {
 
 fn moving(group: &GroupView) -> String {
     let Some(moving) = &group.moving else { return "-".to_owned() };
-    let undone = if moving.cancelled { " (being undone)" } else { "" };
+    let undone = if moving.cancelled { " (rolling back)" } else { "" };
     match (&moving.from, &moving.to) {
         (Some(from), Some(to)) => format!("{from} to {to}{undone}"),
-        (Some(from), None) => format!("off {from}{undone}"),
-        (None, Some(to)) => format!("on to {to}{undone}"),
+        (Some(from), None) => format!("removing {from}{undone}"),
+        (None, Some(to)) => format!("adding {to}{undone}"),
         (None, None) => "-".to_owned(),
     }
 }
@@ -193,7 +213,7 @@ mod tests {
             })
         };
         assert_eq!(text(Some("b1"), Some("b4"), false), "b1 to b4");
-        assert_eq!(text(Some("b1"), None, false), "off b1");
-        assert_eq!(text(None, Some("b4"), true), "on to b4 (being undone)");
+        assert_eq!(text(Some("b1"), None, false), "removing b1");
+        assert_eq!(text(None, Some("b4"), true), "adding b4 (rolling back)");
     }
 }

@@ -12,92 +12,105 @@ use clap::Subcommand;
 
 use super::{Session, or_dash};
 use crate::cluster::Service;
-use crate::http::{Request, encode, query};
+use crate::http::Request;
 use crate::output::{Output, Table, say};
+use crate::url::{Segment, query};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CoordinatorCommand {
-    /// The members: who leads, who is away, how far each is.
+    /// List the members with their role, reachability and lag.
     Ls,
-    /// Make a place for another member, and say how to start it.
+    /// Add a member and print the command that starts it.
     Add {
-        /// Where the others will reach it.
-        #[arg(value_name = "http://HOST:PORT")]
+        /// Peer URL of the new member, such as http://host:2380.
         peer_url: String,
+        /// Node name of the new member.
         #[arg(long)]
         name: Option<String>,
-        /// It gets everything and has no vote until it is promoted.
+        /// Add it as a learner, which replicates the log but does not vote until it is promoted.
         #[arg(long)]
         learner: bool,
     },
-    /// Take a member out of the cluster for good.
+    /// Permanently remove a member.
     Rm {
-        /// As `ls` shows it.
-        id: String,
-        /// Also if those that are left could not decide anything right now.
+        /// Member ID, as shown by `quartet coordinator ls`.
+        id: Segment,
+        /// Remove it even if the remaining reachable members do not form a quorum.
         #[arg(long)]
         force: bool,
     },
-    /// Say where the others reach a member from now on. Before it moves.
+    /// Change a member's peer URL. Run this before moving the member.
     Move {
-        id: String,
-        #[arg(value_name = "http://HOST:PORT")]
+        /// Member ID, as shown by `quartet coordinator ls`.
+        id: Segment,
+        /// New peer URL, such as http://host:2380.
         peer_url: String,
     },
-    /// Give a learner its vote.
-    Promote { id: String },
-    /// Let another member lead.
+    /// Promote a learner to a voting member.
+    Promote {
+        /// Member ID, as shown by `quartet coordinator ls`.
+        id: Segment,
+    },
+    /// Transfer leadership to another member.
     Transfer {
-        /// By id or name.
+        /// ID or name of the new leader.
         to: String,
     },
-    /// Forget history before a revision.
-    Compact { revision: u64 },
-    /// Write all keys into a file while everybody goes on: `quartet-coordinator restore` reads it.
-    Snapshot { file: PathBuf },
+    /// Discard the key history before a revision.
+    Compact {
+        /// Oldest revision to keep.
+        revision: u64,
+    },
+    /// Save a consistent snapshot of all keys to a file, without blocking writes.
+    ///
+    /// Restore it with `quartet-coordinator restore`.
+    Snapshot {
+        /// Output file. An existing file is replaced only when the download is complete.
+        file: PathBuf,
+    },
 }
 
 pub(crate) async fn run(session: &Session, command: CoordinatorCommand) -> anyhow::Result<()> {
     let url = |path: &str| session.url(Service::Coordinator, path);
-    let member = |id: &str| url(&format!("{MEMBERS}/{}", encode(id)));
+    let member = |id: &Segment| url(&format!("{MEMBERS}/{}", id.encoded()));
     match command {
         CoordinatorCommand::Ls => list(session, Request::get(url(CLUSTER))).await,
         CoordinatorCommand::Add { peer_url, name, learner } => {
             let request =
                 Request::post(url(MEMBERS)).json(&MemberAddRequest { name, peer_url, learner });
             let Some(added) = session.ask::<MemberAdded>(request).await? else { return Ok(()) };
-            say!("member {} has a place; start it:\n{}", added.member.id, added.start.command);
+            say!("added member {}; start it with:\n{}", added.member.id, added.start.command);
             Ok(())
         }
         CoordinatorCommand::Rm { id, force } => {
             let query = query(&[("force", force.then(|| "true".to_owned()))]);
             let request = Request::delete(member(&id) + &query);
-            session.tell(request, &format!("member {id} is gone")).await
+            session.tell(request, &format!("removed member {id}")).await
         }
         CoordinatorCommand::Move { id, peer_url } => {
-            let done = format!("member {id} is reached at {peer_url}");
+            let done = format!("changed the peer URL of member {id} to {peer_url}");
             let request = Request::new("PATCH", member(&id)).json(&MemberMoveRequest { peer_url });
             session.tell(request, &done).await
         }
         CoordinatorCommand::Promote { id } => {
             let request = Request::post(member(&id) + "/promote");
-            session.tell(request, &format!("member {id} votes")).await
+            session.tell(request, &format!("promoted member {id} to a voter")).await
         }
         CoordinatorCommand::Transfer { to } => {
             let request = Request::post(url(TRANSFER)).json(&TransferRequest { to });
             let Some(now) = session.ask::<Transferred>(request).await? else { return Ok(()) };
-            say!("{} leads in term {}", now.leader, now.term);
+            say!("{} is the leader in term {}", now.leader, now.term);
             Ok(())
         }
         CoordinatorCommand::Compact { revision } => {
             let request = Request::post(url(COMPACT)).json(&CompactRequest { revision });
             let Some(now) = session.ask::<CompactReply>(request).await? else { return Ok(()) };
-            say!("history begins at revision {}", now.compact_revision);
+            say!("compacted the history up to revision {}", now.compact_revision);
             Ok(())
         }
         CoordinatorCommand::Snapshot { file } => snapshot(session, &file)
             .await
-            .with_context(|| format!("cannot write {}", file.display())),
+            .with_context(|| format!("cannot save a snapshot to {}", file.display())),
     }
 }
 
@@ -112,7 +125,7 @@ async fn snapshot(session: &Session, file: &Path) -> anyhow::Result<()> {
     beside.as_file().sync_all()?;
     beside.persist(file)?;
     match session.output {
-        Output::Table => say!("{} has every key", file.display()),
+        Output::Table => say!("saved a snapshot to {}", file.display()),
         Output::Json => session.output.json(&serde_json::json!({ "file": file }))?,
     }
     Ok(())
@@ -125,10 +138,11 @@ fn folder(file: &Path) -> &Path {
 
 async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
     let Some(cluster) = session.ask::<Cluster>(request).await? else { return Ok(()) };
-    let mut table = Table::new(["MEMBER", "ID", "ROLE", "REACHABLE", "BEHIND", "CLIENTS", "PEERS"]);
+    let mut table =
+        Table::new(["MEMBER", "ID", "ROLE", "REACHABLE", "LAG", "CLIENT URL", "PEER URL"]);
     for member in cluster.members {
         let role = match (member.started, member.role) {
-            (false, _) => "awaited",
+            (false, _) => "unstarted",
             (true, MemberRole::Leader) => "leader",
             (true, MemberRole::Follower) => "follower",
             (true, MemberRole::Learner) => "learner",
@@ -145,6 +159,6 @@ async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
     }
     table.print();
     let (leader, term, revision) = (or_dash(cluster.leader), cluster.term, cluster.revision);
-    say!("led by {leader} in term {term}; {} keys at revision {revision}", cluster.keys);
+    say!("leader: {leader}, term: {term}, revision: {revision}, keys: {}", cluster.keys);
     Ok(())
 }

@@ -8,46 +8,49 @@ use api::broker::{
 use serde_json::value::RawValue;
 
 use super::Session;
+use super::input::seconds;
 use crate::http::Request;
-use crate::output::Table;
+use crate::output::{Table, count};
 
-/// What to take, for both.
+/// Flags of `sub pull` and `queue receive`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TakeArgs {
-    /// At most so many messages.
-    #[arg(long, default_value = "10")]
+    /// Maximum number of messages.
+    #[arg(long, default_value = "10", value_name = "N")]
     max: u32,
-    /// Wait so long for the first.
-    #[arg(long, default_value = "0", value_name = "SECONDS")]
+    /// Seconds to wait for the first message.
+    #[arg(long, default_value = "0", value_name = "SECONDS", value_parser = seconds)]
     wait: f64,
-    /// Acknowledge what was shown.
+    /// Acknowledge the messages after printing them.
     #[arg(long)]
     ack: bool,
 }
 
-/// What to give back, for both.
+/// Arguments of `sub nack` and `queue nack`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NackArgs {
+    /// Ack IDs of the deliveries.
     #[arg(required = true)]
     ack_ids: Vec<String>,
-    /// When they may be delivered again.
-    #[arg(long)]
+    /// Delay before redelivery, in milliseconds. Default: the configured retry backoff.
+    #[arg(long, value_name = "MS")]
     delay_ms: Option<u64>,
-    /// Why, for people: the last one goes into the dead letter.
+    /// Failure reason. The last one is recorded in the dead letter.
     #[arg(long, conflicts_with = "untried")]
     reason: Option<String>,
-    /// They were not tried: nothing counts against them.
+    /// Do not count this delivery toward the delivery limit.
     #[arg(long)]
     untried: bool,
 }
 
-/// What to hold for longer, for both.
+/// Arguments of `sub extend` and `queue extend`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExtendArgs {
+    /// Ack IDs of the deliveries.
     #[arg(required = true)]
     ack_ids: Vec<String>,
-    /// From now on. Without it: as long as at first.
-    #[arg(long, value_name = "SECONDS")]
+    /// New deadline in seconds from now. Default: the configured ack deadline.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     ack_deadline_seconds: Option<f64>,
 }
 
@@ -76,14 +79,14 @@ pub(crate) async fn take(
         let ack_ids = taken.messages.into_iter().map(|message| message.ack_id).collect();
         let request = Request::post(format!("{base}/ack")).json(&AckRequest { ack_ids });
         let settled: Settled = session.http.json(request).await?;
-        report(&settled);
+        report(&settled, "acknowledged");
     }
     Ok(())
 }
 
 fn show(messages: &[Delivery]) {
     if messages.is_empty() {
-        crate::output::note!("nothing to take right now");
+        crate::output::note!("no messages available");
         return;
     }
     let mut table = Table::new(["ID", "DELIVERY", "DATA", "ACK ID"]);
@@ -106,7 +109,7 @@ pub(crate) fn data(json: Option<&RawValue>, base64: Option<&str>) -> String {
 /// Settles by id.
 pub(crate) async fn ack(session: &Session, base: &str, ack_ids: Vec<String>) -> anyhow::Result<()> {
     let request = Request::post(format!("{base}/ack")).json(&AckRequest { ack_ids });
-    settle(session, request).await
+    settle(session, request, "acknowledged").await
 }
 
 /// Gives back by id.
@@ -119,29 +122,35 @@ pub(crate) async fn nack(session: &Session, base: &str, nack: NackArgs) -> anyho
         failed,
         reason,
     });
-    settle(session, request).await
+    settle(session, request, "released").await
 }
 
 /// Keeps by id.
 pub(crate) async fn extend(session: &Session, base: &str, args: ExtendArgs) -> anyhow::Result<()> {
     let ExtendArgs { ack_ids, ack_deadline_seconds } = args;
     let body = ExtendRequest { ack_ids, ack_deadline_seconds };
-    settle(session, Request::post(format!("{base}/extend")).json(&body)).await
+    settle(session, Request::post(format!("{base}/extend")).json(&body), "extended").await
 }
 
-async fn settle(session: &Session, request: Request) -> anyhow::Result<()> {
+async fn settle(session: &Session, request: Request, verb: &str) -> anyhow::Result<()> {
     let Some(settled) = session.ask::<Settled>(request).await? else { return Ok(()) };
-    report(&settled);
+    report(&settled, verb);
     if settled.results.iter().any(|result| result.result != AckOutcome::Ok) {
-        anyhow::bail!("not all were settled: late ones have been or will be delivered again");
+        anyhow::bail!(
+            "some ack IDs were not accepted; messages with an expired delivery are redelivered"
+        );
     }
     Ok(())
 }
 
-fn report(settled: &Settled) {
+fn report(settled: &Settled, verb: &str) {
     for result in settled.results.iter().filter(|result| result.result != AckOutcome::Ok) {
-        let why = if result.result == AckOutcome::Late { "too late" } else { "unknown" };
+        let why = if result.result == AckOutcome::Late {
+            "the delivery has expired"
+        } else {
+            "unknown or already settled"
+        };
         crate::output::note!("{}: {why}", result.ack_id);
     }
-    crate::output::note!("{} settled", settled.ok);
+    crate::output::note!("{verb} {}", count(settled.ok, "message"));
 }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::Session;
 use crate::cluster::Service;
 use crate::http::{Http, Request};
-use crate::output::{Output, Table, say};
+use crate::output::{Output, Table, count, say};
 
 /// A queue fuller than this, in percent, refuses messages soon.
 const FULL_PERCENT: u64 = 90;
@@ -64,8 +64,8 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     report(session.output, &findings)?;
     match findings.iter().filter(|finding| finding.grave).count() {
         0 => Ok(()),
-        1 => bail!("one thing needs you"),
-        count => bail!("{count} things need you"),
+        1 => bail!("found 1 error"),
+        count => bail!("found {count} errors"),
     }
 }
 
@@ -74,12 +74,12 @@ fn report(output: Output, findings: &[Finding]) -> anyhow::Result<()> {
         return output.json(&findings);
     }
     if findings.is_empty() {
-        say!("Nothing is wrong that this command knows of.");
+        say!("No problems found.");
         return Ok(());
     }
-    let mut table = Table::new(["", "WHAT", "WHAT TO DO"]);
+    let mut table = Table::new(["SEVERITY", "PROBLEM", "ACTION"]);
     for Finding { grave, what, then } in findings {
-        let weight = if *grave { "!!" } else { "hint" };
+        let weight = if *grave { "error" } else { "warning" };
         table.row([weight.to_owned(), what.clone(), then.clone()]);
     }
     table.print();
@@ -97,11 +97,14 @@ async fn look<T: DeserializeOwned>(
         Ok(answer) => match answer.parse() {
             Ok(answer) => judge(&answer),
             Err(error) => {
-                vec![hint(format!("{path}: {error}"), "Use a `quartet` of the services' version.")]
+                vec![hint(
+                    format!("{path}: {error}"),
+                    "Use the same version of the CLI as of the services.",
+                )]
             }
         },
         Err(error) if error.to_string().contains("no-endpoint") => Vec::new(),
-        Err(error) => vec![grave(format!("{path}: {error}"), "See the log of that service.")],
+        Err(error) => vec![grave(format!("{path}: {error}"), "Check the log of that service.")],
     }
 }
 
@@ -110,14 +113,14 @@ fn of_availability(list: &AvailabilityList) -> Vec<Finding> {
     let away = list.services.iter().filter(|service| !service.available);
     let away = away.map(|view| {
         let since = view.last_outages.first().map(|outage| format!(" since {}", outage.from));
-        let what = format!("{}: no node answers{}", view.service, since.unwrap_or_default());
-        grave(what, "Start its nodes, or see their logs.")
+        let what = format!("{}: no node is available{}", view.service, since.unwrap_or_default());
+        grave(what, "Start its nodes, or check their logs.")
     });
     let is_known = |service: &str| list.services.iter().any(|view| view.service == service);
     let missing = ["coordinator", "broker", "replica"].into_iter().filter(|name| !is_known(name));
     let missing = missing.map(|service| {
-        let what = format!("{service}: the gateway has never seen one");
-        hint(what, "That is fine if you need none; else see its coordinator.endpoints.")
+        let what = format!("{service}: the gateway has not discovered any node");
+        hint(what, "If you use this service, check its coordinator.endpoints setting.")
     });
     away.chain(missing).collect()
 }
@@ -126,9 +129,9 @@ fn of_upstreams(list: &UpstreamList) -> Vec<Finding> {
     let endpoints = list.upstreams.iter().flat_map(|upstream| &upstream.endpoints);
     let ejected = endpoints.filter(|endpoint| endpoint.health == EndpointHealth::Ejected);
     let finding = |endpoint: &EndpointView| {
-        let why = endpoint.last_failure.as_deref().unwrap_or("it failed");
-        let what = format!("the gateway avoids {}: {why}", endpoint.endpoint);
-        grave(what, "Start that node, or see its log; traffic comes back by itself.")
+        let why = endpoint.last_failure.as_deref().unwrap_or("requests failed");
+        let what = format!("the gateway ejected {}: {why}", endpoint.endpoint);
+        grave(what, "Start that node, or check its log. Traffic resumes automatically.")
     };
     ejected.map(finding).collect()
 }
@@ -181,8 +184,8 @@ async fn of_nodes(session: &Session, list: &UpstreamList) -> Vec<Finding> {
     let versions: BTreeSet<String> = versions.into_iter().flatten().map(|it| it.version).collect();
     let mixed = (1 < versions.len()).then(|| {
         let versions: Vec<String> = versions.into_iter().collect();
-        let what = format!("several versions run side by side: {}", versions.join(", "));
-        hint(what, "That is fine while you upgrade; finish it soon.")
+        let what = format!("nodes run different versions: {}", versions.join(", "));
+        hint(what, "Finish the rolling upgrade.")
     });
     findings.into_iter().flatten().chain(mixed).collect()
 }
@@ -192,7 +195,7 @@ fn of_readiness(node: &str, readiness: Readiness) -> Vec<Finding> {
     let finding = |Check { name, reason, notice, .. }: Check| Finding {
         grave: !notice,
         what: format!("{node}, {name}: {}", reason.unwrap_or_default()),
-        then: "It says what it needs.".to_owned(),
+        then: "Fix the reported cause; the node's log has details.".to_owned(),
     };
     told.map(finding).collect()
 }
@@ -204,34 +207,35 @@ async fn is_open(node: &str) -> Option<Finding> {
         return None;
     }
     Http::default().send(Request::get(format!("{node}/metrics"))).await.ok()?;
-    let what = format!("{node} asks nobody who they are");
-    Some(hint(what, "`quartet token new`, and `auth.tokens_file` in its settings."))
+    let what = format!("{node} accepts unauthenticated requests");
+    Some(hint(what, "Create tokens with `quartet token new` and set auth.tokens_file."))
 }
 
 fn of_coordinators(cluster: &coordinator::Cluster) -> Vec<Finding> {
     let mut findings = Vec::new();
     if cluster.leader.is_none() {
-        let then = "Start its members: more than half of them have to run.";
+        let then = "Start a majority of its members.";
         findings.push(grave("the coordinator has no leader", then));
     }
     let voters =
         cluster.members.iter().filter(|m| m.role != coordinator::MemberRole::Learner).count();
-    if voters.is_multiple_of(2) {
-        let what = format!("{voters} coordinators bear no more failures than {}", voters - 1);
-        findings.push(hint(what, "Add one: `quartet coordinator add` says how to start it."));
+    if voters > 0 && voters.is_multiple_of(2) {
+        let what =
+            format!("{voters} voting coordinators tolerate no more failures than {}", voters - 1);
+        findings.push(hint(what, "Add a member with `quartet coordinator add`."));
     }
     for member in cluster.members.iter().filter(|member| member.reachable == Some(false)) {
-        let what = format!("the coordinator {} is away", member.name);
-        findings.push(grave(what, "Start it again, or remove it: `quartet coordinator rm`."));
+        let what = format!("coordinator {} is unreachable", member.name);
+        findings.push(grave(what, "Restart it, or remove it with `quartet coordinator rm`."));
     }
     if cluster.quota_bytes * 8 / 10 < cluster.store_bytes {
         let what = format!(
-            "{} of {} bytes of the coordinator's store are used",
+            "the coordinator uses {} of its {}-byte quota",
             cluster.store_bytes, cluster.quota_bytes
         );
         findings.push(grave(
             what,
-            "Compact it (`quartet coordinator compact`), delete keys, or raise its quota.",
+            "Run `quartet coordinator compact`, delete keys, or raise the quota.",
         ));
     }
     findings
@@ -241,18 +245,13 @@ fn of_brokers(cluster: &broker::Cluster) -> Vec<Finding> {
     let away = cluster.brokers.iter().filter(|broker| !broker.up && !broker.awaited);
     let mut findings: Vec<Finding> = away
         .map(|broker| {
-            let what = format!("the broker {} is away", broker.name);
-            grave(
-                what,
-                "Start it again; or `quartet broker drain` it, and its copies go to others.",
-            )
+            let what = format!("broker {} is down", broker.name);
+            grave(what, "Restart it, or move its replicas with `quartet broker drain`.")
         })
         .collect();
     if cluster.leader.is_none() {
-        findings.push(grave(
-            "nobody leads the brokers' catalog",
-            "Start more than half of the brokers.",
-        ));
+        findings
+            .push(grave("the broker catalog has no leader", "Start a majority of the brokers."));
     }
     findings
 }
@@ -269,20 +268,22 @@ fn of_queues(list: &broker::QueueList) -> Vec<Finding> {
             && 0 < stats.ready
             && stats.oldest_age_seconds.is_some_and(|age| FORGOTTEN_SECONDS < age);
         if FULL_PERCENT <= fullest {
-            let what = format!("the queue {name} is {fullest} % full");
-            findings
-                .push(grave(what, "Add consumers, or raise its capacity; a full queue refuses."));
+            let what = format!("queue {name} is {fullest}% full");
+            findings.push(grave(what, "Add consumers, or raise its capacity before it overflows."));
         }
         if dead.contains(name.as_str()) {
             if 0 < stats.messages {
-                let what = format!("{} dead letters are in {name}", stats.messages);
+                let what = format!("queue {name} holds {}", count(stats.messages, "dead letter"));
                 findings.push(hint(
                     what,
-                    "`quartet queue peek` says why; `quartet queue redrive` sends them back.",
+                    "Inspect them with `quartet queue peek`; retry them with `quartet queue redrive`.",
                 ));
             }
         } else if is_forgotten {
-            let what = format!("nobody takes the {} messages of {name}", stats.ready);
+            let what = format!(
+                "queue {name} has {} and no active consumer",
+                count(stats.ready, "message")
+            );
             findings.push(hint(what, "Start its consumers, or purge it."));
         }
     }
@@ -296,8 +297,8 @@ fn of_topics(list: &broker::TopicList) -> Vec<Finding> {
     if names.is_empty() {
         return Vec::new();
     }
-    let what = format!("these topics keep everything: {}", names.join(", "));
-    vec![hint(what, "Give them a retention, unless the disk is large enough for ever.")]
+    let what = format!("topics without a retention limit: {}", names.join(", "));
+    vec![hint(what, "Set one with `quartet topic create TOPIC --retention-seconds N`.")]
 }
 
 fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
@@ -305,20 +306,26 @@ fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
         .fault
         .iter()
         .map(|fault| {
-            grave(format!("the replica {}: {fault}", status.node), "It says what it needs.")
+            grave(
+                format!("replica {}: {fault}", status.node),
+                "Fix the reported cause; the node's log has details.",
+            )
         })
         .collect();
     for replica in &status.replicas {
         if !replica.connected {
-            let what = format!("the replica {} does not follow", replica.node);
-            findings.push(grave(what, "Start it, or see its log; it catches up by itself."));
+            let what = format!("replica {} is disconnected from the primary", replica.node);
+            findings.push(grave(what, "Start it, or check its log. It catches up automatically."));
         } else if replica.lag_ms.is_some_and(|lag| LAG_MS < lag) {
             let what = format!(
-                "the replica {} is {} s behind",
+                "replica {} lags by {} s",
                 replica.node,
                 replica.lag_ms.unwrap_or(0) / 1_000
             );
-            findings.push(hint(what, "Its disk or network is too slow for these writes."));
+            findings.push(hint(
+                what,
+                "Check its disk and network throughput, or reduce the write rate.",
+            ));
         }
     }
     findings
@@ -330,8 +337,8 @@ fn of_digests(verified: &Verification) -> Vec<Finding> {
         return Vec::new();
     }
     vec![grave(
-        "replicas hold different data",
-        "`quartet replica verify` shows which is alone; it rebuilds itself.",
+        "replicas have diverged",
+        "Run `quartet replica verify` to find the node; it resyncs automatically.",
     )]
 }
 
@@ -365,8 +372,8 @@ mod tests {
             of_availability,
             json!({ "services": services }),
             &[
-                (true, "broker: no node answers since 2026-01-31T12:00:00Z"),
-                (false, "replica: the gateway has never seen one"),
+                (true, "broker: no node is available since 2026-01-31T12:00:00Z"),
+                (false, "replica: the gateway has not discovered any node"),
             ],
         );
     }
@@ -385,15 +392,15 @@ mod tests {
             cluster(None, three(), 90),
             &[
                 (true, "the coordinator has no leader"),
-                (true, "90 of 100 bytes of the coordinator's store are used"),
+                (true, "the coordinator uses 90 of its 100-byte quota"),
             ],
         );
         check(
             of_coordinators,
             cluster(Some("a"), vec![member("a", true), member("b", false)], 10),
             &[
-                (false, "2 coordinators bear no more failures than 1"),
-                (true, "the coordinator b is away"),
+                (false, "2 voting coordinators tolerate no more failures than 1"),
+                (true, "coordinator b is unreachable"),
             ],
         );
     }
@@ -416,9 +423,9 @@ mod tests {
             of_queues,
             queues,
             &[
-                (true, "the queue busy is 90 % full"),
-                (false, "2 dead letters are in dead"),
-                (false, "nobody takes the 3 messages of old"),
+                (true, "queue busy is 90% full"),
+                (false, "queue dead holds 2 dead letters"),
+                (false, "queue old has 3 messages and no active consumer"),
             ],
         );
     }
@@ -431,10 +438,6 @@ mod tests {
             json!({ "at": "1:1", "equal": false, "nodes": digests.map(node) })
         };
         check(of_digests, nodes([Some("a"), Some("a"), None]), &[]);
-        check(
-            of_digests,
-            nodes([Some("a"), Some("b"), None]),
-            &[(true, "replicas hold different data")],
-        );
+        check(of_digests, nodes([Some("a"), Some("b"), None]), &[(true, "replicas have diverged")]);
     }
 }

@@ -10,45 +10,54 @@ use serde_json::{Value, json};
 use super::lock::patience;
 use super::{Session, kv};
 use crate::cluster::Service;
-use crate::http::{Request, encode};
+use crate::http::Request;
 use crate::output::{Output, Table, say};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ElectionCommand {
-    /// Become the leader, or fail if somebody else leads for all that time.
+    /// Campaign for leadership and print the lease and fencing token.
     Campaign {
-        name: String,
-        /// What the leader says of itself, such as its address.
-        #[arg(default_value = "")]
+        /// Election name.
+        name: Segment,
+        /// Value to publish as the leader, such as an address.
+        #[arg(default_value = "", hide_default_value = true)]
         value: String,
-        /// It ends so long after its last keepalive.
+        /// Seconds after the last lease keepalive at which leadership ends. Default: 60.
         #[arg(long, value_name = "SECONDS", conflicts_with = "lease")]
         ttl: Option<u64>,
-        /// Wait in line so long, at most 60.
+        /// Seconds to wait if there is already a leader, at most 60.
         #[arg(long, default_value = "0", value_name = "SECONDS")]
         wait: u64,
-        /// A lease of your own; one is made for this candidacy if not given.
-        #[arg(long)]
+        /// Existing lease to campaign with. Default: a new lease.
+        #[arg(long, value_name = "ID")]
         lease: Option<LeaseId>,
-        /// A repeat with the same key gets the same candidacy.
+        /// Idempotency key: a retry with the same key returns the same candidacy.
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
     },
-    /// Give leadership up, or a candidacy.
+    /// Give up leadership or withdraw a candidacy.
     Resign {
-        name: String,
-        /// The one that `campaign` answered.
+        /// Election name.
+        name: Segment,
+        /// Lease ID, as printed by `quartet election campaign`.
         lease: LeaseId,
     },
-    /// Who leads, and who waits to.
-    Show { name: String },
-    /// Who leads now, and every change of that, until Ctrl-C.
-    Observe { name: String },
+    /// Show the leader and the waiting candidates.
+    Show {
+        /// Election name.
+        name: Segment,
+    },
+    /// Print the current leader, then stream leadership changes until Ctrl-C.
+    Observe {
+        /// Election name.
+        name: Segment,
+    },
 }
 
 pub(crate) async fn run(session: &Session, command: ElectionCommand) -> anyhow::Result<()> {
-    let of = |name: &str, what: &str| {
-        session.url(Service::Coordinator, &format!("/v1/elections/{}{what}", encode(name)))
+    let of = |name: &Segment, what: &str| {
+        session.url(Service::Coordinator, &format!("/v1/elections/{}{what}", name.encoded()))
     };
     match command {
         ElectionCommand::Campaign { name, value, ttl, wait, lease, idempotency_key } => {
@@ -60,12 +69,12 @@ pub(crate) async fn run(session: &Session, command: ElectionCommand) -> anyhow::
                 .timeout(patience(wait));
             let Some(leader) = session.ask::<Candidate>(request).await? else { return Ok(()) };
             let Candidate { name, lease, fencing_token, .. } = leader;
-            say!("{name} is led on lease {lease}, fencing token {fencing_token}");
+            say!("elected leader of {name} with lease {lease}, fencing token {fencing_token}");
         }
         ElectionCommand::Resign { name, lease } => {
             let request = Request::post(of(&name, "/resign")).json(&ResignRequest { lease });
             if session.ask::<Released>(request).await?.is_some() {
-                say!("{name}: resigned");
+                say!("resigned from {name}");
             }
         }
         ElectionCommand::Show { name } => {
@@ -79,33 +88,33 @@ pub(crate) async fn run(session: &Session, command: ElectionCommand) -> anyhow::
 }
 
 fn show(election: Election) {
-    let mut table = Table::new(["", "VALUE", "LEASE", "FENCING TOKEN"]);
+    let mut table = Table::new(["ROLE", "VALUE", "LEASE", "FENCING TOKEN"]);
     let mut row = |role: &str, candidate: &Candidate| {
         let token = candidate.fencing_token.to_string();
         let lease = candidate.lease.to_string();
         table.row([role.to_owned(), kv::text(&candidate.value), lease, token]);
     };
     match &election.leader {
-        Some(leader) => row("leads", leader),
-        None => return say!("nobody leads {}", election.name),
+        Some(leader) => row("leader", leader),
+        None => return say!("election {} has no leader", election.name),
     }
-    election.candidates.iter().for_each(|candidate| row("waits", candidate));
+    election.candidates.iter().for_each(|candidate| row("candidate", candidate));
     table.print();
 }
 
 async fn observe(session: &Session, url: &str) -> anyhow::Result<()> {
     let mut events = session.http.events(url).await?;
     loop {
-        let event = events.next().await.context("the election cannot be followed any more")?;
+        let event = events.next().await.context("the election stream failed")?;
         if session.output == Output::Json {
             let data: Value = serde_json::from_str(&event.data)?;
             say!("{}", json!({ "event": event.event, "data": data }));
         } else if event.event == "leader" {
             let leader: Candidate = serde_json::from_str(&event.data)?;
             let Candidate { value, lease, fencing_token, .. } = leader;
-            say!("{} leads, lease {lease}, fencing token {fencing_token}", kv::text(&value));
+            say!("leader {}, lease {lease}, fencing token {fencing_token}", kv::text(&value));
         } else if event.event == "vacant" {
-            say!("nobody leads");
+            say!("no leader");
         }
     }
 }

@@ -1,99 +1,76 @@
 //! `quartet method`, `quartet route`, `quartet upstream`: what the gateway knows.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+mod method;
+mod route;
 
-use api::gateway::{
-    AvailabilityList, BreakerState, HttpMethod, MethodList, MethodSpec, Name, RouteList,
-    RouteMatch, RoutePolicy, RouteSpec, UpstreamList,
-};
+use std::collections::BTreeMap;
+
+use api::gateway::{AvailabilityList, BreakerState, MethodList, RouteList, UpstreamList};
 use clap::Subcommand;
 use serde_json::Value;
 
 use super::{Session, or_dash};
 use crate::cluster::Service;
-use crate::http::{Request, encode};
+use crate::http::Request;
 use crate::output::{Output, Table, note};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MethodCommand {
-    /// List methods, built-in ones too.
+    /// List the built-in and registered methods.
     Ls,
-    /// All of one method, in JSON.
-    Show { name: String },
-    /// Register a method, or change it.
-    Put {
-        name: String,
-        /// Which service answers.
-        #[arg(long, required_unless_present = "spec")]
-        service: Option<Name>,
-        /// Where, such as /v1/price/{sku}: a field of the data fills each brace.
-        #[arg(long, required_unless_present = "spec")]
-        path: Option<String>,
-        /// GET, POST, PUT, …
-        #[arg(long, default_value = "POST", value_parser = http_method)]
-        http_method: HttpMethod,
-        #[arg(long, default_value = "15000")]
-        timeout_ms: u64,
-        /// Twice is the same as once: the gateway may repeat it.
-        #[arg(long)]
-        idempotent: bool,
-        /// All of it, in JSON as PUT /v1/methods/{name} takes it.
-        #[arg(long, value_name = "FILE", conflicts_with_all = ["service", "path"])]
-        spec: Option<PathBuf>,
+    /// Print the definition of a method as JSON.
+    Show {
+        /// Method name.
+        name: Segment,
     },
-    /// Remove a method.
-    Rm { name: String },
+    /// Register a method or change its settings.
+    ///
+    /// Only the settings that you pass are changed, unless --spec replaces all of them.
+    Put(method::PutArgs),
+    /// Delete a registered method.
+    Rm {
+        /// Method name.
+        name: Segment,
+    },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RouteCommand {
     /// List routes.
     Ls,
-    /// All of one route, in JSON.
-    Show { name: String },
-    /// Create a route, or change it. It takes requests by host, path prefix, or both.
-    Put {
-        name: String,
-        #[arg(long)]
-        host: Option<String>,
-        #[arg(long, value_name = "/PREFIX")]
-        path_prefix: Option<String>,
-        /// A registered service that answers.
-        #[arg(long, required_unless_present_any = ["endpoint_urls", "spec"])]
-        service: Option<Name>,
-        /// A fixed endpoint that answers; may be given several times.
-        #[arg(long = "to", value_name = "URL", conflicts_with = "service")]
-        endpoint_urls: Vec<String>,
-        /// Take the prefix off before the request is passed on.
-        #[arg(long)]
-        strip_prefix: bool,
-        #[arg(long)]
-        timeout_ms: Option<u64>,
-        #[arg(long)]
-        retries: Option<u32>,
-        /// All of it, in JSON as PUT /v1/routes/{name} takes it: limits, splits, rewrites and more.
-        #[arg(long, value_name = "FILE", conflicts_with_all = ["host", "path_prefix", "service", "endpoint_urls"])]
-        spec: Option<PathBuf>,
+    /// Print the definition of a route as JSON.
+    Show {
+        /// Route name.
+        name: Segment,
     },
-    /// Remove a route.
-    Rm { name: String },
+    /// Create a route or change its settings.
+    ///
+    /// A new route needs --host or --path-prefix, and --service or --to. Only the settings that you
+    /// pass are changed, unless --spec replaces all of them.
+    Put(route::PutArgs),
+    /// Delete a route.
+    Rm {
+        /// Route name.
+        name: Segment,
+    },
 }
 
 /// Says what the coordinator has that the gateway cannot use.
 fn tell_refused(refused: &BTreeMap<String, String>) {
     for (name, why) in refused {
-        note!("{name}: what is stored now has no effect: {why}");
+        note!("warning: the gateway ignores the stored definition of {name}: {why}");
     }
 }
 
 pub(crate) async fn method(session: &Session, command: MethodCommand) -> anyhow::Result<()> {
-    let of = |name: &str| session.url(Service::Gateway, &format!("/v1/methods/{}", encode(name)));
+    let of =
+        |name: &Segment| session.url(Service::Gateway, &format!("/v1/methods/{}", name.encoded()));
     match command {
         MethodCommand::Ls => {
             let request = Request::get(session.url(Service::Gateway, "/v1/methods"));
             let Some(list) = session.ask::<MethodList>(request).await? else { return Ok(()) };
-            let mut table = Table::new(["METHOD", "SERVICE", "REQUEST", "WHAT"]);
+            let mut table = Table::new(["METHOD", "SERVICE", "REQUEST", "DESCRIPTION"]);
             for method in list.methods {
                 let spec = method.spec;
                 table.row([
@@ -111,31 +88,21 @@ pub(crate) async fn method(session: &Session, command: MethodCommand) -> anyhow:
             Ok(())
         }
         MethodCommand::Show { name } => show(session, of(&name)).await,
-        MethodCommand::Put { name, service, path, http_method, timeout_ms, idempotent, spec } => {
-            let spec = match (service, path) {
-                (Some(service), Some(path)) => {
-                    let idempotent = idempotent.then_some(true);
-                    let data_schema = None;
-                    MethodSpec { service, path, http_method, timeout_ms, idempotent, data_schema }
-                }
-                _ => super::spec(spec)?,
-            };
-            let done = format!("method {name} is registered");
-            session.tell(Request::put(of(&name)).json(&spec), &done).await
-        }
+        MethodCommand::Put(args) => method::put(session, of(&args.name), args).await,
         MethodCommand::Rm { name } => {
-            session.tell(Request::delete(of(&name)), &format!("method {name} is removed")).await
+            session.tell(Request::delete(of(&name)), &format!("deleted method {name}")).await
         }
     }
 }
 
 pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::Result<()> {
-    let of = |name: &str| session.url(Service::Gateway, &format!("/v1/routes/{}", encode(name)));
+    let of =
+        |name: &Segment| session.url(Service::Gateway, &format!("/v1/routes/{}", name.encoded()));
     match command {
         RouteCommand::Ls => {
             let request = Request::get(session.url(Service::Gateway, "/v1/routes"));
             let Some(list) = session.ask::<RouteList>(request).await? else { return Ok(()) };
-            let mut table = Table::new(["ROUTE", "HOST", "PREFIX", "TO"]);
+            let mut table = Table::new(["ROUTE", "HOST", "PREFIX", "DESTINATION"]);
             for route in list.routes {
                 let fixed = route.spec.endpoints.join(", ");
                 table.row([
@@ -150,33 +117,9 @@ pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::R
             Ok(())
         }
         RouteCommand::Show { name } => show(session, of(&name)).await,
-        RouteCommand::Put {
-            name,
-            host,
-            path_prefix,
-            service,
-            endpoint_urls,
-            strip_prefix,
-            timeout_ms,
-            retries,
-            spec,
-        } => {
-            let spec = match spec {
-                Some(_) => super::spec(spec)?,
-                None => RouteSpec {
-                    matches: RouteMatch { host, path_prefix, ..RouteMatch::default() },
-                    service,
-                    endpoints: endpoint_urls,
-                    strip_prefix,
-                    policy: RoutePolicy { timeout_ms, retries, ..RoutePolicy::default() },
-                    ..RouteSpec::default()
-                },
-            };
-            let done = format!("route {name} is live");
-            session.tell(Request::put(of(&name)).json(&spec), &done).await
-        }
+        RouteCommand::Put(args) => route::put(session, of(&args.name), args).await,
         RouteCommand::Rm { name } => {
-            session.tell(Request::delete(of(&name)), &format!("route {name} is removed")).await
+            session.tell(Request::delete(of(&name)), &format!("deleted route {name}")).await
         }
     }
 }
@@ -204,7 +147,7 @@ pub(crate) async fn upstreams(session: &Session) -> anyhow::Result<()> {
             let breaker = match of.breaker {
                 BreakerState::Closed => "closed",
                 BreakerState::Open => "open",
-                BreakerState::HalfOpen => "half open",
+                BreakerState::HalfOpen => "half-open",
                 BreakerState::Recovering => "recovering",
             };
             table.row([
@@ -227,13 +170,13 @@ pub(crate) async fn availability(session: &Session) -> anyhow::Result<()> {
     let request = Request::get(session.url(Service::Gateway, "/v1/availability"));
     let Some(list) = session.ask::<AvailabilityList>(request).await? else { return Ok(()) };
     let mut table =
-        Table::new(["SERVICE", "NOW", "AVAILABLE", "OUTAGES", "MTBF", "MTTR", "LAST OUTAGE"]);
+        Table::new(["SERVICE", "STATE", "AVAILABILITY", "OUTAGES", "MTBF", "MTTR", "LAST OUTAGE"]);
     let seconds = |seconds: Option<f64>| or_dash(seconds.map(|seconds| format!("{seconds:.0} s")));
     for service in list.services {
         table.row([
             service.service,
-            if service.available { "available" } else { "away" }.to_owned(),
-            or_dash(service.availability.map(|share| format!("{:.3} %", share * 100.0))),
+            if service.available { "available" } else { "unavailable" }.to_owned(),
+            or_dash(service.availability.map(|share| format!("{:.3}%", share * 100.0))),
             service.outages.to_string(),
             seconds(service.mtbf_seconds),
             seconds(service.mttr_seconds),
@@ -242,9 +185,4 @@ pub(crate) async fn availability(session: &Session) -> anyhow::Result<()> {
     }
     table.print();
     Ok(())
-}
-
-fn http_method(text: &str) -> Result<HttpMethod, String> {
-    let name = Value::from(text.to_ascii_uppercase());
-    serde_json::from_value(name).map_err(|_| "not an HTTP method of a call".to_owned())
 }

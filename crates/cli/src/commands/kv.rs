@@ -1,19 +1,20 @@
 //! `quartet kv`: keys of the coordinator or of the replicated store.
 
-use anyhow::Context as _;
-use api::coordinator::{TXN, WATCH};
+use anyhow::{Context as _, bail};
+use api::coordinator::{DeleteReply, TXN, WATCH};
 use api::replica::Written;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::{Session, content_type, json_argument, payload};
 use crate::cluster::Service;
-use crate::http::{Request, Response, decode_key, encode_key, query};
-use crate::output::{self, Output, Table, say};
+use crate::http::{Request, Response};
+use crate::output::{self, Output, Table, count, say};
+use crate::url::{decode_cursor, decode_key, key_path, query};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct KvArgs {
-    /// Which of the two stores.
+    /// Key-value store to use.
     #[arg(long, value_enum, default_value = "coordinator", global = true)]
     store: Store,
     #[command(subcommand)]
@@ -22,9 +23,9 @@ pub(crate) struct KvArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Store {
-    /// Linearizable, for configuration and coordination.
+    /// The linearizable store for configuration and coordination.
     Coordinator,
-    /// Primary and replicas, for data.
+    /// The primary-replica store for application data.
     Replica,
 }
 
@@ -39,87 +40,103 @@ impl Store {
 
 #[derive(Debug, Subcommand)]
 enum KvCommand {
-    /// Print a value.
+    /// Print the value of a key.
     Get {
+        /// Key to read.
         key: String,
         #[command(flatten)]
         freshness: Freshness,
     },
-    /// Write a value; a dash reads it from stdin.
+    /// Set the value of a key.
     Put {
+        /// Key to write.
         key: String,
+        /// Value, or - to read it from stdin. It is stored byte for byte.
         value: String,
-        /// Only if this is the current version (its ETag); `*` = only if the key is new.
+        /// Write only if the key has this version (ETag). With `*`, write only if the key does not
+        /// exist.
         #[arg(long, value_name = "ETAG")]
         if_match: Option<String>,
         #[command(flatten)]
         safety: Safety,
-        /// Replica: the key goes away after so many seconds.
+        /// Delete the key after this many seconds (replica only).
         #[arg(long, value_name = "SECONDS")]
         ttl_seconds: Option<u64>,
-        /// Coordinator: the key goes away with this lease.
+        /// Attach the key to this lease (coordinator only).
         #[arg(long, value_name = "ID")]
         lease: Option<String>,
     },
-    /// Remove a key.
+    /// Delete a key, or all keys with a prefix.
     #[command(visible_alias = "rm")]
     Del {
+        /// Key to delete.
         key: String,
-        /// Coordinator: every key that begins like this one.
+        /// Delete all keys that start with KEY (coordinator only).
         #[arg(long, conflicts_with = "if_match")]
         prefix: bool,
-        /// Only if this is the current version (its ETag).
+        /// Delete only if the key has this version (ETag).
         #[arg(long, value_name = "ETAG")]
         if_match: Option<String>,
         #[command(flatten)]
         safety: Safety,
     },
-    /// Compare keys of the coordinator, then do one thing or the other, at once. `quartet replica batch` is the
-    /// same for the replicated store.
+    /// Run an atomic if-then-else transaction (coordinator only).
+    ///
+    /// For the replica service, use `quartet replica batch`.
     Txn {
-        /// {"if": […], "then": […], "else": […]}, as POST /v1/txn takes it; a dash reads it from stdin.
+        /// Body of POST /v1/txn, with the fields if, then and else, or - to read it from stdin.
         json: String,
-        /// A repeat with the same key answers the first result.
+        /// Idempotency key: a retry with the same key returns the first result.
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
     },
-    /// Follow a key of the coordinator, or with --prefix all that begin so. `quartet replica changes` is the
-    /// same for the replicated store.
+    /// Stream changes to a key or prefix (coordinator only).
+    ///
+    /// For the replica service, use `quartet replica changes`.
     Watch {
+        /// Key to watch.
         key: String,
+        /// Watch all keys that start with KEY.
         #[arg(long)]
         prefix: bool,
-        /// Begin with the changes of an earlier revision.
+        /// Replay changes starting at this revision. Default: only new changes.
         #[arg(long, value_name = "REVISION")]
         from: Option<u64>,
-        /// End after so many changes.
+        /// Exit after this many changes.
         #[arg(long, default_value_t = u64::MAX, hide_default_value = true, value_name = "N")]
         max: u64,
     },
-    /// List keys.
-    Ls {
-        #[arg(default_value = "")]
-        prefix: String,
-        #[arg(long, default_value = "100")]
-        limit: u32,
-        /// Where an earlier page ended.
-        #[arg(long, value_name = "KEY")]
-        start: Option<String>,
-        #[command(flatten)]
-        freshness: Freshness,
-    },
+    /// List keys and their values.
+    Ls(ListArgs),
 }
 
-/// How current an answer has to be.
+#[derive(Debug, clap::Args)]
+struct ListArgs {
+    /// List only keys that start with this prefix.
+    #[arg(default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Maximum number of keys per page.
+    #[arg(long, default_value = "100", value_name = "N")]
+    limit: u32,
+    /// Cursor of the next page, exactly as the previous page printed it (`next` in JSON output).
+    #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
+    start: Option<String>,
+    #[command(flatten)]
+    freshness: Freshness,
+}
+
+/// Consistency flags of a read.
 #[derive(Debug, clap::Args)]
 struct Freshness {
-    /// Coordinator: linearizable, serializable. Replica: eventual, bounded, session, strong.
+    /// Read consistency. Coordinator: linearizable (default) or serializable. Replica: eventual
+    /// (default), bounded, session or strong.
     #[arg(long, value_name = "LEVEL")]
     consistency: Option<String>,
-    /// Replica: how far behind the primary the node may be.
+    /// Maximum replication lag of the node that serves the read, in milliseconds (replica only).
     #[arg(long, value_name = "MS")]
     max_lag_ms: Option<u64>,
-    /// Replica: at least as new as this, which a write or another read has told.
+    /// Session token from an earlier write or read; the result is at least that recent (replica
+    /// only).
     #[arg(long, value_name = "EPOCH:INDEX")]
     session: Option<String>,
 }
@@ -131,54 +148,71 @@ impl Freshness {
     }
 }
 
-/// How sure a write has to be.
+/// Durability and retry flags of a write.
 #[derive(Debug, clap::Args)]
 struct Safety {
-    /// Replica: when to answer: async, semi, quorum, all.
+    /// Acknowledgement level: async, semi, quorum (default) or all (replica only).
     #[arg(long, value_name = "LEVEL")]
     ack: Option<String>,
-    /// A repeat with the same key answers the first result.
+    /// Idempotency key: a retry with the same key returns the first result.
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
 }
 
 pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
     let store = args.store;
-    let url = |key: &str| session.url(store.service(), &format!("/v1/kv/{}", encode_key(key)));
+    let url = |key: &str| key_path(key).map(|path| session.url(store.service(), &path));
     match args.command {
+        KvCommand::Txn { .. } if store == Store::Replica => {
+            bail!("`kv txn` supports only the coordinator; use `quartet replica batch`")
+        }
+        KvCommand::Watch { .. } if store == Store::Replica => {
+            bail!("`kv watch` supports only the coordinator; use `quartet replica changes`")
+        }
+        KvCommand::Del { prefix: true, .. } if store == Store::Replica => {
+            bail!("`kv del --prefix` supports only the coordinator")
+        }
         KvCommand::Get { key, mut freshness } => {
-            let request = Request::get(url(&key) + &query(&freshness.query()));
+            let request = Request::get(url(&key)? + &query(&freshness.query()));
             let request = request.header_if("x-session", freshness.session);
             show(session, &key, &session.http.send(request).await?)
         }
         KvCommand::Put { key, value, if_match, safety, ttl_seconds, lease } => {
-            let body = payload(&value)?;
+            let (url, body) = (url(&key)?, payload(&value)?);
             let ttl_seconds = ttl_seconds.map(|seconds| seconds.to_string());
             let pairs = [("ack", safety.ack), ("ttl_seconds", ttl_seconds), ("lease", lease)];
             let (new, version) = match if_match {
                 Some(etag) if etag == "*" => (Some(etag), None),
                 other => (None, other),
             };
-            let request = Request::put(url(&key) + &query(&pairs))
+            let request = Request::put(url + &query(&pairs))
                 .header_if("if-none-match", new)
                 .header_if("if-match", version)
                 .header_if("idempotency-key", safety.idempotency_key)
                 .body(content_type(&body), body);
-            change(session, store, request, &format!("{key} is written")).await
+            change(session, store, request, &format!("wrote {key}")).await
         }
         KvCommand::Del { key, prefix, if_match, safety } => {
-            let prefix = prefix.then(|| "true".to_owned());
-            let pairs = [("ack", safety.ack), ("prefix", prefix)];
-            let request = Request::delete(url(&key) + &query(&pairs))
+            let pairs = [("ack", safety.ack), ("prefix", prefix.then(|| "true".to_owned()))];
+            let request = Request::delete(url(&key)? + &query(&pairs))
                 .header_if("if-match", if_match)
                 .header_if("idempotency-key", safety.idempotency_key);
-            change(session, store, request, &format!("{key} is removed")).await
+            if store == Store::Replica {
+                return change(session, store, request, &format!("deleted {key}")).await;
+            }
+            match session.ask::<DeleteReply>(request).await?.map(|reply| reply.deleted) {
+                Some(keys) if prefix => say!("deleted {} with prefix {key}", count(keys, "key")),
+                Some(0) => say!("{key} does not exist; nothing was deleted"),
+                Some(_) => say!("deleted {key}"),
+                None => (),
+            }
+            Ok(())
         }
         KvCommand::Txn { json, idempotency_key } => {
             let request = Request::post(session.url(Service::Coordinator, TXN))
                 .json(&json_argument(&json)?)
                 .header_if("idempotency-key", idempotency_key);
-            // What it read and wrote is no table.
+            // The nested results do not fit a table.
             Output::Json.json(&session.http.json::<Value>(request).await?)
         }
         KvCommand::Watch { key, prefix, from, max } => {
@@ -187,14 +221,7 @@ pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
             let query = query(&[(what, Some(key)), ("from_revision", from)]);
             watch(session, &(session.url(Service::Coordinator, WATCH) + &query), max).await
         }
-        KvCommand::Ls { prefix, limit, start, mut freshness } => {
-            let pairs =
-                [("prefix", Some(prefix)), ("limit", Some(limit.to_string())), ("start", start)];
-            let pairs: Vec<_> = pairs.into_iter().chain(freshness.query()).collect();
-            let url = session.url(store.service(), "/v1/kv") + &query(&pairs);
-            let request = Request::get(url).header_if("x-session", freshness.session);
-            list(session, store, request).await
-        }
+        KvCommand::Ls(args) => list(session, store, args).await,
     }
 }
 
@@ -203,7 +230,7 @@ async fn watch(session: &Session, url: &str, max: u64) -> anyhow::Result<()> {
     let mut events = session.http.events(url).await?;
     let mut seen = 0;
     while seen < max {
-        let event = events.next().await.context("the keys cannot be followed any more")?;
+        let event = events.next().await.context("the watch failed")?;
         if !matches!(&*event.event, "put" | "delete") {
             continue;
         }
@@ -241,9 +268,9 @@ async fn change(
 
 /// What a write has reached, and the token to read it with.
 pub(super) fn written(done: &str, Written { version, acked_by, replayed, .. }: &Written) {
-    let again = if *replayed { ", some time ago" } else { "" };
+    let replayed = if *replayed { " (result of an earlier request)" } else { "" };
     let nodes = if *acked_by == 1 { "node" } else { "nodes" };
-    say!("{done} at {version}, on {acked_by} {nodes}{again}");
+    say!("{done} at version {version}, acknowledged by {acked_by} {nodes}{replayed}");
 }
 
 const SHOWN: [&str; 8] = [
@@ -277,7 +304,18 @@ fn show(session: &Session, key: &str, response: &Response) -> anyhow::Result<()>
     session.output.json(&shown)
 }
 
-async fn list(session: &Session, store: Store, request: Request) -> anyhow::Result<()> {
+async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result<()> {
+    let ListArgs { prefix, limit, start, mut freshness } = args;
+    let start = start.map(|cursor| match store {
+        Store::Coordinator => decode_cursor(&cursor),
+        Store::Replica => cursor.into_bytes(),
+    });
+    let pairs = [("prefix", Some(prefix)), ("limit", Some(limit.to_string()))];
+    let pairs = pairs.into_iter().chain(freshness.query());
+    let pairs = pairs.map(|(name, value)| (name, value.map(String::into_bytes)));
+    let pairs: Vec<_> = pairs.chain([("start", start)]).collect();
+    let url = session.url(store.service(), "/v1/kv") + &query(&pairs);
+    let request = Request::get(url).header_if("x-session", freshness.session);
     let mut table = Table::new(["KEY", "VALUE", "VERSION"]);
     let next = match store {
         Store::Coordinator => {
@@ -287,7 +325,8 @@ async fn list(session: &Session, store: Store, request: Request) -> anyhow::Resu
                 let value = kv.value.as_ref().map_or_else(String::new, text);
                 table.row([text(&kv.key), cut(&value), kv.mod_revision.to_string()]);
             }
-            page.next
+            // A shell would expand a leading tilde.
+            page.next.map(|cursor| cursor.replace('~', "%7E"))
         }
         Store::Replica => {
             let page = session.ask::<api::replica::Page>(request).await?;
@@ -301,7 +340,7 @@ async fn list(session: &Session, store: Store, request: Request) -> anyhow::Resu
     };
     table.print();
     if let Some(next) = next {
-        crate::output::note!("there is more: --start {next}");
+        crate::output::note!("more keys follow; continue with --start {next}");
     }
     Ok(())
 }

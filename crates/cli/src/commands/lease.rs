@@ -5,29 +5,42 @@ use clap::Subcommand;
 
 use super::Session;
 use crate::cluster::Service;
-use crate::http::{Request, encode};
+use crate::http::Request;
 use crate::output::{Table, say};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
-    /// Take a lease: `quartet kv put --lease ID` ties keys to it.
+    /// Create a lease and print its ID.
+    ///
+    /// Attach keys to it with `quartet kv put --lease ID`.
     Grant {
-        /// Seconds without a keepalive after which its keys go.
+        /// Time to live in seconds. Without a keepalive, the lease then expires and its keys are
+        /// deleted.
         ttl_seconds: u64,
     },
     /// List leases.
     Ls,
-    /// One lease, and how long it has left.
-    Show { id: String },
-    /// Begin its time anew.
-    Keepalive { id: String },
-    /// End it, and remove its keys.
-    Revoke { id: String },
+    /// Show a lease and its remaining time.
+    Show {
+        /// Lease ID.
+        id: Segment,
+    },
+    /// Renew a lease once, resetting its time to live.
+    Keepalive {
+        /// Lease ID.
+        id: Segment,
+    },
+    /// Revoke a lease and delete its keys.
+    Revoke {
+        /// Lease ID.
+        id: Segment,
+    },
 }
 
 pub(crate) async fn run(session: &Session, command: LeaseCommand) -> anyhow::Result<()> {
     let all = session.url(Service::Coordinator, LEASES);
-    let one = |id: &str| format!("{all}/{}", encode(id));
+    let one = |id: &Segment| format!("{all}/{}", id.encoded());
     match command {
         LeaseCommand::Grant { ttl_seconds } => {
             let request = Request::post(&all).json(&LeaseGrantRequest { ttl_seconds, id: None });
@@ -49,16 +62,16 @@ pub(crate) async fn run(session: &Session, command: LeaseCommand) -> anyhow::Res
         }
         LeaseCommand::Keepalive { id } => {
             let request = Request::put(one(&id) + "/keepalive");
-            session.tell(request, &format!("lease {id} goes on")).await
+            session.tell(request, &format!("renewed lease {id}")).await
         }
         LeaseCommand::Revoke { id } => {
-            session.tell(Request::delete(one(&id)), &format!("lease {id} is over")).await
+            session.tell(Request::delete(one(&id)), &format!("revoked lease {id}")).await
         }
     }
 }
 
 fn table(leases: &[Lease]) {
-    let mut table = Table::new(["LEASE", "SECONDS", "LEFT"]);
+    let mut table = Table::new(["LEASE", "TTL SECONDS", "SECONDS LEFT"]);
     for lease in leases {
         let left = lease.remaining_seconds.to_string();
         table.row([lease.id.to_string(), lease.ttl_seconds.to_string(), left]);

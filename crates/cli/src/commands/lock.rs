@@ -7,42 +7,50 @@ use clap::Subcommand;
 
 use super::Session;
 use crate::cluster::Service;
-use crate::http::{Request, encode, query};
+use crate::http::Request;
 use crate::output::{Table, say};
+use crate::url::{Segment, query};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockCommand {
-    /// Take a lock, or fail if it is not free in time.
+    /// Acquire a lock and print its lease and fencing token.
     Acquire {
-        name: String,
-        /// It ends so long after its last keepalive.
+        /// Lock name.
+        name: Segment,
+        /// Seconds after the last lease keepalive at which the lock is released. Default: 60.
         #[arg(long, value_name = "SECONDS", conflicts_with = "lease")]
         ttl: Option<u64>,
-        /// Wait in line so long, at most 60.
+        /// Seconds to wait if the lock is held, at most 60.
         #[arg(long, default_value = "0", value_name = "SECONDS")]
         wait: u64,
-        /// Shown to others.
+        /// Label shown to other clients. Default: the lease ID.
         #[arg(long)]
         owner: Option<String>,
-        /// A lease of your own; one is made for this lock if not given.
-        #[arg(long)]
+        /// Existing lease to hold the lock with. Default: a new lease.
+        #[arg(long, value_name = "ID")]
         lease: Option<LeaseId>,
-        /// A repeat with the same key gets the same lock.
+        /// Idempotency key: a retry with the same key returns the same lock.
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
     },
-    /// Give a lock up.
+    /// Release a lock.
     Release {
-        name: String,
-        /// The one that `acquire` answered.
+        /// Lock name.
+        name: Segment,
+        /// Lease ID, as printed by `quartet lock acquire`.
         lease: LeaseId,
     },
-    /// Who holds a lock, and who waits for it.
-    Show { name: String },
+    /// Show the holder of a lock and its waiters.
+    Show {
+        /// Lock name.
+        name: Segment,
+    },
 }
 
 pub(crate) async fn run(session: &Session, command: LockCommand) -> anyhow::Result<()> {
-    let of = |name: &str| session.url(Service::Coordinator, &format!("/v1/locks/{}", encode(name)));
+    let of = |name: &Segment| {
+        session.url(Service::Coordinator, &format!("/v1/locks/{}", name.encoded()))
+    };
     match command {
         LockCommand::Acquire { name, ttl, wait, owner, lease, idempotency_key } => {
             let ask = LockRequest { ttl_seconds: ttl, wait_seconds: Some(wait), owner, lease };
@@ -52,12 +60,12 @@ pub(crate) async fn run(session: &Session, command: LockCommand) -> anyhow::Resu
                 .timeout(patience(wait));
             let Some(lock) = session.ask::<Lock>(request).await? else { return Ok(()) };
             let Lock { name, lease, fencing_token, .. } = lock;
-            say!("{name} is held on lease {lease}, fencing token {fencing_token}");
+            say!("acquired {name} with lease {lease}, fencing token {fencing_token}");
         }
         LockCommand::Release { name, lease } => {
             let url = of(&name) + &query(&[("lease", Some(lease.to_string()))]);
             if session.ask::<Released>(Request::delete(url)).await?.is_some() {
-                say!("{name} is released");
+                say!("released {name}");
             }
         }
         LockCommand::Show { name } => {
@@ -71,7 +79,7 @@ pub(crate) async fn run(session: &Session, command: LockCommand) -> anyhow::Resu
 }
 
 fn show(state: LockState) {
-    let mut table = Table::new(["", "OWNER", "LEASE", "FENCING TOKEN", "SECONDS LEFT"]);
+    let mut table = Table::new(["ROLE", "OWNER", "LEASE", "FENCING TOKEN", "SECONDS LEFT"]);
     let mut row = |role: &str, place: LockPlace| {
         let LockPlace { owner, lease, fencing_token, remaining_seconds } = place;
         table.row([
@@ -83,10 +91,10 @@ fn show(state: LockState) {
         ]);
     };
     match state.holder {
-        Some(holder) => row("holds", holder),
-        None => return say!("{} is free", state.name),
+        Some(holder) => row("holder", holder),
+        None => return say!("lock {} is not held", state.name),
     }
-    state.waiters.into_iter().for_each(|waiter| row("waits", waiter));
+    state.waiters.into_iter().for_each(|waiter| row("waiter", waiter));
     table.print();
 }
 

@@ -21,20 +21,22 @@ pub(crate) mod topic;
 pub(crate) mod trace;
 
 mod deliveries;
+mod input;
 mod retry;
+mod settings;
 
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::CommandFactory;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use self::input::{content_type, json_argument, pair, payload};
 use crate::args::{Args, Command, GlobalArgs, UpArgs};
 use crate::cluster::{Cluster, Node, Service, down, status, up};
 use crate::demo;
-use crate::http::{Http, Request};
+use crate::http::{Http, Request, Response};
 use crate::output::{self, Output, say};
 
 /// Carries out one command line.
@@ -119,93 +121,48 @@ impl Session {
     /// `path` at the service: at `--endpoint` if given, else at the first local node.
     pub(crate) fn url(&self, service: Service, path: &str) -> String {
         match &self.endpoint {
-            Some(endpoint) => format!("{}{path}", endpoint.trim_end_matches('/')),
+            Some(endpoint) => format!("{endpoint}{path}"),
             None => self.local.url(Node { service, number: 1 }) + path,
         }
     }
 
-    /// Asks. With `--output json` the service's answer goes out as it came and there is nothing
-    /// left to do; else it is returned for a table.
+    /// Sends a request and handles its response as [`Self::render`] does.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         request: Request,
     ) -> anyhow::Result<Option<T>> {
+        self.render(&self.http.send(request).await?)
+    }
+
+    /// With `--output json`, prints the response and returns `None`. Otherwise returns the parsed
+    /// response for the caller to print.
+    pub(crate) fn render<T: DeserializeOwned>(
+        &self,
+        response: &Response,
+    ) -> anyhow::Result<Option<T>> {
         match self.output {
-            Output::Table => self.http.json(request).await.map(Some),
-            Output::Json => {
-                let response = self.http.send(request).await?;
-                let answer =
-                    if response.body().is_empty() { Value::Null } else { response.parse()? };
-                self.output.json(&answer)?;
-                Ok(None)
-            }
+            Output::Table => response.parse().map(Some).context(UNEXPECTED),
+            Output::Json => self.confirm(response, "").map(|()| None),
         }
     }
 
-    /// Asks for something whose answer is that it happened.
+    /// Sends a request and handles its response as [`Self::confirm`] does.
     pub(crate) async fn tell(&self, request: Request, done: &str) -> anyhow::Result<()> {
-        if self.ask_any(request).await?.is_some() {
-            say!("{done}");
+        self.confirm(&self.http.send(request).await?, done)
+    }
+
+    /// Prints `done`, or the response with `--output json`.
+    pub(crate) fn confirm(&self, response: &Response, done: &str) -> anyhow::Result<()> {
+        match self.output {
+            Output::Table => say!("{done}"),
+            Output::Json if response.body().is_empty() => self.output.json(&Value::Null)?,
+            Output::Json => self.output.json(&response.parse::<Value>().context(UNEXPECTED)?)?,
         }
         Ok(())
     }
-
-    async fn ask_any(&self, request: Request) -> anyhow::Result<Option<()>> {
-        let response = self.http.send(request).await?;
-        if self.output == Output::Table {
-            return Ok(Some(()));
-        }
-        let answer = if response.body().is_empty() { Value::Null } else { response.parse()? };
-        self.output.json(&answer)?;
-        Ok(None)
-    }
 }
 
-/// An argument as bytes; a dash means stdin.
-pub(crate) fn payload(argument: &str) -> anyhow::Result<Vec<u8>> {
-    if argument != "-" {
-        return Ok(argument.as_bytes().to_vec());
-    }
-    let mut bytes = Vec::new();
-    std::io::stdin().read_to_end(&mut bytes).context("cannot read stdin")?;
-    Ok(bytes)
-}
-
-/// `application/json` for what is JSON, else text or bytes.
-pub(crate) fn content_type(payload: &[u8]) -> &'static str {
-    if serde_json::from_slice::<serde::de::IgnoredAny>(payload).is_ok() {
-        "application/json"
-    } else if std::str::from_utf8(payload).is_ok() {
-        "text/plain; charset=utf-8"
-    } else {
-        "application/octet-stream"
-    }
-}
-
-/// `name=value`, as flags take attributes.
-pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err("write it as name=value".to_owned()),
-    }
-}
-
-/// A JSON argument that has to be one.
-pub(crate) fn json_argument(argument: &str) -> anyhow::Result<Value> {
-    let bytes = payload(argument)?;
-    match serde_json::from_slice(&bytes) {
-        Ok(value) => Ok(value),
-        Err(error) => bail!("`{}` is not JSON: {error}", String::from_utf8_lossy(&bytes).trim()),
-    }
-}
-
-/// What `--spec` names, as JSON.
-pub(crate) fn spec<T: DeserializeOwned>(file: Option<PathBuf>) -> anyhow::Result<T> {
-    let file = file.context("name a file with --spec")?;
-    let text = std::fs::read_to_string(&file)
-        .with_context(|| format!("cannot read {}", file.display()))?;
-    serde_json::from_str(&text).with_context(|| format!("{} does not fit", file.display()))
-}
+const UNEXPECTED: &str = "unexpected response; check that the endpoint is the right service";
 
 /// Something that may be absent, in a table.
 pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {
@@ -217,15 +174,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_content_type_follows_the_bytes() {
-        assert_eq!(content_type(b"{\"a\":1}"), "application/json");
-        assert_eq!(content_type(b"hello"), "text/plain; charset=utf-8");
-        assert_eq!(content_type(&[0xff]), "application/octet-stream");
-    }
-
-    #[test]
     fn an_endpoint_replaces_the_local_service() {
-        let endpoint = Some("http://gateway:8080/broker/".to_owned());
+        let endpoint = Some("http://gateway:8080/broker".to_owned());
         let session = Session::new(Output::Table, endpoint, (None, None), 0).unwrap();
         let url = session.url(Service::Broker, "/v1/topics");
         assert_eq!(url, "http://gateway:8080/broker/v1/topics");

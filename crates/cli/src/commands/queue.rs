@@ -12,111 +12,139 @@ use self::create::CreateArgs;
 use self::redrives::RedrivesCommand;
 use super::broker::places;
 use super::deliveries::{self, ExtendArgs, NackArgs, TakeArgs};
-use super::{Session, content_type, or_dash, payload};
+use super::{Session, input, or_dash};
 use crate::cluster::Service;
-use crate::http::{Request, encode, query};
-use crate::output::{Table, say};
+use crate::http::{Request, Response};
+use crate::output::{Table, count, say};
+use crate::url::{Segment, query};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueCommand {
     /// List queues.
     Ls,
-    /// Create a queue, or change it.
+    /// Create a queue or change its settings.
+    ///
+    /// Only the settings that you pass are changed; all others keep their values.
     Create(CreateArgs),
-    /// How full a queue is.
-    Show { queue: String },
-    /// Send one message; a dash reads it from stdin.
+    /// Show a queue's message counts and placement; with --output json, also its settings.
+    Show {
+        /// Queue name.
+        queue: Segment,
+    },
+    /// Send a message or a batch of messages.
     Send(SendArgs),
-    /// Take messages.
+    /// Receive messages. They are redelivered unless they are acknowledged in time.
     Receive {
-        queue: String,
+        /// Queue name.
+        queue: Segment,
         #[command(flatten)]
         take: TakeArgs,
     },
-    /// Acknowledge messages.
+    /// Acknowledge messages, removing them from the queue.
     Ack {
-        queue: String,
+        /// Queue name.
+        queue: Segment,
+        /// Ack IDs of the deliveries.
         #[arg(required = true)]
         ack_ids: Vec<String>,
     },
-    /// Give messages back.
+    /// Release messages for redelivery.
     Nack {
-        queue: String,
+        /// Queue name.
+        queue: Segment,
         #[command(flatten)]
         nack: NackArgs,
     },
-    /// Hold messages for longer.
+    /// Extend the ack deadline of in-flight messages.
     Extend {
-        queue: String,
+        /// Queue name.
+        queue: Segment,
         #[command(flatten)]
         extend: ExtendArgs,
     },
-    /// Ask whoever receives, and wait for the answer.
-    Ask(AskArgs),
-    /// Answer a message that was received, and acknowledge it.
+    /// Send a request and wait for a consumer's reply.
+    #[command(visible_alias = "ask")]
+    Request(AskArgs),
+    /// Reply to a received request and acknowledge it.
     Reply(ReplyArgs),
-    /// Look at messages without taking them.
+    /// Show messages without receiving them.
     Peek {
-        queue: String,
-        #[arg(long, default_value = "10")]
+        /// Queue name.
+        queue: Segment,
+        /// Maximum number of messages.
+        #[arg(long, default_value = "10", value_name = "N")]
         limit: u32,
-        /// Only the one that was sent with this correlation id.
+        /// Show only the message with this correlation ID.
         #[arg(long, value_name = "ID")]
         correlation_id: Option<String>,
     },
-    /// Remove every message.
-    Purge { queue: String },
-    /// Bring dead-lettered messages back to where they came from.
+    /// Delete all messages in a queue.
+    Purge {
+        /// Queue name.
+        queue: Segment,
+    },
+    /// Move one batch of dead letters back to their source queues.
     Redrive {
-        queue: String,
-        /// Another queue than the one they came from.
+        /// Name of the dead-letter queue.
+        queue: Segment,
+        /// Destination queue. Default: the source queue of each message.
         #[arg(long, value_name = "QUEUE")]
         to: Option<String>,
-        #[arg(long)]
+        /// Maximum number of messages to move, 1 to 10000. Default: 1000.
+        #[arg(long, value_name = "N")]
         max: Option<u32>,
     },
-    /// Bring dead letters back as a task that goes on by itself.
+    /// Manage redrive tasks, which move dead letters in the background.
     #[command(subcommand)]
     Redrives(RedrivesCommand),
-    /// Delete a queue with its messages.
-    Rm { queue: String },
+    /// Delete a queue and its messages.
+    Rm {
+        /// Queue name.
+        queue: Segment,
+    },
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SendArgs {
-    queue: String,
+    /// Queue name.
+    queue: Segment,
+    /// Message body, or - to read it from stdin.
     data: String,
-    /// Higher is delivered first.
-    #[arg(long)]
+    /// Priority, from 0 to the queue's maximum. Higher priorities are delivered first.
+    #[arg(long, value_name = "N")]
     priority: Option<u8>,
-    #[arg(long)]
+    /// Delay before the message can be delivered, in milliseconds.
+    #[arg(long, value_name = "MS")]
     delay_ms: Option<u64>,
-    #[arg(long)]
+    /// Time after which the message expires if it is undelivered, in milliseconds.
+    #[arg(long, value_name = "MS")]
     ttl_ms: Option<u64>,
-    /// A repeat within the queue's window is dropped.
+    /// Deduplication ID: later messages with this ID are dropped within the queue's window.
     #[arg(long, value_name = "ID")]
     dedup_id: Option<String>,
+    /// Message group. The messages of a group are delivered in order.
     #[arg(long)]
     group: Option<String>,
-    /// What it answers; it is found by that.
+    /// Correlation ID by which the message can be looked up.
     #[arg(long, value_name = "ID")]
     correlation_id: Option<String>,
-    /// The input is a batch: one {"data", "priority", …} a line.
+    /// Treat DATA as a batch: one JSON object per line, with the field data and optional fields
+    /// such as priority.
     #[arg(long)]
     ndjson: bool,
 }
 
 pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Result<()> {
-    let of = |queue: &str| session.url(Service::Broker, &format!("/v1/queues/{}", encode(queue)));
+    let of =
+        |queue: &Segment| session.url(Service::Broker, &format!("/v1/queues/{}", queue.encoded()));
     match command {
         QueueCommand::Ls => {
             list(session, Request::get(session.url(Service::Broker, "/v1/queues"))).await
         }
-        QueueCommand::Create(args) => {
-            let url = of(&args.queue);
-            show(session, Request::put(url).json(&args.spec())).await
+        QueueCommand::Create(args) => show(session, &args.apply(session, of(&args.queue)).await?),
+        QueueCommand::Show { queue } => {
+            show(session, &session.http.send(Request::get(of(&queue))).await?)
         }
-        QueueCommand::Show { queue } => show(session, Request::get(of(&queue))).await,
         QueueCommand::Send(args) => send(session, &of(&args.queue), args).await,
         QueueCommand::Receive { queue, take } => {
             deliveries::take(session, &of(&queue), "receive", &take).await
@@ -128,7 +156,7 @@ pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Res
         QueueCommand::Extend { queue, extend } => {
             deliveries::extend(session, &of(&queue), extend).await
         }
-        QueueCommand::Ask(args) => ask::ask(session, &of(&args.queue), args).await,
+        QueueCommand::Request(args) => ask::ask(session, &of(&args.queue), args).await,
         QueueCommand::Reply(args) => ask::reply(session, &of(&args.queue), args).await,
         QueueCommand::Peek { queue, limit, correlation_id } => {
             let limit = Some(limit.to_string());
@@ -137,25 +165,26 @@ pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Res
         }
         QueueCommand::Purge { queue } => {
             let purged = session.ask::<Purged>(Request::post(of(&queue) + "/purge")).await?;
-            purged.inspect(|purged| say!("{} removed", purged.removed));
+            purged.inspect(|purged| say!("purged {}", count(purged.removed, "message")));
             Ok(())
         }
         QueueCommand::Redrive { queue, to, max } => {
             let request = Request::post(of(&queue) + "/redrive").json(&RedriveRequest { to, max });
             let redriven = session.ask::<Redriven>(request).await?;
-            redriven.inspect(|done| say!("{} moved, {} left", done.moved, done.left));
+            redriven.inspect(|done| {
+                say!("moved {}, skipped {}", count(done.moved, "message"), done.left)
+            });
             Ok(())
         }
         QueueCommand::Redrives(command) => redrives::run(session, of, command).await,
         QueueCommand::Rm { queue } => {
-            session.tell(Request::delete(of(&queue)), &format!("queue {queue} is deleted")).await
+            session.tell(Request::delete(of(&queue)), &format!("deleted queue {queue}")).await
         }
     }
 }
 
 async fn send(session: &Session, url: &str, args: SendArgs) -> anyhow::Result<()> {
-    let body = payload(&args.data)?;
-    let kind = if args.ndjson { api::headers::NDJSON } else { content_type(&body) };
+    let (kind, body) = input::messages(&args.data, args.ndjson)?;
     let request = Request::post(format!("{url}/messages"))
         .header_if("x-priority", args.priority.map(|value| value.to_string()))
         .header_if("x-delay-ms", args.delay_ms.map(|value| value.to_string()))
@@ -165,7 +194,7 @@ async fn send(session: &Session, url: &str, args: SendArgs) -> anyhow::Result<()
         .header_if("x-correlation-id", args.correlation_id)
         .body(kind, body);
     if let Some(sent) = session.ask::<Sent>(request).await? {
-        say!("{} sent, {} already there: {}", sent.count, sent.deduplicated, sent.ids.join(" "));
+        say!("{} sent, {} deduplicated: {}", sent.count, sent.deduplicated, sent.ids.join(" "));
     }
     Ok(())
 }
@@ -176,8 +205,8 @@ async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn show(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(view) = session.ask::<QueueView>(request).await? else { return Ok(()) };
+fn show(session: &Session, response: &Response) -> anyhow::Result<()> {
+    let Some(view) = session.render::<QueueView>(response)? else { return Ok(()) };
     let placement = view.placement.clone();
     table(vec![view]);
     places(placement.as_slice());

@@ -18,94 +18,102 @@ use serde::Serialize;
 
 use super::{Session, or_dash};
 use crate::cluster::Service;
-use crate::http::{Request, decode_key, query};
+use crate::http::Request;
 use crate::output::{Output, Table, say};
+use crate::url::{decode_key, query};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReplicaCommand {
-    /// Role, position and lag of the node that is asked, and on the primary of every replica.
+    /// Show a node's role, log position and lag; on the primary, also those of each replica.
     Status,
-    /// The digest of the state: equal on every node at the same position.
+    /// Print the digest of a node's data, which is equal on all nodes at the same log position.
     Digest {
-        /// Of an earlier state, or one that is still to come.
+        /// Log position to compute the digest at, past or future. Default: the current one.
         #[arg(long, value_name = "EPOCH:INDEX")]
         at: Option<Position>,
     },
-    /// Several changes, all or none: quartet replica batch --put a=1 --delete b --absent a.
+    /// Apply several writes atomically, optionally under conditions.
+    ///
+    /// Example: quartet replica batch --put a=1 --delete b --absent a
     Batch(batch::BatchArgs),
-    /// Follow the changes of keys, each as soon as a quorum has it.
+    /// Stream committed changes.
     Changes {
-        /// Those behind this position; 0:0 is the beginning. Without it from now on.
+        /// Start after this log position; 0:0 is the start of the log. Default: only new changes.
         #[arg(long, value_name = "EPOCH:INDEX")]
         from: Option<Position>,
-        /// Only of keys that begin like this.
+        /// Show only keys that start with this prefix.
         #[arg(long)]
         prefix: Option<String>,
-        /// End after so many entries.
+        /// Exit after this many log entries.
         #[arg(long, value_name = "N")]
         max: Option<u64>,
     },
-    /// Write the whole state to a file while everybody goes on.
+    /// Save a consistent snapshot of all keys to a file, without blocking writes.
     Snapshot {
-        /// Takes the place of what is there once it is whole.
+        /// Output file. An existing file is replaced only when the snapshot is complete.
         file: PathBuf,
-        /// With several groups: whose keys. Each has a snapshot of its own.
+        /// Replication group to save. Required if the store is sharded.
         #[arg(long, value_name = "GROUP")]
         group: Option<String>,
     },
-    /// Make the data directory of a new node from a snapshot.
+    /// Create a data directory from a snapshot (requires quartet-replica on this machine).
     Restore {
+        /// Snapshot file, as written by `quartet replica snapshot`.
         file: PathBuf,
-        /// Must be empty or not there.
+        /// Data directory to create. It must be empty or not exist.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
-    /// Make a node the primary. One that is well hands over first; writes wait meanwhile.
+    /// Make a node the primary.
+    ///
+    /// If the current primary is healthy, it steps down first. Writes wait during the switchover.
     Promote {
-        /// Which; without it the node that is asked.
+        /// Node to promote. Default: the node that receives the request.
         node: Option<String>,
     },
-    /// Have the primary hand over.
+    /// Make the primary step down in favor of a replica.
     Demote {
-        /// To whom; without it to the replica that has most.
+        /// Node to promote. Default: the most up-to-date replica.
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
-    /// Writes that the asked node had as a primary and its successor did not.
+    /// List writes that a former primary discarded because the new primary did not have them.
     Discarded,
-    /// Compare the states of all members at one position; exit code 1 if they are not known to be equal.
+    /// Compare the digests of all members at one log position.
     ///
-    /// Nodes that only follow a member are left out: ask each of them, and it compares itself too.
+    /// Exits with 1 if the members differ or cannot all be compared. A follower that is not a
+    /// member is included only if --endpoint points to it.
     Verify {
-        /// Have each node read all its records too, which finds what its disk has changed.
+        /// Also reread every record on each node to detect disk corruption.
         #[arg(long)]
         count: bool,
-        /// With several groups: only this one instead of each.
+        /// Verify only this replication group. Default: all groups.
         #[arg(long, value_name = "GROUP")]
         group: Option<String>,
     },
-    /// Which group has which hash slots, and what is on its way to another.
+    /// Show the hash slots of each replication group and the running migrations.
     Slots {
-        /// Tell the slot of this key and who has it instead.
+        /// Show only the slot and group of this key.
         #[arg(long)]
         key: Option<String>,
     },
-    /// Move hash slots to another group while their keys are used.
+    /// Migrate hash slots to another replication group while they stay available.
     Move {
-        /// Which, such as 0-99,512.
+        /// Slots to migrate, as numbers and ranges, such as 0-99,512.
         #[arg(required_unless_present_any = ["cancel", "adopt"])]
         slots: Option<String>,
-        /// The group that is to have them.
+        /// Destination group.
         #[arg(long, value_name = "GROUP", required_unless_present_any = ["cancel", "adopt"])]
         to: Option<String>,
-        /// Leave where they are all slots that are on their way.
+        /// Cancel all migrations. Slots that have already moved stay with their new group.
         #[arg(long, conflicts_with_all = ["slots", "to"])]
         cancel: bool,
-        /// A group has lost its data for good: the first begins anew with slots that nobody has.
+        /// Assign all ownerless slots, without keys, to the first group. Use it after a group has
+        /// permanently lost its data.
         #[arg(long, conflicts_with_all = ["slots", "to", "cancel"])]
         adopt: bool,
     },
-    /// Give every group its share of the hash slots.
+    /// Distribute the hash slots evenly over all replication groups.
     Rebalance,
 }
 
@@ -133,7 +141,7 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
             let groups = several(session, group).await?;
             if 1 < groups.len() {
                 bail!(
-                    "the keys are spread over the groups {}: save each with --group",
+                    "the store is sharded over the groups {}; save each one with --group",
                     groups.join(", ")
                 );
             }
@@ -154,13 +162,13 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
         ReplicaCommand::Move { cancel: true, .. } => {
             let request = MoveSlots { cancel: true, ..MoveSlots::default() };
             let request = Request::post(url(MOVE_SLOTS)).json(&request);
-            session.tell(request, "slots that were on their way stay where they are").await
+            session.tell(request, "cancelled all slot migrations").await
         }
         ReplicaCommand::Move { adopt: true, .. } => {
             let request = MoveSlots { adopt: true, ..MoveSlots::default() };
             let request = Request::post(url(MOVE_SLOTS)).json(&request);
             let Some(begun) = session.ask::<MovingSlots>(request).await? else { return Ok(()) };
-            say!("begun anew with: {}", or_dash(Some(begun.adopted).filter(|it| !it.is_empty())));
+            say!("adopted slots: {}", or_dash(Some(begun.adopted).filter(|it| !it.is_empty())));
             Ok(())
         }
         ReplicaCommand::Move { slots, to, .. } => {
@@ -221,7 +229,7 @@ async fn verify_one(session: &Session, count: bool, group: Option<&str>) -> anyh
         Output::Table => print(&found),
     }
     if !found.equal {
-        bail!("not all nodes are known to be equal at {}", found.at);
+        bail!("verification failed at {}: a node differs or could not be checked", found.at);
     }
     Ok(())
 }
@@ -239,7 +247,7 @@ struct OfGroup<'a> {
 async fn changes(session: &Session, url: &str, max: u64) -> anyhow::Result<()> {
     let mut events = session.http.events(url).await?;
     for _ in 0..max {
-        let event = events.next().await.context("the changes cannot be followed any more")?;
+        let event = events.next().await.context("the change feed failed")?;
         if session.output == Output::Json {
             say!("{}", event.data);
             continue;
@@ -257,8 +265,8 @@ fn print(found: &Verification) {
     for node in &found.nodes {
         let records = match (&node.problem, node.adds_up) {
             (Some(problem), _) => problem.clone(),
-            (None, Some(true)) => "add up".to_owned(),
-            (None, Some(false)) => "are not what was written".to_owned(),
+            (None, Some(true)) => "intact".to_owned(),
+            (None, Some(false)) => "corrupt".to_owned(),
             (None, None) => "-".to_owned(),
         };
         let (digest, history) = (node.digest.as_ref(), node.history.as_ref());
@@ -266,7 +274,7 @@ fn print(found: &Verification) {
     }
     table.print();
     if found.equal {
-        say!("equal at {}", found.at);
+        say!("all nodes are equal at {}", found.at);
     }
 }
 
@@ -291,7 +299,7 @@ async fn slots(session: &Session, key: Option<String>) -> anyhow::Result<()> {
     let url = session.url(Service::Replica, SLOTS) + &query(&[("key", key)]);
     let Some(found) = session.ask::<SlotTable>(Request::get(url)).await? else { return Ok(()) };
     if asks_key {
-        say!("slot {} of {}", or_dash(found.slot), or_dash(found.group));
+        say!("slot {} in group {}", or_dash(found.slot), or_dash(found.group));
         return Ok(());
     }
     let mut groups = Table::new(["GROUP", "SLOTS", "PRIMARY", "PROBLEM"]);
@@ -316,7 +324,7 @@ async fn moving(session: &Session, request: &MoveSlots) -> anyhow::Result<()> {
     let request = Request::post(session.url(Service::Replica, MOVE_SLOTS)).json(request);
     let Some(begun) = session.ask::<MovingSlots>(request).await? else { return Ok(()) };
     match begun.moves.is_empty() {
-        true => say!("nothing is to move"),
+        true => say!("no slots need to move"),
         false => moves(begun.moves),
     }
     Ok(())

@@ -1,29 +1,32 @@
-//! How failed messages wait, as flags.
+//! Flags for the redelivery backoff of queues and subscriptions.
 
-use api::broker::Retry;
+use super::settings::Patch;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RetryArgs {
-    /// How long a failed message waits; twice as long after each failure.
+    /// Delay before a failed message is redelivered, in milliseconds. It doubles with each failure.
     #[arg(long, value_name = "MS")]
     retry_initial_ms: Option<u64>,
-    /// But never longer than this.
+    /// Upper limit of the doubling delay, in milliseconds.
     #[arg(long, value_name = "MS")]
     retry_max_ms: Option<u64>,
-    /// Instead: how long after the first, the second, … failure.
-    #[arg(long, value_name = "MS,…", value_delimiter = ',',
+    /// Explicit delays after the first, second and later failures, in milliseconds
+    /// (comma-separated). Replaces the doubling delay.
+    #[arg(long, value_name = "MS", value_delimiter = ',',
         conflicts_with_all = ["retry_initial_ms", "retry_max_ms"])]
-    retry_delays_ms: Vec<u64>,
+    retry_delays_ms: Option<Vec<u64>>,
 }
 
 impl RetryArgs {
-    /// None, if nothing was said.
-    pub(crate) fn retry(&self) -> Option<Retry> {
-        let retry = Retry {
-            initial_ms: self.retry_initial_ms.unwrap_or(0),
-            max_ms: self.retry_max_ms.unwrap_or(0),
-            delays_ms: self.retry_delays_ms.clone(),
-        };
-        (retry != Retry::default()).then_some(retry)
+    /// The two kinds of backoff are mutually exclusive, so setting one clears the other.
+    pub(super) fn add_to(&self, patch: &mut Patch) {
+        if self.retry_delays_ms.is_some() {
+            patch.clear(&["/retry/initial_ms", "/retry/max_ms"]);
+        } else if self.retry_initial_ms.is_some() || self.retry_max_ms.is_some() {
+            patch.clear(&["/retry/delays_ms"]);
+        }
+        patch.set("retry-initial-ms", self.retry_initial_ms);
+        patch.set("retry-max-ms", self.retry_max_ms);
+        patch.set("retry-delays-ms", self.retry_delays_ms.as_ref());
     }
 }

@@ -7,15 +7,15 @@ use serde_json::{Value, json};
 use super::{Session, json_argument};
 use crate::args::RpcArgs;
 use crate::cluster::Service;
-use crate::http::{Request, encode};
+use crate::http::Request;
 use crate::output::{Output, say};
 
 pub(crate) async fn run(session: &Session, args: RpcArgs) -> anyhow::Result<()> {
     if let Some(id) = args.result {
-        let url = session.url(Service::Gateway, &format!("/v1/rpc/{}", encode(&id)));
+        let url = session.url(Service::Gateway, &format!("/v1/rpc/{}", id.encoded()));
         let answer = session.http.send(Request::get(url)).await?;
         if answer.parse::<RpcPending>().is_ok_and(|call| call.status == "pending") {
-            bail!("call {id} is not answered yet");
+            bail!("call {id} is still pending; retry later");
         }
         return show(session, answer.parse()?);
     }

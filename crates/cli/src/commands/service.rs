@@ -1,64 +1,141 @@
 //! `quartet service`: what is registered in the coordinator.
 
 use anyhow::Context as _;
-use api::coordinator::{Check, Instance, RegisterRequest, ServiceInstances, ServiceList};
+use api::coordinator::{Instance, ServiceInstances, ServiceList};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
+use super::settings::{Flags, Patch, Resource, only};
 use super::{Session, or_dash, pair};
 use crate::cluster::Service;
-use crate::http::{Request, encode, query};
+use crate::http::Request;
 use crate::output::{Output, Table, say};
+use crate::url::{Segment, query};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
-    /// List services.
+    /// List the registered services.
     Ls,
-    /// The instances of one service.
+    /// List the instances of a service.
     Show {
-        service: String,
-        /// Only those that are well.
+        /// Service name.
+        service: Segment,
+        /// Show only healthy instances.
         #[arg(long)]
         healthy: bool,
     },
-    /// Register an instance, or change it.
+    /// Register an instance or change its registration.
+    ///
+    /// Only the settings that you pass are changed; all others keep their values.
     Register(RegisterArgs),
-    /// Say that an instance is well, before its time is over.
-    Heartbeat { service: String, instance: String },
-    /// The instances of a service, and every change of them, until Ctrl-C.
-    Watch { service: String },
-    /// Remove an instance.
-    Rm { service: String, instance: String },
+    /// Send a heartbeat for an instance that has a TTL check.
+    Heartbeat {
+        /// Service name.
+        service: Segment,
+        /// Instance name.
+        #[arg(value_parser = instance)]
+        instance: Segment,
+    },
+    /// Print the instances of a service, then stream their changes until Ctrl-C.
+    Watch {
+        /// Service name.
+        service: Segment,
+    },
+    /// Deregister an instance.
+    Rm {
+        /// Service name.
+        service: Segment,
+        /// Instance name.
+        #[arg(value_parser = instance)]
+        instance: Segment,
+    },
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RegisterArgs {
-    service: String,
-    instance: String,
-    /// Where it is reached: a host name or an IP address.
-    address: String,
-    port: u16,
-    /// May be given several times.
+    /// Service name.
+    service: Segment,
+    /// Instance name.
+    #[arg(value_parser = instance)]
+    instance: Segment,
+    /// Host name or IP address. Required for a new instance.
+    address: Option<String>,
+    /// Port. Required for a new instance.
+    port: Option<u16>,
+    /// Tag (repeatable). The given tags replace the current ones.
     #[arg(long = "tag", value_name = "TAG")]
-    tags: Vec<String>,
-    /// What else there is to know; may be given several times.
+    tags: Option<Vec<String>>,
+    /// Metadata entry (repeatable). Other entries are kept.
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     meta: Vec<(String, String)>,
-    /// It goes when no heartbeat came for so long: see `quartet service heartbeat`.
-    #[arg(long, value_name = "SECONDS", conflicts_with = "http")]
+    /// Use a TTL check: deregister the instance after this many seconds without a
+    /// `quartet service heartbeat`.
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["http", "interval_seconds"])]
     ttl_seconds: Option<u64>,
-    /// The coordinator asks there whether it is well: /health, or a URL.
+    /// Use an HTTP check: a path on the instance, such as /health, or a URL that the coordinator
+    /// polls.
     #[arg(long, value_name = "PATH")]
     http: Option<String>,
-    /// How often it asks: every 10 seconds if absent.
-    #[arg(long, value_name = "SECONDS", requires = "http")]
+    /// Seconds between HTTP checks. Default for a new check: 10.
+    #[arg(long, value_name = "SECONDS")]
     interval_seconds: Option<u64>,
+    /// Reset settings to their defaults, by flag name (comma-separated), as in --unset tag.
+    /// Remove the health check with --unset check, and one metadata entry with --unset meta.NAME.
+    #[arg(long, value_name = "SETTING", value_delimiter = ',')]
+    unset: Vec<String>,
+}
+
+const FLAGS: Flags = &[
+    ("address", "/address"),
+    ("port", "/port"),
+    ("tag", "/tags"),
+    ("meta", "/meta"),
+    ("check", "/check"),
+    ("ttl-seconds", "/check/ttl_seconds"),
+    ("http", "/check/http"),
+    ("interval-seconds", "/check/interval_seconds"),
+];
+
+/// `/v1/services/{service}/watch` is the watch stream, not an instance.
+fn instance(text: &str) -> Result<Segment, &'static str> {
+    if text == "watch" {
+        return Err("the instance name `watch` is reserved");
+    }
+    text.parse()
+}
+
+async fn register(session: &Session, url: String, args: RegisterArgs) -> anyhow::Result<()> {
+    let mut patch = Patch::new(FLAGS);
+    if args.ttl_seconds.is_some() || args.http.is_some() {
+        // An instance has at most one kind of check.
+        patch.clear(&["/check/ttl_seconds", "/check/http"]);
+    }
+    if args.ttl_seconds.is_some() {
+        patch.clear(&["/check/interval_seconds"]);
+    }
+    patch.set("address", args.address);
+    patch.set("port", args.port);
+    patch.set("tag", args.tags);
+    patch.insert("meta", args.meta);
+    patch.set("ttl-seconds", args.ttl_seconds);
+    patch.set("http", args.http);
+    patch.set("interval-seconds", args.interval_seconds);
+    patch.unset(&args.unset)?;
+    let resource = Resource {
+        url,
+        label: format!("instance {} of service {}", args.instance, args.service),
+        settings: |view| only(view, &["address", "port", "tags", "meta", "check"]),
+        required: &[(&["/port"], "an address and a port")],
+    };
+    let response = resource.apply(session, &patch, None).await?;
+    session.confirm(&response, &format!("registered {}", resource.label))
 }
 
 pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::Result<()> {
     let url = |path: &str| session.url(Service::Coordinator, &format!("/v1/services{path}"));
-    let one =
-        |service: &str, instance: &str| url(&format!("/{}/{}", encode(service), encode(instance)));
+    let one = |service: &Segment, instance: &Segment| {
+        url(&format!("/{}/{}", service.encoded(), instance.encoded()))
+    };
     match command {
         ServiceCommand::Ls => {
             let list = session.ask::<ServiceList>(Request::get(url(""))).await?;
@@ -71,7 +148,7 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
         }
         ServiceCommand::Show { service, healthy } => {
             let query = query(&[("healthy", healthy.then(|| "true".to_owned()))]);
-            let path = format!("/{}", encode(&service));
+            let path = format!("/{}", service.encoded());
             let found = session.ask::<ServiceInstances>(Request::get(url(&path) + &query)).await?;
             let Some(found) = found else { return Ok(()) };
             let mut table = Table::new(["INSTANCE", "ADDRESS", "STATUS", "LEASE", "TAGS"]);
@@ -87,29 +164,17 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
             table.print();
         }
         ServiceCommand::Register(args) => {
-            let RegisterArgs { service, instance, address, port, tags, meta, .. } = args;
-            let RegisterArgs { ttl_seconds, http, interval_seconds, .. } = args;
-            let is_checked = ttl_seconds.is_some() || http.is_some();
-            let check = is_checked.then_some(Check { ttl_seconds, http, interval_seconds });
-            let meta = meta.into_iter().collect();
-            let request = Request::put(one(&service, &instance)).json(&RegisterRequest {
-                address,
-                port,
-                tags,
-                meta,
-                check,
-            });
-            session.tell(request, &format!("{instance} of {service} is registered")).await?;
+            register(session, one(&args.service, &args.instance), args).await?;
         }
         ServiceCommand::Heartbeat { service, instance } => {
-            let done = format!("{instance} of {service} is well");
+            let done = format!("sent a heartbeat for instance {instance} of service {service}");
             session.tell(Request::put(one(&service, &instance) + "/heartbeat"), &done).await?;
         }
         ServiceCommand::Watch { service } => {
-            watch(session, &url(&format!("/{}/watch", encode(&service)))).await?;
+            watch(session, &url(&format!("/{}/watch", service.encoded()))).await?;
         }
         ServiceCommand::Rm { service, instance } => {
-            let done = format!("{instance} of {service} is removed");
+            let done = format!("deregistered instance {instance} of service {service}");
             session.tell(Request::delete(one(&service, &instance)), &done).await?;
         }
     }
@@ -119,7 +184,7 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
 async fn watch(session: &Session, url: &str) -> anyhow::Result<()> {
     let mut events = session.http.events(url).await?;
     loop {
-        let event = events.next().await.context("the service cannot be followed any more")?;
+        let event = events.next().await.context("the watch failed")?;
         let data: Value = serde_json::from_str(&event.data)?;
         match &*event.event {
             name if session.output == Output::Json => {
@@ -130,7 +195,7 @@ async fn watch(session: &Session, url: &str) -> anyhow::Result<()> {
                     serde_json::from_value(data)?;
                 say!("{instance}  {address}:{port}  {}", format!("{status:?}").to_lowercase());
             }
-            "delete" => say!("{}  gone", data["instance"].as_str().unwrap_or_default()),
+            "delete" => say!("{}  deregistered", data["instance"].as_str().unwrap_or_default()),
             _ => {}
         }
     }

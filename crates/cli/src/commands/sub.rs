@@ -1,146 +1,137 @@
 //! `quartet sub`: subscriptions of a topic.
 
-use std::path::PathBuf;
+mod create;
 
 use api::broker::{
-    Condition, PushFailing, PushPaused, PushSpec, PushTested, RotateSecretRequest, RotatedSecret,
-    SeekRequest, Sought, SubscriptionList, SubscriptionSpec, SubscriptionView,
+    PushFailing, PushPaused, PushTested, RotateSecretRequest, RotatedSecret, SeekRequest, Sought,
+    SubscriptionList, SubscriptionView,
 };
 use clap::Subcommand;
 
+use self::create::CreateArgs;
 use super::deliveries::{self, ExtendArgs, NackArgs, TakeArgs};
-use super::retry::RetryArgs;
-use super::{Session, or_dash, pair};
+use super::input::seconds;
+use super::{Session, or_dash};
 use crate::cluster::Service;
-use crate::http::{Request, encode};
+use crate::http::{Request, Response};
 use crate::output::{Table, say};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SubCommand {
     /// List the subscriptions of a topic.
-    Ls { topic: String },
-    /// Create a subscription, or change it.
-    Create(CreateArgs),
-    /// Push again after the endpoint was gone.
-    Resume { topic: String, name: String },
-    /// Call the webhook once, with a made-up message.
-    Test { topic: String, name: String },
-    /// Sign calls with a new secret, and for a while with the former one too. Prints the new one, once.
+    Ls {
+        /// Topic name.
+        topic: Segment,
+    },
+    /// Create a subscription or change its settings.
+    ///
+    /// Only the settings that you pass are changed, unless --spec replaces all of them.
+    Create(Box<CreateArgs>),
+    /// Resume a paused webhook.
+    Resume {
+        /// Topic name.
+        topic: Segment,
+        /// Subscription name.
+        name: Segment,
+    },
+    /// Send a test message to the webhook.
+    Test {
+        /// Topic name.
+        topic: Segment,
+        /// Subscription name.
+        name: Segment,
+    },
+    /// Replace the webhook signing secret and print the new one.
+    ///
+    /// During a grace period, requests are signed with both the old and the new secret.
     RotateSecret(RotateArgs),
-    /// How far a subscription is.
-    Show { topic: String, name: String },
-    /// Take messages.
+    /// Show a subscription's lag and counters; with --output json, also its settings.
+    Show {
+        /// Topic name.
+        topic: Segment,
+        /// Subscription name.
+        name: Segment,
+    },
+    /// Pull messages. They are redelivered unless they are acknowledged in time.
     Pull {
-        topic: String,
-        name: String,
+        /// Topic name.
+        topic: Segment,
+        /// Subscription name.
+        name: Segment,
         #[command(flatten)]
         take: TakeArgs,
     },
     /// Acknowledge messages.
     Ack {
-        topic: String,
-        name: String,
+        /// Topic name.
+        topic: Segment,
+        /// Subscription name.
+        name: Segment,
+        /// Ack IDs of the deliveries.
         #[arg(required = true)]
         ack_ids: Vec<String>,
     },
-    /// Give messages back.
+    /// Release messages for redelivery.
     Nack {
-        topic: String,
-        name: String,
+        /// Topic name.
+        topic: Segment,
+        /// Subscription name.
+        name: Segment,
         #[command(flatten)]
         nack: NackArgs,
     },
-    /// Hold messages for longer.
+    /// Extend the ack deadline of in-flight messages.
     Extend {
-        topic: String,
-        name: String,
+        /// Topic name.
+        topic: Segment,
+        /// Subscription name.
+        name: Segment,
         #[command(flatten)]
         extend: ExtendArgs,
     },
-    /// Move to another position: earliest, latest, an offset, or a time.
-    Seek { topic: String, name: String, to: String },
+    /// Move a subscription to another position, to replay or skip messages.
+    Seek {
+        /// Topic name.
+        topic: Segment,
+        /// Subscription name.
+        name: Segment,
+        /// New position: earliest, latest, an offset or an RFC 3339 time.
+        to: String,
+    },
     /// Delete a subscription.
-    Rm { topic: String, name: String },
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct CreateArgs {
-    topic: String,
-    name: String,
-    /// earliest, latest, or a time.
-    #[arg(long)]
-    start: Option<String>,
-    /// How long a message may be held before it is delivered again.
-    #[arg(long, value_name = "SECONDS")]
-    ack_deadline_seconds: Option<f64>,
-    /// Afterwards it goes to the dead-letter queue.
-    #[arg(long, value_name = "N")]
-    max_deliveries: Option<u32>,
-    /// queue/NAME
-    #[arg(long, value_name = "QUEUE")]
-    dead_letter: Option<String>,
-    #[command(flatten)]
-    retry: RetryArgs,
-    /// Only messages with this attribute, name=value; may be given several times.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
-    filter: Vec<(String, String)>,
-    /// Messages of one key in order, to one consumer at a time.
-    #[arg(long)]
-    ordered_by_key: bool,
-    /// Send the messages to this webhook: https://host[:port]/path.
-    #[arg(long, value_name = "URL")]
-    push_url: Option<String>,
-    /// What calls are signed with: whsec_ and base64. Drawn and shown, once, if absent.
-    #[arg(long, value_name = "SECRET", requires = "push_url")]
-    push_secret: Option<String>,
-    /// All of it in place of the others, in JSON as PUT /v1/topics/{topic}/subscriptions/{name} takes it:
-    /// filters by prefix, limits of a webhook and more.
-    #[arg(long, value_name = "FILE")]
-    spec: Option<PathBuf>,
-}
-
-impl CreateArgs {
-    fn spec(self) -> anyhow::Result<SubscriptionSpec> {
-        if self.spec.is_some() {
-            return super::spec(self.spec);
-        }
-        let secret = self.push_secret;
-        let push = self.push_url.map(|url| PushSpec { url, secret, ..PushSpec::default() });
-        Ok(SubscriptionSpec {
-            start: self.start,
-            ack_deadline_seconds: self.ack_deadline_seconds,
-            max_deliveries: self.max_deliveries,
-            dead_letter: self.dead_letter,
-            retry: self.retry.retry(),
-            filter: self.filter.into_iter().map(|(k, v)| (k, Condition::Equals(v))).collect(),
-            ordered_by_key: self.ordered_by_key,
-            push,
-        })
-    }
+    Rm {
+        /// Topic name.
+        topic: Segment,
+        /// Subscription name.
+        name: Segment,
+    },
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RotateArgs {
-    topic: String,
-    name: String,
-    /// whsec_ and base64; drawn if absent.
+    /// Topic name.
+    topic: Segment,
+    /// Subscription name.
+    name: Segment,
+    /// New secret: whsec_ followed by base64. Default: a random one.
     #[arg(long)]
     secret: Option<String>,
-    /// How long the former one goes on: a day if absent.
-    #[arg(long, value_name = "SECONDS")]
+    /// Grace period of the old secret, in seconds. Default: 1 day.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     keep_seconds: Option<f64>,
 }
 
 pub(crate) async fn run(session: &Session, command: SubCommand) -> anyhow::Result<()> {
-    let all = |topic: &str| {
-        session.url(Service::Broker, &format!("/v1/topics/{}/subscriptions", encode(topic)))
+    let all = |topic: &Segment| {
+        session.url(Service::Broker, &format!("/v1/topics/{}/subscriptions", topic.encoded()))
     };
-    let of = |topic: &str, name: &str| format!("{}/{}", all(topic), encode(name));
+    let of = |topic: &Segment, name: &Segment| format!("{}/{}", all(topic), name.encoded());
     match command {
         SubCommand::Ls { topic } => list(session, Request::get(all(&topic))).await,
         SubCommand::Create(args) => {
-            let request = Request::put(of(&args.topic, &args.name));
-            show(session, request.json(&args.spec()?)).await
+            let url = of(&args.topic, &args.name);
+            print(session, &args.apply(session, url).await?)
         }
         SubCommand::Resume { topic, name } => {
             show(session, Request::post(of(&topic, &name) + "/resume")).await
@@ -173,7 +164,7 @@ pub(crate) async fn run(session: &Session, command: SubCommand) -> anyhow::Resul
             Ok(())
         }
         SubCommand::Rm { topic, name } => {
-            let done = format!("subscription {name} of {topic} is deleted");
+            let done = format!("deleted subscription {name} of topic {topic}");
             session.tell(Request::delete(of(&topic, &name)), &done).await
         }
     }
@@ -190,7 +181,7 @@ async fn rotate(session: &Session, url: &str, args: RotateArgs) -> anyhow::Resul
 async fn test(session: &Session, request: Request) -> anyhow::Result<()> {
     let Some(tested) = session.ask::<PushTested>(request).await? else { return Ok(()) };
     let PushTested { delivered, status, detail } = tested;
-    let status = status.map_or_else(|| "no answer".to_owned(), |status| status.to_string());
+    let status = status.map_or_else(|| "no response".to_owned(), |status| status.to_string());
     say!("delivered: {delivered} ({status}) {detail}");
     Ok(())
 }
@@ -202,26 +193,38 @@ async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
 }
 
 async fn show(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(mut view) = session.ask::<SubscriptionView>(request).await? else { return Ok(()) };
+    print(session, &session.http.send(request).await?)
+}
+
+fn print(session: &Session, response: &Response) -> anyhow::Result<()> {
+    let Some(mut view) = session.render::<SubscriptionView>(response)? else { return Ok(()) };
     let (paused, failing) = (view.push_paused.take(), view.push_failing.take());
     let drawn = view.config.push.as_mut().and_then(|push| push.secret.take());
     table(vec![view]);
     if let Some(secret) = drawn {
-        say!("calls are signed with {secret}, which is shown only now");
+        say!("webhook signing secret (shown only once): {secret}");
     }
     if let Some(PushPaused { reason, since }) = paused {
-        say!("push is paused since {since}: {reason}");
+        say!("the webhook has been paused since {since}: {reason}");
     }
     if let Some(PushFailing { reason, since, next_try }) = failing {
-        let next_try = next_try.map_or_else(String::new, |next| format!("; next try {next}"));
-        say!("push fails since {since}: {reason}{next_try}");
+        let next_try =
+            next_try.map_or_else(String::new, |next| format!("; next attempt at {next}"));
+        say!("the webhook has been failing since {since}: {reason}{next_try}");
     }
     Ok(())
 }
 
 fn table(views: Vec<SubscriptionView>) {
-    let mut table =
-        Table::new(["TOPIC", "NAME", "LAG", "IN FLIGHT", "OLDEST UNACKED", "REDELIVERED", "ACKED"]);
+    let mut table = Table::new([
+        "TOPIC",
+        "SUBSCRIPTION",
+        "LAG",
+        "IN FLIGHT",
+        "OLDEST UNACKED",
+        "REDELIVERED",
+        "ACKED",
+    ]);
     for view in views {
         table.row([
             view.topic,

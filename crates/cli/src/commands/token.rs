@@ -20,26 +20,29 @@ const SECRET_LENGTH: usize = 43;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token and print it, once. The file gets its hash. To replace a token make another of the same
-    /// name, hand it out, and delete the old entry.
+    /// Create a token, print it once and append its hash to the token file.
+    ///
+    /// Existing entries are not changed. To rotate a token, create another one with the same name,
+    /// distribute it, then delete the old entry from the file.
     New {
-        /// Whose it is; it stands in logs.
+        /// Name of the token's holder, shown in logs.
         name: String,
-        /// read, write, consume (take messages and settle them) or admin (all of it, and what defines topics,
-        /// queues and routes).
+        /// Roles to grant (comma-separated): read, write, consume (receive and settle messages) or
+        /// admin (everything, including managing topics, queues and routes).
         #[arg(long = "role", required = true, value_delimiter = ',', value_name = "ROLE",
               value_parser = role)]
         roles: Vec<Role>,
-        /// Only for topics, queues, keys and routes whose names begin so.
+        /// Restrict the token to topics, queues, keys and routes whose names start with one of
+        /// these prefixes (comma-separated).
         #[arg(long = "prefix", value_delimiter = ',', value_name = "PREFIX")]
         prefixes: Vec<String>,
-        /// Worth nothing after so many days.
+        /// Days until the token expires. Default: never.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
         days: Option<u16>,
         #[command(flatten)]
         file: File,
     },
-    /// The tokens of a file, by name: what each is good for.
+    /// List the tokens in a token file with their roles, prefixes and expiry.
     List {
         #[command(flatten)]
         file: File,
@@ -48,20 +51,20 @@ pub(crate) enum TokenCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct File {
-    /// What `auth.tokens_file` of the services names.
+    /// Token file, which the services read through the setting `auth.tokens_file`.
     #[arg(long = "file", default_value = "tokens.toml", value_name = "FILE")]
     path: PathBuf,
 }
 
 fn role(text: &str) -> Result<Role, String> {
     let known = Role::ALL.into_iter().find(|role| role.as_str() == text);
-    known.ok_or_else(|| "use read, write, consume or admin".to_owned())
+    known.ok_or_else(|| "expected read, write, consume or admin".to_owned())
 }
 
 pub(crate) fn run(command: TokenCommand, output: Output) -> anyhow::Result<()> {
     match command {
         TokenCommand::New { name, roles, prefixes, days, file } => {
-            ensure!(prefixes.iter().all(|prefix| !prefix.is_empty()), "a prefix is empty");
+            ensure!(prefixes.iter().all(|prefix| !prefix.is_empty()), "--prefix must not be empty");
             let end = days.map(|days| OffsetDateTime::now_utc() + Duration::days(days.into()));
             let expires = end.and_then(|end| end.replace_nanosecond(0).ok()?.format(&Rfc3339).ok());
             let secret = Alphanumeric.sample_string(&mut rand::rng(), SECRET_LENGTH);
@@ -71,7 +74,9 @@ pub(crate) fn run(command: TokenCommand, output: Output) -> anyhow::Result<()> {
             add(&file.path, entry)?;
             say!("{token}");
             let path = file.path.display();
-            note!("only its hash is in {path}; services that read that take it within seconds");
+            note!(
+                "added its hash to {path}; store the token now, because it cannot be shown again"
+            );
         }
         TokenCommand::List { file } => list(&read(&file.path)?, output)?,
     }
@@ -87,7 +92,7 @@ fn add(path: &Path, entry: TokenEntry) -> anyhow::Result<()> {
     let text = toml::to_string(&TokenFile { tokens: vec![entry] })?;
     let mut open = OpenOptions::new();
     let file = open.create(true).append(true).mode(0o600).open(path);
-    let mut file = file.with_context(|| format!("{} cannot be written", path.display()))?;
+    let mut file = file.with_context(|| format!("cannot write {}", path.display()))?;
     let gap = if file.metadata()?.len() == 0 { "" } else { "\n" };
     // One write: a service that reads meanwhile sees all of it or nothing.
     file.write_all(format!("{gap}{text}").as_bytes())?;
@@ -97,8 +102,8 @@ fn add(path: &Path, entry: TokenEntry) -> anyhow::Result<()> {
 
 fn read(path: &Path) -> anyhow::Result<TokenFile> {
     let text = std::fs::read_to_string(path);
-    let text = text.with_context(|| format!("{} cannot be read", path.display()))?;
-    toml::from_str(&text).with_context(|| format!("{} is no file of tokens", path.display()))
+    let text = text.with_context(|| format!("cannot read {}", path.display()))?;
+    toml::from_str(&text).with_context(|| format!("{} is not a valid token file", path.display()))
 }
 
 fn list(file: &TokenFile, output: Output) -> anyhow::Result<()> {
@@ -109,7 +114,7 @@ fn list(file: &TokenFile, output: Output) -> anyhow::Result<()> {
     for token in &file.tokens {
         let roles: Vec<_> = token.roles.iter().map(|role| role.as_str()).collect();
         let prefixes = match token.prefixes.is_empty() {
-            true => "everything".to_owned(),
+            true => "(all)".to_owned(),
             false => token.prefixes.join(" "),
         };
         let expires = token.expires.clone().unwrap_or_else(|| "never".to_owned());
@@ -143,6 +148,6 @@ mod tests {
         assert_eq!(names.collect::<Vec<_>>(), ["first", "second"]);
         std::fs::write(&path, "token = 1").unwrap();
         let error = add(&path, entry("third", None)).unwrap_err();
-        assert!(error.to_string().contains("no file of tokens"), "{error}");
+        assert!(error.to_string().contains("not a valid token file"), "{error}");
     }
 }

@@ -20,10 +20,10 @@ const ROWS: usize = 12;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct TopArgs {
-    /// Seconds between two looks.
+    /// Refresh interval in seconds, 1 to 3600.
     #[arg(long, default_value = "2", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     every: u64,
-    /// Look twice and end, as when nobody sits at a terminal.
+    /// Print the rates over one interval and exit. This is the default if stdout is not a terminal.
     #[arg(long)]
     once: bool,
 }
@@ -106,7 +106,7 @@ impl Look {
                 table.row([
                     upstream.service.clone(),
                     endpoint.endpoint.clone(),
-                    if endpoint.health == EndpointHealth::Healthy { "well" } else { "avoided" }
+                    if endpoint.health == EndpointHealth::Healthy { "healthy" } else { "ejected" }
                         .to_owned(),
                     rate(format!("endpoint/{}", endpoint.endpoint)),
                     super::or_dash(endpoint.latency_ewma_ms.map(|ms| format!("{ms:.1} ms"))),
@@ -117,7 +117,7 @@ impl Look {
         table.print();
         let mut queues: Vec<_> = self.queues.iter().flat_map(|list| &list.queues).collect();
         queues.sort_by_key(|queue| std::cmp::Reverse(queue.stats.messages));
-        let mut table = Table::new(["QUEUE", "MESSAGES", "IN FLIGHT", "IN", "OUT", "OLDEST"]);
+        let mut table = Table::new(["QUEUE", "MESSAGES", "IN FLIGHT", "SENT", "ACKED", "OLDEST"]);
         for queue in queues.iter().take(ROWS) {
             table.row([
                 queue.name.clone(),
@@ -136,7 +136,7 @@ impl Look {
         let published =
             |name: &str| rates.get(&format!("topic/{name}")).copied().unwrap_or_default();
         topics.sort_by(|one, other| published(&other.name).total_cmp(&published(&one.name)));
-        let mut table = Table::new(["TOPIC", "MESSAGES", "IN"]);
+        let mut table = Table::new(["TOPIC", "MESSAGES", "PUBLISHED"]);
         for topic in topics.iter().take(ROWS) {
             table.row([
                 topic.name.clone(),

@@ -1,109 +1,147 @@
 //! `quartet topic`: publish, read and follow.
 
 use anyhow::Context;
-use api::broker::{
-    Appended, Message, Messages, Retention, SUBJECTS, TopicList, TopicSpec, TopicView,
-};
+use api::broker::{Appended, Message, Messages, SUBJECTS, TopicList, TopicView};
 use clap::Subcommand;
 
 use super::broker::places;
-use super::{Session, content_type, deliveries, pair, payload};
+use super::settings::{Flags, Patch, Resource, only};
+use super::{Session, deliveries, input, pair};
 use crate::cluster::Service;
-use crate::http::{Request, encode, query};
-use crate::output::{Output, Table, say};
+use crate::http::{Request, Response};
+use crate::output::{Output, Table, count, say};
+use crate::url::{Segment, query};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopicCommand {
     /// List topics.
     Ls,
-    /// Create a topic, or change it.
-    Create {
-        topic: String,
-        #[arg(long)]
-        partitions: Option<u32>,
-        /// Copies of every message.
-        #[arg(long, value_name = "N")]
-        replicas: Option<u32>,
-        /// Messages older than this may go.
-        #[arg(long, value_name = "SECONDS")]
-        retention_seconds: Option<u64>,
-        /// The oldest messages of a partition may go beyond this size.
-        #[arg(long, value_name = "BYTES")]
-        retention_bytes: Option<u64>,
-        /// Keep the newest message of every key for good, and let older ones go. Only for a new one.
-        #[arg(long)]
-        compact_by_key: bool,
+    /// Create a topic or change its settings.
+    ///
+    /// Only the settings that you pass are changed; all others keep their values.
+    Create(CreateArgs),
+    /// Show a topic's partitions and placement; with --output json, also its settings.
+    Show {
+        /// Topic name.
+        topic: Segment,
     },
-    /// One topic and its partitions.
-    Show { topic: String },
-    /// Publish one message; a dash reads it from stdin.
+    /// Publish a message or a batch of messages.
     #[command(visible_alias = "pub")]
     Publish {
-        topic: String,
+        /// Topic name.
+        topic: Segment,
+        /// Message body, or - to read it from stdin.
         data: String,
-        /// Messages with the same key stay in order.
+        /// Message key. Messages with the same key go to the same partition and stay in order.
         #[arg(long)]
         key: Option<String>,
-        /// An attribute, name=value; may be given several times.
+        /// Message attribute (repeatable). The name is stored in lower case.
         #[arg(long = "attr", value_name = "NAME=VALUE", value_parser = pair)]
         attributes: Vec<(String, String)>,
-        /// The input is a batch: one {"data", "key", "attributes"} a line.
+        /// Treat DATA as a batch: one JSON object per line, with the fields data, key and
+        /// attributes.
         #[arg(long)]
         ndjson: bool,
-        /// A repeat with the same key answers with the first result.
+        /// Idempotency key: a retry with the same key returns the first result.
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
     },
-    /// Read messages.
+    /// Read messages from one partition, without a subscription.
     Read {
-        topic: String,
-        #[arg(long, default_value = "0")]
+        /// Topic name.
+        topic: Segment,
+        /// Partition number.
+        #[arg(long, default_value = "0", value_name = "N")]
         partition: u32,
-        /// earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z.
-        #[arg(long, default_value = "earliest")]
+        /// Start position: earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z.
+        #[arg(long, default_value = "earliest", value_name = "POSITION")]
         from: String,
-        #[arg(long, default_value = "100")]
+        /// Maximum number of messages.
+        #[arg(long, default_value = "100", value_name = "N")]
         limit: u32,
-        /// Wait so long for the first message.
+        /// Seconds to wait for the first message.
         #[arg(long, default_value = "0", value_name = "SECONDS")]
         wait: u32,
     },
-    /// Follow all topics that match, also those made later: 'orders.*.created', 'orders.>'.
+    /// Stream messages from all topics that match a pattern, including topics created later.
     Follow {
+        /// Topic name or pattern, such as 'orders.*.created' or 'orders.>'.
         pattern: String,
-        /// earliest, latest, or a time such as 2026-01-31T12:00:00Z.
-        #[arg(long, default_value = "latest")]
+        /// Start position: earliest, latest, or a time such as 2026-01-31T12:00:00Z.
+        #[arg(long, default_value = "latest", value_name = "POSITION")]
         from: String,
-        /// Stop after so many messages.
+        /// Exit after this many messages.
         #[arg(long, value_name = "N")]
         max: Option<u64>,
     },
     /// Delete a topic with its messages and subscriptions.
-    Rm { topic: String },
+    Rm {
+        /// Topic name.
+        topic: Segment,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CreateArgs {
+    /// Topic name.
+    topic: Segment,
+    /// Number of partitions, 1 to 64. It can be increased later, but not decreased.
+    #[arg(long, value_name = "N")]
+    partitions: Option<u32>,
+    /// Number of brokers that store each partition.
+    #[arg(long, value_name = "N")]
+    replicas: Option<u32>,
+    /// Delete messages that are older than this many seconds.
+    #[arg(long, value_name = "SECONDS")]
+    retention_seconds: Option<u64>,
+    /// Delete the oldest messages of a partition when it exceeds this size in bytes.
+    #[arg(long, value_name = "BYTES")]
+    retention_bytes: Option<u64>,
+    /// Keep only the latest message of each key. Cannot be changed after the topic is created.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true")]
+    compact_by_key: Option<bool>,
+    /// Reset settings to their defaults, by flag name (comma-separated), as in --unset retention-bytes.
+    #[arg(long, value_name = "SETTING", value_delimiter = ',')]
+    unset: Vec<String>,
+}
+
+const FLAGS: Flags = &[
+    ("partitions", "/partitions"),
+    ("replicas", "/replicas"),
+    ("retention-seconds", "/retention/seconds"),
+    ("retention-bytes", "/retention/bytes"),
+    ("compact-by-key", "/compact_by_key"),
+];
+
+async fn create(session: &Session, url: String, args: &CreateArgs) -> anyhow::Result<()> {
+    let mut patch = Patch::new(FLAGS);
+    patch.set("partitions", args.partitions);
+    patch.set("replicas", args.replicas);
+    patch.set("retention-seconds", args.retention_seconds);
+    patch.set("retention-bytes", args.retention_bytes);
+    patch.set("compact-by-key", args.compact_by_key);
+    patch.unset(&args.unset)?;
+    let resource = Resource {
+        url,
+        label: format!("topic {}", args.topic),
+        settings: |view| only(view, &["partitions", "replicas", "retention", "compact_by_key"]),
+        required: &[],
+    };
+    show(session, &resource.apply(session, &patch, None).await?)
 }
 
 pub(crate) async fn run(session: &Session, command: TopicCommand) -> anyhow::Result<()> {
     let url = |path: &str| session.url(Service::Broker, &format!("/v1/topics{path}"));
-    let of = |topic: &str| url(&format!("/{}", encode(topic)));
+    let of = |topic: &Segment| url(&format!("/{}", topic.encoded()));
     match command {
         TopicCommand::Ls => list(session, Request::get(url(""))).await,
-        TopicCommand::Create {
-            topic,
-            partitions,
-            replicas,
-            retention_seconds,
-            retention_bytes,
-            compact_by_key,
-        } => {
-            let retention = Retention { seconds: retention_seconds, bytes: retention_bytes };
-            let compact_by_key = compact_by_key.then_some(true);
-            let spec = TopicSpec { partitions, replicas, retention, compact_by_key };
-            show(session, Request::put(of(&topic)).json(&spec)).await
+        TopicCommand::Create(args) => create(session, of(&args.topic), &args).await,
+        TopicCommand::Show { topic } => {
+            show(session, &session.http.send(Request::get(of(&topic))).await?)
         }
-        TopicCommand::Show { topic } => show(session, Request::get(of(&topic))).await,
         TopicCommand::Publish { topic, data, key, attributes, ndjson, idempotency_key } => {
-            let body = payload(&data)?;
-            let kind = if ndjson { api::headers::NDJSON } else { content_type(&body) };
+            let (kind, body) = input::messages(&data, ndjson)?;
             let mut request = Request::post(of(&topic) + "/messages")
                 .header_if("x-key", key)
                 .header_if("idempotency-key", idempotency_key)
@@ -130,7 +168,7 @@ pub(crate) async fn run(session: &Session, command: TopicCommand) -> anyhow::Res
             follow(session, &url, max.unwrap_or(u64::MAX)).await
         }
         TopicCommand::Rm { topic } => {
-            session.tell(Request::delete(of(&topic)), &format!("topic {topic} is deleted")).await
+            session.tell(Request::delete(of(&topic)), &format!("deleted topic {topic}")).await
         }
     }
 }
@@ -151,12 +189,13 @@ async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn show(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(topic) = session.ask::<TopicView>(request).await? else { return Ok(()) };
+fn show(session: &Session, response: &Response) -> anyhow::Result<()> {
+    let Some(topic) = session.render::<TopicView>(response)? else { return Ok(()) };
     let kept = if topic.compact_by_key { ", compacted by key" } else { "" };
-    let oldest = topic.oldest_age_seconds.map(|age| format!(", the oldest {age:.0} s old"));
+    let oldest = topic.oldest_age_seconds.map(|age| format!(", oldest {age:.0} s"));
     let oldest = oldest.unwrap_or_default();
-    say!("topic {}, {} messages, {} bytes{oldest}{kept}", topic.name, topic.messages, topic.bytes);
+    let (messages, bytes) = (count(topic.messages, "message"), count(topic.bytes, "byte"));
+    say!("topic {}: {messages}, {bytes}{oldest}{kept}", topic.name);
     let mut table = Table::new(["PARTITION", "EARLIEST", "NEXT", "MESSAGES", "BYTES"]);
     for of in topic.partition_stats {
         table.row([
@@ -175,7 +214,13 @@ async fn show(session: &Session, request: Request) -> anyhow::Result<()> {
 async fn publish(session: &Session, request: Request) -> anyhow::Result<()> {
     let Some(appended) = session.ask::<Vec<Appended>>(request).await? else { return Ok(()) };
     for of in appended {
-        say!("partition {}: {} at offset {} to {}", of.partition, of.count, of.first, of.last);
+        let Appended { partition, count, first, last, .. } = of;
+        match count {
+            1 => say!("published 1 message to partition {partition} at offset {first}"),
+            _ => say!(
+                "published {count} messages to partition {partition} at offsets {first}-{last}"
+            ),
+        }
     }
     Ok(())
 }
@@ -192,7 +237,7 @@ async fn read(session: &Session, request: Request) -> anyhow::Result<()> {
         ]);
     }
     table.print();
-    crate::output::note!("read on with --from {}", read.next);
+    crate::output::note!("continue with --from {}", read.next);
     Ok(())
 }
 
@@ -204,7 +249,7 @@ async fn follow(session: &Session, url: &str, max: u64) -> anyhow::Result<()> {
     }
     let mut events = session.http.events(url).await?;
     for _ in 0..max {
-        let event = events.next().await.context("the topics cannot be followed any more")?;
+        let event = events.next().await.context("the message stream failed")?;
         if session.output == Output::Json {
             say!("{}", event.data);
             continue;

@@ -14,7 +14,10 @@ use crate::output::{Output, say};
 pub(crate) async fn run(session: &Session, args: &TraceArgs) -> anyhow::Result<()> {
     let id = args.id.to_ascii_lowercase();
     if id.len() != 32 || !id.bytes().all(|c| c.is_ascii_hexdigit()) {
-        bail!("`{}` is no trace id: it has 32 hex digits, as in the header x-trace-id", args.id);
+        bail!(
+            "invalid trace ID `{}`: expected 32 hex digits, as in the x-trace-id header",
+            args.id
+        );
     }
     let jaeger = args.jaeger.trim_end_matches('/');
     let link = format!("{jaeger}/trace/{id}");
@@ -35,11 +38,13 @@ pub(crate) async fn run(session: &Session, args: &TraceArgs) -> anyhow::Result<(
     say!("{link}");
     match answer {
         Err(error) if error.status.is_none() => {
-            crate::output::note!("no Jaeger answers at {jaeger}; start one with scripts/jaeger")
+            crate::output::note!(
+                "cannot reach Jaeger at {jaeger}; start it, or pass its URL with --jaeger"
+            )
         }
         Err(_) => crate::output::note!(
-            "Jaeger at {jaeger} does not know this trace (yet: services export every few seconds; \
-             they need OTEL_EXPORTER_OTLP_ENDPOINT)"
+            "Jaeger at {jaeger} did not return this trace; services export spans every few \
+             seconds, and only if OTEL_EXPORTER_OTLP_ENDPOINT or telemetry.otlp_endpoint is set"
         ),
         Ok(_) => say!("\n{}", tree(&spans)),
     }

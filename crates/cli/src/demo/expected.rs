@@ -1,9 +1,9 @@
-//! The totals, straight from the file: a plain pass over its lines that shares no code with the
-//! parser, the messages or the workers.
+//! The expected totals: one pass over the input rows that shares no code with the messages, the
+//! workers or the services.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, bail};
+use super::csv_input::Row;
 
 /// What is counted per carrier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,49 +16,44 @@ pub(crate) struct Totals {
     pub(crate) late_minutes: i64,
 }
 
-pub(crate) fn totals(text: &str, rows: usize) -> anyhow::Result<BTreeMap<String, Totals>> {
-    if text.contains('"') {
-        bail!("the file has quoted cells, which the check does not understand; remove the quotes");
-    }
-    let mut lines = text.lines();
-    let header: Vec<&str> = lines.next().unwrap_or_default().split(',').collect();
-    let column = |name: &str| {
-        let found = header.iter().position(|column| *column == name);
-        found.with_context(|| format!("the file has no column `{name}`"))
-    };
-    let (carrier, delay) = (column("carrier")?, column("dep_delay")?);
-
+pub(crate) fn totals(rows: &[Row]) -> BTreeMap<String, Totals> {
     let mut totals: BTreeMap<String, Totals> = BTreeMap::new();
-    for line in lines.take(rows) {
-        let cells: Vec<&str> = line.split(',').collect();
-        let of = totals.entry(cells[carrier].to_owned()).or_default();
+    for row in rows {
+        let of = totals.entry(row.carrier.clone()).or_default();
         of.flights += 1;
-        match cells[delay].parse::<i64>() {
-            Err(_) => of.cancelled += 1,
-            Ok(minutes) if minutes > 59 => {
+        match row.dep_delay {
+            None => of.cancelled += 1,
+            Some(minutes) if minutes > 59 => {
                 of.late += 1;
                 of.late_minutes += minutes;
             }
-            Ok(_) => (),
+            Some(_) => (),
         }
     }
-    Ok(totals)
+    totals
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::demo::{csv_input, flights};
 
     #[test]
     fn an_hour_counts_and_a_minute_less_does_not() {
-        let totals = totals("dep_delay,carrier\n60,UA\n59,UA\n,UA\n-3,AA\n", 10).unwrap();
+        let rows = csv_input::parse(b"dep_delay,carrier\n60,UA\n59,UA\n,UA\n-3,AA\n", 10).unwrap();
+        let totals = totals(&rows);
         let united = Totals { flights: 3, cancelled: 1, late: 1, late_minutes: 60 };
         assert_eq!(totals["UA"], united);
         assert_eq!(totals["AA"], Totals { flights: 1, ..Totals::default() });
     }
 
+    /// The demo's two sides share the CSV reader, so these figures were computed without it.
     #[test]
-    fn only_the_rows_that_are_replayed_count() {
-        assert_eq!(totals("carrier,dep_delay\nUA,1\nAA,1\n", 1).unwrap().len(), 1);
+    fn built_in_data_gives_known_totals() {
+        let totals = totals(&flights::load(None, None).unwrap());
+        assert_eq!(
+            totals["UA"],
+            Totals { flights: 1067, cancelled: 3, late: 37, late_minutes: 4593 }
+        );
     }
 }

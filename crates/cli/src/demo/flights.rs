@@ -1,34 +1,36 @@
 //! The input: one message a row.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::csv_input::{self, Row};
+
 /// Every flight that left New York in the first week of January 2013: see `data/README.md`.
-const EMBEDDED: &str = include_str!("../../data/flights-2013-01.csv");
+const EMBEDDED: &[u8] = include_bytes!("../../data/flights-2013-01.csv");
+
+/// The input is held in memory.
+const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// A departure this late, in minutes, becomes a job.
 pub(crate) const LATE_MINUTES: i64 = 60;
 
-pub(crate) struct Input {
-    /// The file as it is, for the totals to compare with.
-    pub(crate) text: String,
-    pub(crate) flights: Vec<Flight>,
-}
-
 /// What is published: the row, and which flight of its carrier it is.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Flight {
+    /// Line in the input file. It is unique, so it serves as the idempotency key.
+    pub(crate) line: u64,
     pub(crate) carrier: String,
     /// Counts the flights of this carrier from 0: the identity by which each is counted once.
     pub(crate) number: u64,
     /// Minutes; negative is early. A flight without one did not leave.
     pub(crate) dep_delay: Option<i64>,
-    /// The other columns.
-    #[serde(flatten)]
+    /// The other columns, nested so that their names cannot collide with the fields above.
     pub(crate) columns: Map<String, Value>,
 }
 
@@ -43,47 +45,29 @@ impl Flight {
     }
 }
 
-pub(crate) fn load(file: Option<&Path>, rows: Option<u64>) -> anyhow::Result<Input> {
-    let text = match file {
-        Some(path) => std::fs::read_to_string(path)
-            .with_context(|| format!("cannot read {}", path.display()))?,
-        None => EMBEDDED.to_owned(),
+/// Reads the first `rows` rows of `file`, or of the built-in data.
+pub(crate) fn load(file: Option<&Path>, rows: Option<u64>) -> anyhow::Result<Vec<Row>> {
+    let limit = rows.and_then(|rows| usize::try_from(rows).ok()).unwrap_or(usize::MAX);
+    let Some(path) = file else { return csv_input::parse(EMBEDDED, limit) };
+    let read = || {
+        let mut bytes = Vec::new();
+        let length = File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+        ensure!(length as u64 <= MAX_FILE_BYTES, "the file exceeds {} MiB", MAX_FILE_BYTES >> 20);
+        csv_input::parse(&bytes, limit)
     };
-    let mut flights = parse(&text)?;
-    if let Some(rows) = rows {
-        flights.truncate(usize::try_from(rows).unwrap_or(usize::MAX));
-    }
-    if flights.is_empty() {
-        bail!("the file holds no flights");
-    }
-    Ok(Input { text, flights })
+    read().with_context(|| format!("cannot read {}", path.display()))
 }
 
-fn parse(text: &str) -> anyhow::Result<Vec<Flight>> {
-    let mut reader = csv::Reader::from_reader(text.as_bytes());
-    let header = reader.headers().context("the file has no header line")?.clone();
-    for needed in ["carrier", "dep_delay"] {
-        if !header.iter().any(|name| name == needed) {
-            bail!("the file has no column `{needed}`");
-        }
-    }
+/// One message per row.
+pub(crate) fn messages(rows: Vec<Row>) -> Vec<Flight> {
     let mut numbers: BTreeMap<String, u64> = BTreeMap::new();
-    let mut flights = Vec::new();
-    for row in reader.records() {
-        let row = row.context("the file is not CSV")?;
-        let mut columns: Map<String, Value> =
-            header.iter().zip(&row).map(|(name, cell)| (name.to_owned(), value(cell))).collect();
-        let carrier = match columns.remove("carrier") {
-            Some(Value::String(carrier)) => carrier,
-            // `9` is a number, and still a name.
-            other => other.unwrap_or_default().to_string(),
-        };
-        let dep_delay = columns.remove("dep_delay").as_ref().and_then(Value::as_i64);
+    let flight = |Row { line, carrier, dep_delay, others }| {
         let next = numbers.entry(carrier.clone()).or_default();
-        flights.push(Flight { carrier, number: *next, dep_delay, columns });
-        *next += 1;
-    }
-    Ok(flights)
+        let number = std::mem::replace(next, *next + 1);
+        let columns = others.into_iter().map(|(name, cell)| (name, value(&cell))).collect();
+        Flight { line, carrier, number, dep_delay, columns }
+    };
+    rows.into_iter().map(flight).collect()
 }
 
 /// A cell as JSON: a number if it is one, null if it is empty.
@@ -101,22 +85,16 @@ mod tests {
 
     #[test]
     fn every_row_of_the_data_set_is_a_flight() {
-        let input = load(None, None).unwrap();
-        assert_eq!(input.flights.len(), input.text.lines().count() - 1);
+        assert_eq!(load(None, None).unwrap().len(), 6_099);
     }
 
     #[test]
-    fn a_flight_survives_the_wire() {
-        let flights = parse("carrier,dep_delay,dest\nUA,75,IAH\nUA,,MIA\n").unwrap();
+    fn flight_with_colliding_column_name_survives_round_trip() {
+        let rows = csv_input::parse(b"carrier,dep_delay,number\nUA,75,x\nUA,,y\n", 9).unwrap();
+        let flights = messages(rows);
         let bytes = serde_json::to_vec(&flights[0]).unwrap();
         assert_eq!(serde_json::from_slice::<Flight>(&bytes).unwrap(), flights[0]);
         assert_eq!(flights[0].late(), Some(75));
         assert_eq!((flights[1].number, flights[1].cancelled()), (1, true));
-    }
-
-    #[test]
-    fn a_file_without_the_columns_is_refused() {
-        let error = parse("a,b\n1,2\n").unwrap_err();
-        assert!(error.to_string().contains("`carrier`"), "{error}");
     }
 }

@@ -10,7 +10,8 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
 use super::patience::{is_status, persist};
-use crate::http::{Http, Request, Response, encode_key};
+use crate::http::{Http, Request, Response};
+use crate::url::key_path;
 
 /// Compare-and-set attempts on one key. Only a handful of workers ever meet there.
 const MAX_CONFLICTS: u32 = 1_000;
@@ -76,7 +77,7 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     pub(crate) fn new(http: Http, gateway: &str) -> Self {
-        let base = format!("{gateway}/replica/v1/kv/");
+        let base = format!("{gateway}/replica");
         Self { http, base, newest: Mutex::default() }
     }
 
@@ -87,7 +88,7 @@ impl Ledger {
         items: &[Item],
         trace: Option<&str>,
     ) -> anyhow::Result<()> {
-        let url = format!("{}{}", self.base, encode_key(key));
+        let url = format!("{}{}", self.base, key_path(key)?);
         for _ in 0..MAX_CONFLICTS {
             let read = Request::get(format!("{url}?consistency=strong"));
             let current = self.read(read.header_if("traceparent", trace)).await?;
@@ -110,12 +111,12 @@ impl Ledger {
                 }
             }
         }
-        bail!("{MAX_CONFLICTS} compare-and-sets of `{key}` failed in a row")
+        bail!("compare-and-set of `{key}` failed {MAX_CONFLICTS} times in a row")
     }
 
     /// The session token that makes a replica wait for everything counted so far.
     pub(crate) fn token(&self) -> String {
-        self.newest.lock().expect("nobody panics while holding it").to_string()
+        self.newest.lock().expect("the lock is not poisoned").to_string()
     }
 
     /// The account and its ETag; `None` if there is none yet.
@@ -124,7 +125,7 @@ impl Ledger {
             Err(error) if is_status(&error, 404) => return Ok(None),
             other => other?,
         };
-        let account = response.parse().context("the store holds something else than totals")?;
+        let account = response.parse().context("cannot parse the stored totals")?;
         Ok(Some((account, response.header("etag").map(str::to_owned))))
     }
 
@@ -132,7 +133,7 @@ impl Ledger {
         let token = written.header("x-session");
         let position: Option<api::replica::Position> = token.and_then(|token| token.parse().ok());
         if let Some(position) = position {
-            let mut newest = self.newest.lock().expect("nobody panics while holding it");
+            let mut newest = self.newest.lock().expect("the lock is not poisoned");
             *newest = position.max(*newest);
         }
     }

@@ -13,6 +13,8 @@
 //! **Invariant:** a carrier's totals and the set of flights they are made of are one value.
 //! **Invariant:** nothing is acknowledged before it is counted or handed on.
 
+mod cleanup;
+mod csv_input;
 mod expected;
 mod flights;
 mod ledger;
@@ -23,11 +25,13 @@ mod report;
 mod verify;
 mod workers;
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
+use futures_util::FutureExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -38,6 +42,7 @@ use crate::args::DemoArgs;
 use crate::cluster::banner::{JAEGER_OTLP, JAEGER_UI};
 use crate::cluster::{Cluster, Node, Service, down, up};
 use crate::http::{Http, Request};
+use crate::output::{count, note};
 use patience::persist;
 
 const TOPIC: &str = "flights";
@@ -46,7 +51,7 @@ const QUEUE: &str = "late-departures";
 const PARTITIONS: u32 = 4;
 /// Short, so that what was in flight at the crash comes back soon.
 const ACK_DEADLINE_SECONDS: f64 = 5.0;
-/// After the last publish, everything has to be counted within this time.
+/// After the last publish, the demo fails if the backlog does not shrink for this long.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 const GATEWAY: Node = Node { service: Service::Gateway, number: 1 };
@@ -70,35 +75,46 @@ pub(crate) struct Demo {
 
 /// Starts a cluster of its own, runs, verifies, and leaves nothing behind unless told to.
 pub(crate) async fn run(args: DemoArgs, port_offset: u16) -> anyhow::Result<()> {
-    let input = flights::load(args.file.as_deref(), args.rows)?;
+    let rows = flights::load(args.file.as_deref(), args.rows)?;
     let own = std::env::temp_dir().join(format!("quartet-demo-{}", std::process::id()));
-    let data = args.data.clone().unwrap_or_else(|| own.clone());
-    if args.data.is_some() && data.join("run").exists() {
-        bail!("{} already holds a cluster; the demo needs a new directory", data.display());
-    }
+    let data = args.data.clone().unwrap_or(own);
     let cluster = Cluster::new(&data, port_offset)?;
+    // These directories are deleted at the end.
+    if let Some(existing) = down::own_directories(&cluster).find(|path| path.exists()) {
+        bail!("{} already exists; pass a new directory with --data", existing.display());
+    }
     let mut plan = up::Plan::new(1, Some(2), &[])?;
     plan.otlp = traces(&args).await;
 
-    crate::output::note!("starting a cluster of its own in {}", data.display());
+    let interruption = cleanup::interruption()?;
+    let watchdog = cleanup::Watchdog::start(&cluster)?;
+    note!("starting a demo cluster in {}", data.display());
     let outcome = tokio::select! {
-        outcome = play(&cluster, &plan, input) => outcome,
-        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
-    };
-    if let Ok(story) = &outcome {
-        report::print(story, &cluster, &plan, &args);
-    }
-    if args.keep {
-        crate::output::note!("left running: quartet down --wipe --data {}", data.display());
-    } else {
-        down::stop_all(&cluster).await?;
-        if outcome.is_ok() {
-            down::wipe_all(&cluster)?;
-        } else {
-            crate::output::note!("logs and data are kept in {}", data.display());
+        outcome = AssertUnwindSafe(play(&cluster, &plan, rows)).catch_unwind() => {
+            outcome.unwrap_or_else(|_| Err(anyhow!("the demo panicked")))
         }
+        () = interruption => Err(anyhow!("interrupted")),
+    };
+    // Before the report: printing to a closed stdout ends the process.
+    let keep = args.keep && outcome.is_ok();
+    if !keep {
+        down::stop_all(&cluster).await?;
     }
-    outcome.and_then(|story| story.verdict())
+    watchdog.dismiss();
+    let verdict = outcome.as_ref().map(report::Story::verdict);
+    if keep {
+        note!(
+            "the cluster keeps running; stop it with: quartet down --wipe --data {}",
+            data.display()
+        );
+    } else if matches!(verdict, Ok(Ok(()))) {
+        down::wipe_all(&cluster)?;
+    } else {
+        note!("logs and data are kept in {}", data.display());
+    }
+    let story = outcome?;
+    report::print(&story, &cluster, &plan, &args);
+    story.verdict()
 }
 
 /// Where traces go: as told, else to a Jaeger that runs here anyway.
@@ -115,8 +131,11 @@ async fn traces(args: &DemoArgs) -> Option<String> {
 async fn play(
     cluster: &Cluster,
     plan: &up::Plan,
-    input: flights::Input,
+    rows: Vec<csv_input::Row>,
 ) -> anyhow::Result<report::Story> {
+    let expected = expected::totals(&rows);
+    let flights = flights::messages(rows);
+    let total = flights.len() as u64;
     let children = up::start(cluster, plan).await?;
     // Reaps what is killed: a zombie would look alive.
     let mut reaper = JoinSet::new();
@@ -132,17 +151,16 @@ async fn play(
         gateway,
         published: AtomicU64::new(0),
         redelivered: AtomicU64::new(0),
-        progress: bar(input.flights.len() as u64),
+        progress: bar(total),
         done: CancellationToken::new(),
     });
     prepare(&demo).await.context("cannot create the topic, the subscription and the queue")?;
-    let expected = expected::totals(&input.text, input.flights.len())?;
+    note!("replaying {}", count(total, "flight"));
 
     let start = Instant::now();
-    let total = input.flights.len() as u64;
     let mut workers = workers::spawn(&demo);
     let (published, outage) =
-        tokio::try_join!(publish::all(&demo, input.flights), outage::half_way(&demo, total))?;
+        tokio::try_join!(publish::all(&demo, flights), outage::half_way(&demo, total))?;
     let publishing = start.elapsed();
     tokio::select! {
         drained = drain(&demo) => drained?,
@@ -187,7 +205,7 @@ async fn drain(demo: &Demo) -> anyhow::Result<()> {
     let subscription =
         Request::get(demo.broker(&format!("/v1/topics/{TOPIC}/subscriptions/{SUBSCRIPTION}")));
     let queue = Request::get(demo.broker(&format!("/v1/queues/{QUEUE}")));
-    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    let (mut smallest, mut deadline) = (u64::MAX, Instant::now());
     loop {
         let of: api::broker::SubscriptionView =
             persist(&demo.http, &subscription).await?.parse()?;
@@ -196,10 +214,12 @@ async fn drain(demo: &Demo) -> anyhow::Result<()> {
         if left == 0 {
             return Ok(());
         }
-        demo.progress.set_message(format!("{left} still to be counted"));
-        if deadline <= Instant::now() {
+        demo.progress.set_message(format!("{left} left to process"));
+        if left < smallest {
+            (smallest, deadline) = (left, Instant::now() + DRAIN_TIMEOUT);
+        } else if Instant::now() >= deadline {
             bail!(
-                "{left} messages are still not acknowledged {} s after the last publish",
+                "the workers made no progress for {} s; {left} messages are unacknowledged",
                 DRAIN_TIMEOUT.as_secs()
             );
         }
@@ -218,7 +238,7 @@ fn bar(rows: u64) -> ProgressBar {
     let bar = ProgressBar::new(rows);
     bar.set_style(
         ProgressStyle::with_template("  {bar:40} {pos}/{len} flights published  {msg}")
-            .expect("the template names known fields only"),
+            .expect("the template is valid"),
     );
     bar
 }

@@ -19,14 +19,14 @@ pub(crate) async fn half_way(demo: &Demo, flights: u64) -> anyhow::Result<Durati
     }
     let start = Instant::now();
     process::kill(&demo.cluster, BROKER).await?;
-    say(demo, "broker-1 was killed (SIGKILL), publishers and workers go on trying");
+    say(demo, "killed broker-1 with SIGKILL; publishers and workers are retrying");
     sleep(AWAY).await;
     let mut child = process::start(&demo.cluster, BROKER)?;
     ready::wait(&demo.http, &demo.cluster, BROKER, Some(&mut child))
         .await
-        .context("the broker does not come back")?;
+        .context("the broker did not restart")?;
     let away = start.elapsed();
-    say(demo, &format!("broker-1 is back after {} ms", away.as_millis()));
+    say(demo, &format!("broker-1 is ready again after {} ms", away.as_millis()));
     Ok(away)
 }
 

@@ -28,8 +28,9 @@ pub(crate) async fn persist(http: &Http, request: &Request) -> anyhow::Result<Re
             Err(error) => error,
         };
         if deadline <= Instant::now() {
-            return Err(failure)
-                .with_context(|| format!("no success within {} s", GIVE_UP_AFTER.as_secs()));
+            return Err(failure).with_context(|| {
+                format!("the request still failed after {} s of retries", GIVE_UP_AFTER.as_secs())
+            });
         }
         sleep(pause).await;
         pause = LONGEST_PAUSE.min(pause * 2);

@@ -1,4 +1,4 @@
-//! The publishers: one per carrier, so that each carrier's flights stay in order.
+//! The publishers. Each carrier is assigned to one of them, so that its flights stay in order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +14,9 @@ use super::patience::persist;
 use super::{Demo, TOPIC};
 use crate::http::Request;
 
+/// Limits the number of connections if the input has many carriers.
+const MAX_PUBLISHERS: usize = 32;
+
 /// What publishing cost.
 #[derive(Debug, Default)]
 pub(crate) struct Published {
@@ -25,9 +28,12 @@ pub(crate) struct Published {
 
 /// Returns when every flight is acknowledged.
 pub(crate) async fn all(demo: &Arc<Demo>, flights: Vec<Flight>) -> anyhow::Result<Published> {
-    let mut lanes: BTreeMap<String, Vec<Flight>> = BTreeMap::new();
+    let mut assigned: BTreeMap<String, usize> = BTreeMap::new();
+    let mut lanes: BTreeMap<usize, Vec<Flight>> = BTreeMap::new();
     for flight in flights {
-        lanes.entry(flight.carrier.clone()).or_default().push(flight);
+        let next = assigned.len() % MAX_PUBLISHERS;
+        let lane = *assigned.entry(flight.carrier.clone()).or_insert(next);
+        lanes.entry(lane).or_default().push(flight);
     }
     let mut tasks = JoinSet::new();
     for flights in lanes.into_values() {
@@ -52,11 +58,11 @@ async fn lane(demo: &Demo, flights: Vec<Flight>) -> anyhow::Result<Published> {
         let request = Request::post(&url)
             .header("x-key", &flight.carrier)
             // After a lost answer the repeat must not publish the flight twice.
-            .header("idempotency-key", format!("flight-{}-{}", flight.carrier, flight.number))
+            .header("idempotency-key", format!("flight-{}", flight.line))
             .json(&flight);
-        let response = persist(&demo.http, &request).await.with_context(|| {
-            format!("cannot publish flight {} of {}", flight.number, flight.carrier)
-        })?;
+        let response = persist(&demo.http, &request)
+            .await
+            .with_context(|| format!("cannot publish the flight on line {}", flight.line))?;
         published.latencies.push(start.elapsed());
         if flight.late().is_some()
             && let Some(trace_id) = response.header("x-trace-id")

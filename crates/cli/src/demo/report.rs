@@ -35,7 +35,7 @@ impl Story {
         let differing = self.differing();
         if !differing.is_empty() {
             bail!(
-                "the totals of {} are not those of the file: see the table",
+                "the stored totals of {} differ from the input; see the table",
                 differing.join(", ")
             );
         }
@@ -56,15 +56,16 @@ pub(crate) fn print(story: &Story, cluster: &Cluster, plan: &Plan, args: &DemoAr
     let flights = story.published.latencies.len();
     let differing = story.differing();
     if differing.is_empty() {
-        say!(
-            "  correct   all totals, read back through {}, equal those of the file",
-            REPLICA.name()
-        );
+        say!("  correct   all totals read from {} match the input", REPLICA.name());
     } else {
-        say!("  WRONG     {} of {} carriers", differing.len(), story.expected.len());
+        say!(
+            "  WRONG     the totals of {} of {} carriers differ from the input",
+            differing.len(),
+            story.expected.len()
+        );
     }
     say!(
-        "  published {flights} flights one by one in {:.1} s: {:.0} messages/s, p50 {}, p99 {}, slowest {}",
+        "  published {flights} flights, one per request, in {:.1} s: {:.0} messages/s, p50 {}, p99 {}, max {}",
         story.publishing.as_secs_f64(),
         flights as f64 / story.publishing.as_secs_f64(),
         milliseconds(story.percentile(50)),
@@ -72,7 +73,7 @@ pub(crate) fn print(story: &Story, cluster: &Cluster, plan: &Plan, args: &DemoAr
         milliseconds(story.percentile(100)),
     );
     say!(
-        "  survived  SIGKILL of the broker, away for {}; {} messages were delivered again, {} stored twice",
+        "  survived  SIGKILL of the broker (down for {}); messages redelivered: {}, stored twice: {}",
         milliseconds(story.outage),
         story.redelivered,
         story.messages.saturating_sub(flights as u64),
@@ -91,7 +92,7 @@ fn table(story: &Story) -> Table {
         let verdict = if stored == *expected { "" } else { "stored" };
         table.row(row(carrier, stored, verdict));
         if stored != *expected {
-            table.row(row(carrier, *expected, "FILE"));
+            table.row(row(carrier, *expected, "EXPECTED"));
         }
         sum.flights += stored.flights;
         sum.cancelled += stored.cancelled;
@@ -116,21 +117,22 @@ fn row(carrier: &str, of: Totals, verdict: &str) -> [String; 6] {
 fn next(story: &Story, cluster: &Cluster, plan: &Plan, args: &DemoArgs) {
     if let Some(trace_id) = &story.published.trace_id {
         let jaeger = args.jaeger.trim_end_matches('/');
-        say!("  trace     {trace_id}: a flight through every service");
+        say!("  trace     {trace_id}: one flight through the gateway, broker and replica");
         match &plan.otlp {
             Some(_) => say!("            {jaeger}/trace/{trace_id}"),
             None => say!(
-                "            to see it: run scripts/jaeger in another terminal, then scripts/demo again"
+                "            to view traces, start Jaeger on this machine and run the demo again"
             ),
         }
     }
     if args.keep {
-        say!("  look at   {}/docs", cluster.url(GATEWAY));
+        say!("  explore   {}/docs", cluster.url(GATEWAY));
         say!("            quartet topic show flights; quartet kv --store replica ls demo/");
     } else {
         say!(
-            "  next      scripts/up, then curl -i -X PUT localhost:8080/replica/v1/kv/color -d blue"
+            "  next      start a cluster with `quartet up` (`scripts/up` in the sources), then run"
         );
+        say!("            curl -i -X PUT localhost:8080/replica/v1/kv/color -d blue");
     }
     say!("");
 }

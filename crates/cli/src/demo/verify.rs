@@ -8,7 +8,8 @@ use super::expected::Totals;
 use super::ledger::Account;
 use super::patience::{is_status, persist};
 use super::{Demo, REPLICA, TOPIC, key};
-use crate::http::{Request, encode_key};
+use crate::http::Request;
+use crate::url::key_path;
 
 /// Reads the totals of every carrier through a replica that has seen the last write.
 pub(crate) async fn read_back(
@@ -16,14 +17,9 @@ pub(crate) async fn read_back(
     expected: &BTreeMap<String, Totals>,
 ) -> anyhow::Result<BTreeMap<String, Totals>> {
     let mut stored = BTreeMap::new();
-    for (carrier, of) in expected {
+    for carrier in expected.keys() {
         let flights = account(demo, &key("flights", carrier)).await?;
-        // A carrier that was never late has no key.
-        let late = if of.late == 0 {
-            Account::default()
-        } else {
-            account(demo, &key("late", carrier)).await?
-        };
+        let late = account(demo, &key("late", carrier)).await?;
         let sum =
             |account: &Account, name: &str| account.sums.get(name).copied().unwrap_or_default();
         let count =
@@ -40,21 +36,21 @@ pub(crate) async fn read_back(
 }
 
 async fn account(demo: &Demo, key: &str) -> anyhow::Result<Account> {
-    let url = format!("{}/v1/kv/{}", demo.cluster.url(REPLICA), encode_key(key));
+    let url = format!("{}{}", demo.cluster.url(REPLICA), key_path(key)?);
     let request =
         Request::get(format!("{url}?consistency=session")).header("x-session", demo.ledger.token());
     let response = match persist(&demo.http, &request).await {
-        // An absent total is a wrong total, shown with the others.
+        // Nothing was counted, as for a carrier that was never late.
         Err(error) if is_status(&error, 404) => return Ok(Account::default()),
         other => other.with_context(|| format!("cannot read `{key}` from {}", REPLICA.name()))?,
     };
     match response.header("x-role") {
         Some("replica") => (),
         role => {
-            bail!("{} answered as {}, not as a replica", REPLICA.name(), role.unwrap_or("nobody"))
+            bail!("{} has the role {}, expected replica", REPLICA.name(), role.unwrap_or("unknown"))
         }
     }
-    response.parse().with_context(|| format!("`{key}` does not hold totals"))
+    response.parse().with_context(|| format!("cannot parse the totals in `{key}`"))
 }
 
 /// How many messages the topic holds: more than flights, if a repeat was stored twice.

@@ -29,16 +29,14 @@ pub(crate) fn spawn(demo: &Arc<Demo>) -> JoinSet<anyhow::Result<()>> {
         let demo = Arc::clone(demo);
         workers.spawn(async move {
             let base = format!("/v1/topics/{TOPIC}/subscriptions/{SUBSCRIPTION}");
-            run(&demo, &base, "pull", Step::Flights)
-                .await
-                .context("a worker of the subscription failed")
+            run(&demo, &base, "pull", Step::Flights).await.context("a subscription worker failed")
         });
     }
     for _ in 0..QUEUE_WORKERS {
         let demo = Arc::clone(demo);
         workers.spawn(async move {
             let base = format!("/v1/queues/{QUEUE}");
-            run(&demo, &base, "receive", Step::Jobs).await.context("a worker of the queue failed")
+            run(&demo, &base, "receive", Step::Jobs).await.context("a queue worker failed")
         });
     }
     workers
@@ -65,7 +63,7 @@ async fn run(demo: &Demo, base: &str, verb: &str, step: Step) -> anyhow::Result<
             taken = persist(&demo.http, &take) => taken?,
             () = demo.done.cancelled() => return Ok(()),
         };
-        let taken: Deliveries = taken.parse().context("a delivery is not what it should be")?;
+        let taken: Deliveries = taken.parse().context("cannot parse a delivery")?;
         if taken.messages.is_empty() {
             continue;
         }
@@ -107,7 +105,7 @@ async fn enqueue(demo: &Demo, batch: &[Traced]) -> anyhow::Result<()> {
         let job = SendLine {
             data: Some(to_raw_value(flight)?),
             priority: Some(priority(minutes)),
-            dedup_id: Some(format!("{}-{}", flight.carrier, flight.number)),
+            dedup_id: Some(format!("flight-{}", flight.line)),
             ..SendLine::default()
         };
         let request = Request::post(demo.broker(&format!("/v1/queues/{QUEUE}/messages")))
@@ -140,7 +138,10 @@ async fn count(demo: &Demo, batch: &[Traced], step: Step) -> anyhow::Result<()> 
         *latest = trace.as_deref().or(*latest);
     }
     for (carrier, (items, trace)) in by_carrier {
-        demo.ledger.count(&key(kind, carrier), &items, trace).await.context("cannot count")?;
+        demo.ledger
+            .count(&key(kind, carrier), &items, trace)
+            .await
+            .context("cannot update the totals")?;
     }
     Ok(())
 }

@@ -1,8 +1,13 @@
 //! The command `quartet`, as a user has it.
 
+mod demo;
+mod literal;
+mod settings;
+
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -19,13 +24,39 @@ impl Cluster {
         Self { directory: tempfile::tempdir().unwrap(), offset: free_offset().to_string() }
     }
 
+    /// A running cluster, started with these flags of `quartet up`.
+    fn start(flags: &[&str]) -> Self {
+        let cluster = Self::new();
+        let data = cluster.data().to_str().unwrap();
+        cluster.ok(&[&["up", "--detach", "--data", data], flags].concat());
+        cluster
+    }
+
+    fn port(&self, standard: u16) -> u16 {
+        standard + self.offset.parse::<u16>().unwrap()
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(binary("quartet"));
+        command.args(["--port-offset", &self.offset]).args(arguments);
+        command.env_remove("OTEL_EXPORTER_OTLP_ENDPOINT");
+        command
+    }
+
     fn run(&self, arguments: &[&str]) -> Output {
-        Command::new(binary("quartet"))
-            .args(["--port-offset", &self.offset])
-            .args(arguments)
-            .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT")
-            .output()
-            .unwrap()
+        self.command(arguments).output().unwrap()
+    }
+
+    /// Retries a command until it succeeds.
+    fn until(&self, arguments: &[&str]) {
+        wait_until(&arguments.join(" "), || self.run(arguments).status.success());
+    }
+
+    /// Runs a command that must fail. Returns its stderr.
+    fn error(&self, arguments: &[&str]) -> String {
+        let output = self.run(arguments);
+        assert!(!output.status.success(), "quartet {} succeeded", arguments.join(" "));
+        String::from_utf8(output.stderr).unwrap()
     }
 
     /// Runs a command that must succeed. Returns its stdout.
@@ -43,6 +74,14 @@ impl Cluster {
 
     fn data(&self) -> &Path {
         self.directory.path()
+    }
+}
+
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(90);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -95,7 +134,7 @@ fn a_cluster_is_started_used_and_stopped() {
     assert_eq!(alone.status.code(), Some(1), "nobody knows what replica-2 has");
     assert!(String::from_utf8_lossy(&alone.stdout).contains("replica-2"), "{alone:?}");
     let told = |told: &Output| {
-        String::from_utf8_lossy(&told.stdout).contains("broker: no node answers since")
+        String::from_utf8_lossy(&told.stdout).contains("broker: no node is available since")
     };
     let doctor = (0..1000).map(|_| cluster.run(&["doctor"])).find(told);
     assert_eq!(doctor.expect("the gateway misses it").status.code(), Some(1));
@@ -166,6 +205,12 @@ fn queues(cluster: &Cluster) {
     cluster.ok(&["queue", "ack", "work", ack_id]);
     let queue = cluster.json(&["queue", "show", "work"]);
     assert_eq!(queue["stats"]["messages"], 1, "{queue}");
+    let batch = "\u{feff}{\"data\":1}\r\n\r\n{\"data\":2}\r\n";
+    assert_eq!(cluster.json(&["queue", "send", "work", batch, "--ndjson"])["count"], 2);
+    for command in ["request", "ask"] {
+        let pending = cluster.json(&["queue", command, "work", "ping", "--wait", "0"]);
+        assert!(pending["correlation_id"].is_string(), "{pending}");
+    }
 }
 
 fn gateway(cluster: &Cluster) {
@@ -201,7 +246,7 @@ fn the_replicated_store_is_used_without_a_line_of_code() {
     let kv = |arguments: &[&str]| cluster.ok(&[&["kv", "--store", "replica"], arguments].concat());
 
     let put = kv(&["put", "a b", "1", "--ack", "all", "--ttl-seconds", "3600"]);
-    assert!(put.starts_with("a b is written at ") && put.ends_with("on 2 nodes\n"), "{put}");
+    assert!(put.starts_with("wrote a b at version ") && put.ends_with("by 2 nodes\n"), "{put}");
     let token = put.split_whitespace().nth(5).unwrap().trim_end_matches(',');
     assert_eq!(kv(&["get", "a b", "--session", token]), "1\n");
     assert_eq!(kv(&["get", "a b", "--consistency", "strong"]), "1\n");
@@ -235,14 +280,14 @@ fn copies(cluster: &Cluster) {
     assert!(status.contains("is the primary") && status.contains("replica-2"), "{status}");
     let digest = cluster.json(&["replica", "digest"]);
     let at = digest["at"].as_str().unwrap();
-    let other = format!("http://127.0.0.1:{}", 16_300 + cluster.offset.parse::<u16>().unwrap());
+    let other = format!("http://127.0.0.1:{}", cluster.port(16_300));
     let equal = cluster.json(&["--endpoint", &other, "replica", "digest", "--at", at]);
     assert_eq!(equal, digest);
 
     let (file, new) = (cluster.data().join("backup"), cluster.data().join("restored"));
     let (file, new) = (file.to_str().unwrap(), new.to_str().unwrap());
     let saved = cluster.ok(&["replica", "snapshot", file]);
-    assert!(saved.starts_with("1 key is in "), "{saved}");
+    assert!(saved.starts_with("saved 1 key to "), "{saved}");
     cluster.ok(&["replica", "restore", file, "--data-dir", new]);
     let again = cluster.run(&["replica", "restore", file, "--data-dir", new]);
     assert_eq!(again.status.code(), Some(1), "it is not empty any more");
@@ -295,6 +340,24 @@ fn a_service_that_does_not_run_is_an_error_that_says_so() {
     assert_eq!(output.status.code(), Some(1));
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(said.contains("cannot connect") && said.contains("quartet up"), "{said}");
+}
+
+#[test]
+fn bench_program_is_found_on_path_or_reported_missing() {
+    let (own, path) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    // Copied by another process: a file that this one has open for writing cannot be executed.
+    assert!(Command::new("cp").arg(binary("quartet")).arg(own.path()).status().unwrap().success());
+    let bench = || {
+        let mut command = Command::new(own.path().join("quartet"));
+        command.args(["-o", "json", "bench", "broker", "--help"]).env("PATH", path.path());
+        command.output().unwrap()
+    };
+    let error = String::from_utf8(bench().stderr).unwrap();
+    assert!(error.contains("cannot find quartet-bench") && error.contains("cargo"), "{error}");
+    let install = r#"printf '#!/bin/sh\necho "$@"\n' > "$0" && chmod +x "$0""#;
+    let stub = path.path().join("quartet-bench");
+    assert!(Command::new("sh").args(["-c", install]).arg(stub).status().unwrap().success());
+    assert_eq!(bench().stdout, b"--output=json broker --help\n");
 }
 
 #[test]

@@ -1,32 +1,37 @@
-//! `quartet queue ask` and `reply`: questions through a queue.
+//! `quartet queue request` and `reply`: request-reply over a queue.
 
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use api::broker::{AckOutcome, Replied, ReplyRequest, Requested};
 
+use crate::commands::input::seconds;
 use crate::commands::{Session, content_type, deliveries, payload};
-use crate::http::{Request, query};
+use crate::http::Request;
 use crate::output::{note, say};
+use crate::url::{Segment, query};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AskArgs {
-    pub(super) queue: String,
-    /// The question; a dash reads it from stdin.
+    /// Queue name.
+    pub(super) queue: Segment,
+    /// Request body, or - to read it from stdin.
     data: String,
-    /// How long to wait for the answer.
-    #[arg(long, default_value = "30", value_name = "SECONDS")]
+    /// Seconds to wait for the reply.
+    #[arg(long, default_value = "30", value_name = "SECONDS", value_parser = seconds)]
     wait: f64,
-    /// A repeat asks once and finds the same answer.
+    /// Idempotency key: a retry with the same key is not sent again and returns the same reply.
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReplyArgs {
-    pub(super) queue: String,
+    /// Name of the queue that the request was received from.
+    pub(super) queue: Segment,
+    /// Ack ID of the request's delivery.
     ack_id: String,
-    /// The answer; a dash reads it from stdin.
+    /// Reply body (JSON or text), or - to read it from stdin.
     data: String,
 }
 
@@ -43,15 +48,17 @@ pub(super) async fn ask(session: &Session, url: &str, args: AskArgs) -> anyhow::
         Some(reply) => {
             say!("{}", deliveries::data(reply.data.as_deref(), reply.data_base64.as_deref()));
         }
-        None => note!("no answer yet; its correlation id is {}", requested.correlation_id),
+        None => note!("no reply yet; the correlation ID is {}", requested.correlation_id),
     }
     Ok(())
 }
 
 pub(super) async fn reply(session: &Session, url: &str, args: ReplyArgs) -> anyhow::Result<()> {
     let body = payload(&args.data)?;
-    let text = String::from_utf8(body)?;
-    let data = match serde_json::value::RawValue::from_string(text.clone()) {
+    let text = String::from_utf8(body).context("the reply must be JSON or UTF-8 text")?;
+    let data = match serde_json::value::RawValue::from_string(
+        text.trim_start_matches('\u{feff}').to_owned(),
+    ) {
         Ok(json) => json,
         Err(_) => serde_json::value::to_raw_value(&text)?,
     };
@@ -59,7 +66,7 @@ pub(super) async fn reply(session: &Session, url: &str, args: ReplyArgs) -> anyh
     let request = Request::post(format!("{url}/replies")).json(&reply);
     let Some(replied) = session.ask::<Replied>(request).await? else { return Ok(()) };
     if replied.result != AckOutcome::Ok {
-        bail!("not answered: the message was taken back, or is gone");
+        bail!("the reply was not accepted: the delivery has expired or the ack ID is unknown");
     }
     Ok(())
 }

@@ -1,70 +1,115 @@
-//! The settings of a queue as flags.
+//! `quartet queue create`: the settings of a queue as flags.
 
-use api::broker::{Capacity, Overflow, QueueSpec};
+use api::broker::Overflow;
 
+use crate::commands::Session;
+use crate::commands::input::seconds;
 use crate::commands::retry::RetryArgs;
+use crate::commands::settings::{Flags, Patch, Resource};
+use crate::http::Response;
+use crate::url::Segment;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CreateArgs {
-    pub(super) queue: String,
-    /// Most messages.
+    /// Queue name.
+    pub(super) queue: Segment,
+    /// Maximum number of messages, including in-flight and delayed ones.
     #[arg(long, value_name = "MESSAGES")]
     capacity: Option<u64>,
-    /// Most bytes.
+    /// Maximum total size of the messages, in bytes.
     #[arg(long, value_name = "BYTES")]
     capacity_bytes: Option<u64>,
-    /// What a full queue does: refuse messages, or drop the oldest of the lowest priority.
+    /// Behavior of a full queue: reject new messages, or drop the oldest of the lowest priority.
     #[arg(long, value_name = "reject|drop-oldest", value_parser = overflow)]
     overflow: Option<Overflow>,
-    #[arg(long, value_name = "0..31")]
+    /// Highest priority that a message may have, 0 to 31.
+    #[arg(long, value_name = "N")]
     max_priority: Option<u8>,
-    /// How long a message may be held before it is delivered again.
-    #[arg(long, value_name = "SECONDS")]
+    /// Seconds that a consumer has to acknowledge a message before it is redelivered.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     ack_deadline_seconds: Option<f64>,
-    /// Most messages that consumers hold at once.
+    /// Maximum number of delivered but unacknowledged messages.
     #[arg(long, value_name = "N")]
     max_in_flight: Option<u64>,
-    /// How long a message waits that names no delay.
+    /// Delivery delay of messages that are sent without one, in milliseconds.
     #[arg(long, value_name = "MS")]
     delay_ms: Option<u64>,
-    /// Messages not delivered by then expire.
-    #[arg(long, value_name = "SECONDS")]
+    /// Seconds after which an undelivered message expires.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     message_ttl_seconds: Option<f64>,
-    /// How long a dedup id is remembered.
-    #[arg(long, value_name = "SECONDS")]
+    /// Seconds for which a deduplication ID is remembered.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     dedup_window_seconds: Option<f64>,
-    /// Afterwards it goes to the dead-letter queue.
+    /// Deliveries after which a message is dead-lettered, or discarded if there is no dead-letter
+    /// queue.
     #[arg(long, value_name = "N")]
     max_deliveries: Option<u32>,
     #[command(flatten)]
     retry: RetryArgs,
+    /// Existing queue that receives dead letters.
     #[arg(long, value_name = "QUEUE")]
     dead_letter: Option<String>,
-    /// Messages of one group in order, to one consumer at a time.
-    #[arg(long)]
-    fifo: bool,
-    /// Copies of every message.
+    /// Deliver messages in order, treating those without a group as one group. Turn it off with
+    /// --fifo=false.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true")]
+    fifo: Option<bool>,
+    /// Number of brokers that store the queue.
     #[arg(long, value_name = "N")]
     replicas: Option<u32>,
+    /// Reset settings to their defaults, by flag name (comma-separated), as in --unset dead-letter.
+    #[arg(long, value_name = "SETTING", value_delimiter = ',')]
+    unset: Vec<String>,
 }
 
+const FLAGS: Flags = &[
+    ("capacity", "/capacity/messages"),
+    ("capacity-bytes", "/capacity/bytes"),
+    ("overflow", "/overflow"),
+    ("max-priority", "/max_priority"),
+    ("ack-deadline-seconds", "/ack_deadline_seconds"),
+    ("max-in-flight", "/max_in_flight"),
+    ("delay-ms", "/delay_ms"),
+    ("message-ttl-seconds", "/message_ttl_seconds"),
+    ("dedup-window-seconds", "/dedup_window_seconds"),
+    ("max-deliveries", "/max_deliveries"),
+    ("retry-initial-ms", "/retry/initial_ms"),
+    ("retry-max-ms", "/retry/max_ms"),
+    ("retry-delays-ms", "/retry/delays_ms"),
+    ("dead-letter", "/dead_letter"),
+    ("fifo", "/fifo"),
+    ("replicas", "/replicas"),
+];
+
 impl CreateArgs {
-    pub(super) fn spec(&self) -> QueueSpec {
-        QueueSpec {
-            capacity: Capacity { messages: self.capacity, bytes: self.capacity_bytes },
-            max_priority: self.max_priority,
-            ack_deadline_seconds: self.ack_deadline_seconds,
-            max_deliveries: self.max_deliveries,
-            retry: self.retry.retry(),
-            dead_letter: self.dead_letter.clone(),
-            message_ttl_seconds: self.message_ttl_seconds,
-            dedup_window_seconds: self.dedup_window_seconds,
-            fifo: self.fifo,
-            max_in_flight: self.max_in_flight,
-            delay_ms: self.delay_ms,
-            overflow: self.overflow,
-            replicas: self.replicas,
-        }
+    pub(super) async fn apply(&self, session: &Session, url: String) -> anyhow::Result<Response> {
+        let resource = Resource {
+            url,
+            label: format!("queue {}", self.queue),
+            settings: |mut view| view["config"].take(),
+            required: &[],
+        };
+        resource.apply(session, &self.patch()?, None).await
+    }
+
+    fn patch(&self) -> anyhow::Result<Patch> {
+        let mut patch = Patch::new(FLAGS);
+        patch.set("capacity", self.capacity);
+        patch.set("capacity-bytes", self.capacity_bytes);
+        patch.set("overflow", self.overflow);
+        patch.set("max-priority", self.max_priority);
+        patch.set("ack-deadline-seconds", self.ack_deadline_seconds);
+        patch.set("max-in-flight", self.max_in_flight);
+        patch.set("delay-ms", self.delay_ms);
+        patch.set("message-ttl-seconds", self.message_ttl_seconds);
+        patch.set("dedup-window-seconds", self.dedup_window_seconds);
+        patch.set("max-deliveries", self.max_deliveries);
+        self.retry.add_to(&mut patch);
+        patch.set("dead-letter", self.dead_letter.as_ref());
+        patch.set("fifo", self.fifo);
+        patch.set("replicas", self.replicas);
+        patch.unset(&self.unset)?;
+        Ok(patch)
     }
 }
 
@@ -72,13 +117,15 @@ fn overflow(text: &str) -> Result<Overflow, String> {
     match text {
         "reject" => Ok(Overflow::Reject),
         "drop-oldest" => Ok(Overflow::DropOldest),
-        _ => Err("reject or drop-oldest".to_owned()),
+        _ => Err("expected reject or drop-oldest".to_owned()),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use api::broker::QueueSpec;
     use clap::Parser;
+    use serde_json::json;
 
     use super::*;
 
@@ -88,19 +135,40 @@ mod tests {
         args: CreateArgs,
     }
 
+    fn patch(line: &str) -> Patch {
+        Line::parse_from(line.split_whitespace()).args.patch().unwrap()
+    }
+
     #[test]
     fn every_setting_has_a_flag() {
         let line = "x q --capacity 10 --capacity-bytes 20 --overflow drop-oldest --max-priority 3 \
                     --ack-deadline-seconds 1.5 --max-in-flight 4 --delay-ms 5 \
                     --message-ttl-seconds 6 --dedup-window-seconds 7 --max-deliveries 8 \
                     --retry-delays-ms 1,2 --dead-letter d --fifo --replicas 1";
-        let spec = Line::parse_from(line.split_whitespace()).args.spec();
+        let spec: QueueSpec = serde_json::from_value(patch(line).applied_to(json!({}))).unwrap();
         let json = serde_json::to_value(&spec).unwrap();
         let flags = line.matches("--").count();
         // Both capacities are in one field.
         assert_eq!(json.as_object().unwrap().len(), flags - 1, "{json}");
         assert_eq!(json["overflow"], "drop-oldest");
-        assert_eq!(json["retry"]["delays_ms"], serde_json::json!([1, 2]));
+        assert_eq!(json["retry"]["delays_ms"], json!([1, 2]));
         assert!(Line::try_parse_from("x q --overflow all".split(' ')).is_err());
+    }
+
+    #[test]
+    fn patch_contains_only_given_flags() {
+        assert_eq!(patch("x q").document(), &json!({}));
+        assert_eq!(patch("x --fifo q").document(), &json!({ "fifo": true }));
+        assert_eq!(
+            patch("x q --fifo=false --retry-max-ms 9 --unset dead-letter").document(),
+            &json!({
+                "fifo": false, "retry": { "max_ms": 9, "delays_ms": null }, "dead_letter": null,
+            })
+        );
+    }
+
+    #[test]
+    fn non_finite_number_is_rejected() {
+        assert!(Line::try_parse_from("x q --ack-deadline-seconds NaN".split(' ')).is_err());
     }
 }

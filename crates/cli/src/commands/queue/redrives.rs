@@ -6,37 +6,53 @@ use clap::Subcommand;
 use crate::commands::{Session, or_dash};
 use crate::http::Request;
 use crate::output::{Table, note};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RedrivesCommand {
-    /// The last redrives of a queue.
-    Ls { queue: String },
-    /// Begin to bring dead letters back; it goes on by itself.
+    /// List the recent redrive tasks of a queue.
+    Ls {
+        /// Name of the dead-letter queue.
+        queue: Segment,
+    },
+    /// Start a redrive task.
+    #[command(visible_alias = "start")]
     Begin {
-        queue: String,
-        /// Another queue than the one they came from.
+        /// Name of the dead-letter queue.
+        queue: Segment,
+        /// Destination queue. Default: the source queue of each message.
         #[arg(long, value_name = "QUEUE")]
         to: Option<String>,
-        /// Most messages a second.
+        /// Maximum number of messages to move per second.
         #[arg(long, value_name = "N")]
         rate: Option<u32>,
-        /// Most messages.
+        /// Maximum number of messages to move in total.
         #[arg(long, value_name = "N")]
         max: Option<u64>,
     },
-    /// How far one is.
-    Show { queue: String, id: u64 },
-    /// End one. What it has moved stays moved.
-    Cancel { queue: String, id: u64 },
+    /// Show the progress of a redrive task.
+    Show {
+        /// Name of the dead-letter queue.
+        queue: Segment,
+        /// Task ID.
+        id: u64,
+    },
+    /// Cancel a redrive task. Messages that were already moved stay moved.
+    Cancel {
+        /// Name of the dead-letter queue.
+        queue: Segment,
+        /// Task ID.
+        id: u64,
+    },
 }
 
 pub(super) async fn run(
     session: &Session,
-    of: impl Fn(&str) -> String,
+    of: impl Fn(&Segment) -> String,
     command: RedrivesCommand,
 ) -> anyhow::Result<()> {
-    let all = |queue: &str| of(queue) + "/redrives";
-    let one = |queue: &str, id: u64| format!("{}/{id}", all(queue));
+    let all = |queue: &Segment| of(queue) + "/redrives";
+    let one = |queue: &Segment, id: u64| format!("{}/{id}", all(queue));
     match command {
         RedrivesCommand::Ls { queue } => {
             let list = session.ask::<RedriveList>(Request::get(all(&queue))).await?;
@@ -64,7 +80,7 @@ async fn show(session: &Session, request: Request) -> anyhow::Result<()> {
 }
 
 fn table(views: &[RedriveView]) {
-    let mut table = Table::new(["ID", "FROM", "TO", "STATE", "MOVED", "LEFT", "REMAINING"]);
+    let mut table = Table::new(["ID", "FROM", "TO", "STATE", "MOVED", "SKIPPED", "REMAINING"]);
     for view in views {
         table.row([
             view.id.to_string(),

@@ -7,34 +7,42 @@ use serde_json::Value;
 use super::super::kv::written;
 use super::super::{Session, json_argument, pair};
 use crate::cluster::Service;
-use crate::http::{Request, encode_key, query};
+use crate::http::Request;
+use crate::url::{encode_key, query};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BatchArgs {
-    /// All of it as JSON, as POST /v1/batch takes it; a dash reads it from stdin.
+    /// Body of POST /v1/batch as JSON, or - to read it from stdin. Keys in it are percent-encoded.
     #[arg(conflicts_with_all = ["puts", "deletes", "versions", "present", "absent"])]
     batch: Option<String>,
-    /// Set a key.
+    /// Set a key, which ends at the first `=` (repeatable).
     #[arg(long = "put", value_name = "KEY=VALUE", value_parser = pair)]
     puts: Vec<(String, String)>,
-    /// Remove a key. Keys that are also set are removed first.
+    /// Delete a key (repeatable). Deletes are applied before puts.
     #[arg(long = "delete", value_name = "KEY")]
     deletes: Vec<String>,
-    /// Only if this key has this version (its ETag).
-    #[arg(long = "version-of", value_name = "KEY=ETAG", value_parser = pair)]
-    versions: Vec<(String, String)>,
-    /// Only if this key exists.
+    /// Require that the key has this version (repeatable).
+    #[arg(long = "version-of", value_name = "KEY=ETAG", value_parser = version_of)]
+    versions: Vec<(String, Position)>,
+    /// Require that the key exists (repeatable).
     #[arg(long, value_name = "KEY")]
     present: Vec<String>,
-    /// Only if this key does not exist.
+    /// Require that the key does not exist (repeatable).
     #[arg(long, value_name = "KEY")]
     absent: Vec<String>,
-    /// When to answer: async, semi, quorum, all.
+    /// Acknowledgement level: async, semi, quorum (default) or all.
     #[arg(long, value_name = "LEVEL")]
     ack: Option<String>,
-    /// A repeat with the same key answers the first result.
+    /// Idempotency key: a retry with the same key returns the first result.
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
+}
+
+/// Splits at the last `=`, because a key may contain one and a version cannot.
+fn version_of(text: &str) -> Result<(String, Position), String> {
+    let (key, version) = text.rsplit_once('=').ok_or("expected KEY=ETAG")?;
+    let version = version.trim_matches('"').parse::<Position>();
+    Ok((key.to_owned(), version.map_err(|error| error.to_string())?))
 }
 
 pub(super) async fn run(session: &Session, mut args: BatchArgs) -> anyhow::Result<()> {
@@ -43,7 +51,7 @@ pub(super) async fn run(session: &Session, mut args: BatchArgs) -> anyhow::Resul
         .header_if("idempotency-key", args.idempotency_key.take())
         .json(&args.body()?);
     if let Some(done) = session.ask::<Written>(request).await? {
-        written("the batch is written", &done);
+        written("applied the batch", &done);
     }
     Ok(())
 }
@@ -64,7 +72,7 @@ impl BatchArgs {
         let operations: Vec<_> =
             self.deletes.into_iter().map(delete).chain(self.puts.into_iter().map(put)).collect();
         if operations.is_empty() {
-            bail!("there is nothing to do: give --put, --delete, or the batch as JSON");
+            bail!("the batch is empty; pass --put, --delete or a JSON body");
         }
         let exists =
             |key: String, exists| Compare { key: encode_key(&key), is: Condition::Exists(exists) };
@@ -72,7 +80,6 @@ impl BatchArgs {
         let absent = self.absent.into_iter().map(|key| exists(key, false));
         let mut compares: Vec<_> = present.chain(absent).collect();
         for (key, version) in self.versions {
-            let version: Position = version.trim_matches('"').parse()?;
             compares.push(Compare { key: encode_key(&key), is: Condition::Version(version) });
         }
         Ok(serde_json::to_value(BatchRequest { compares, operations })?)
@@ -99,9 +106,9 @@ mod tests {
     #[test]
     fn flags_make_what_the_service_takes() {
         let flags =
-            ["--put", "a b=1=2", "--delete", "c", "--absent", "a b", "--version-of", "c=\"1:4\""];
+            ["--put", "a b=1=2", "--delete", "c", "--absent", "a b", "--version-of", "c=d=\"1:4\""];
         let expected = json!({
-            "if": [{"key": "a%20b", "exists": false}, {"key": "c", "version": "1:4"}],
+            "if": [{"key": "a%20b", "exists": false}, {"key": "c%3Dd", "version": "1:4"}],
             "operations": [
                 {"op": "delete", "key": "c"}, {"op": "put", "key": "a%20b", "value": "1=2"}
             ],

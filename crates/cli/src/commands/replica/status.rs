@@ -12,7 +12,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let Some(status) = session.ask::<ReplicationStatus>(request).await? else { return Ok(()) };
     let ReplicationStatus { node, epoch, last, commit_index, applied_index, .. } = &status;
     say!(
-        "{node} is {} in epoch {epoch}; its log ends at {last}, committed {commit_index}, applied {applied_index}",
+        "{node} is {} in epoch {epoch}; last position {last}, commit index {commit_index}, applied index {applied_index}",
         match status.role {
             Role::Primary => "the primary",
             Role::Replica => "a replica",
@@ -26,13 +26,13 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     }
     if let Some(lease) = &status.lease {
         let problem = lease.problem.as_ref().map(|problem| format!("; {problem}"));
-        say!("lease: {}{}", or_dash(lease.holder.as_ref()), problem.unwrap_or_default());
+        say!("lease holder: {}{}", or_dash(lease.holder.as_ref()), problem.unwrap_or_default());
     }
     if !status.replicas.is_empty() {
         replicas(&status.replicas);
     }
     for follower in &status.followers {
-        say!("{} follows it and has {}", follower.node, follower.durable_index);
+        say!("follower {}: durable index {}", follower.node, follower.durable_index);
     }
     Ok(())
 }
@@ -40,22 +40,30 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
 fn following(primary: &PrimaryStatus) -> String {
     let from = or_dash(primary.follow.as_ref().or(primary.node.as_ref()));
     let lag = match (primary.lag_ms, primary.lag_entries) {
-        (None, _) => "it is not known how far behind".to_owned(),
-        (Some(ms), None) => format!("{ms} ms behind"),
-        (Some(ms), Some(entries)) => format!("{ms} ms and {entries} entries behind"),
+        (None, _) => "lag unknown".to_owned(),
+        (Some(ms), None) => format!("lag {ms} ms"),
+        (Some(ms), Some(entries)) => format!("lag {ms} ms ({entries} entries)"),
     };
-    let how = if primary.connected { "follows" } else { "is cut off from" };
+    let how = if primary.connected { "replicating from" } else { "disconnected from" };
     format!("{how} {from}, {lag}")
 }
 
 fn replicas(replicas: &[ReplicaStatus]) {
-    let mut table =
-        Table::new(["REPLICA", "STATE", "RECEIVED", "ON DISK", "APPLIED", "LAG", "BYTES", "MS"]);
+    let mut table = Table::new([
+        "REPLICA",
+        "STATE",
+        "RECEIVED",
+        "DURABLE",
+        "APPLIED",
+        "LAG",
+        "LAG BYTES",
+        "LAG MS",
+    ]);
     (2..8).for_each(|column| table.right(column));
     for replica in replicas {
         table.row([
             replica.node.clone(),
-            if replica.connected { "follows" } else { "away" }.to_owned(),
+            if replica.connected { "connected" } else { "disconnected" }.to_owned(),
             or_dash(replica.received_index),
             or_dash(replica.durable_index),
             or_dash(replica.applied_index),

@@ -10,8 +10,9 @@ use serde::Deserialize;
 
 use super::super::Session;
 use crate::cluster::Service;
-use crate::http::{Request, query};
-use crate::output::{Output, say};
+use crate::http::Request;
+use crate::output::{self, Output, say};
+use crate::url::query;
 
 /// The last line of a snapshot: without it something is missing.
 #[derive(Debug, Deserialize)]
@@ -44,8 +45,7 @@ pub(super) async fn snapshot(
         let _ = std::fs::remove_file(&beside);
     })?;
     match session.output {
-        Output::Table if count == 1 => say!("1 key is in {}", file.display()),
-        Output::Table => say!("{count} keys are in {}", file.display()),
+        Output::Table => say!("saved {} to {}", output::count(count, "key"), file.display()),
         Output::Json => {
             session.output.json(&serde_json::json!({ "file": file, "count": count }))?
         }
@@ -58,7 +58,9 @@ async fn load(session: &Session, url: &str, to: &Path) -> anyhow::Result<Last> {
     let failed = || format!("cannot write {}", to.display());
     let mut file = File::create(to).with_context(failed)?;
     let mut tail = Vec::new();
-    while let Some(chunk) = body.chunk().await.context("the snapshot broke off; try again")? {
+    while let Some(chunk) =
+        body.chunk().await.context("the snapshot download was interrupted; retry")?
+    {
         file.write_all(&chunk).with_context(failed)?;
         tail.extend_from_slice(&chunk[chunk.len().saturating_sub(LAST_BYTES_MAX)..]);
         tail.drain(..tail.len().saturating_sub(LAST_BYTES_MAX));
@@ -66,7 +68,7 @@ async fn load(session: &Session, url: &str, to: &Path) -> anyhow::Result<Last> {
     file.sync_all().with_context(failed)?;
     match last(&tail) {
         Some(last) => Ok(last),
-        None => bail!("the snapshot ended before its last line; try again"),
+        None => bail!("the snapshot is incomplete: its end marker is missing; retry"),
     }
 }
 
@@ -78,13 +80,13 @@ fn last(tail: &[u8]) -> Option<Last> {
 
 /// The service's own program does it: it knows how its data lies on the disk.
 pub(super) async fn restore(session: &Session, file: &Path, data_dir: &Path) -> anyhow::Result<()> {
-    let program = session.local.binary(Service::Replica);
+    let program = session.local.installed(Service::Replica)?;
     let mut command = tokio::process::Command::new(&program);
     command.arg("restore").arg("--from").arg(file).arg("--data-dir").arg(data_dir);
     let status = command.status().await;
     let status = status.with_context(|| format!("cannot run {}", program.display()))?;
     if !status.success() {
-        bail!("nothing was restored");
+        bail!("cannot restore {} ({status})", file.display());
     }
     Ok(())
 }

@@ -1,0 +1,270 @@
+//! Creates a resource, or changes only the settings that the user named.
+//!
+//! The flags of a command become a JSON merge patch (RFC 7396), which is sent with `PATCH`. If the
+//! resource does not exist, the same settings create it with `PUT`. A server without `PATCH`
+//! responds with 405; the patch is then applied here to the current settings, which is not atomic.
+
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::{Session, input};
+use crate::http::{Request, Response};
+
+/// Pairs of a flag name and the JSON pointer of the setting that the flag controls.
+pub(super) type Flags = &'static [(&'static str, &'static str)];
+
+/// Flags whose setting is a map.
+const MAPS: [&str; 2] = ["filter", "meta"];
+
+/// A JSON merge patch. `null` resets a setting to its default.
+#[derive(Debug)]
+pub(super) struct Patch {
+    flags: Flags,
+    document: Value,
+}
+
+impl Patch {
+    pub(super) fn new(flags: Flags) -> Self {
+        Self { flags, document: json!({}) }
+    }
+
+    /// Sets the setting of `flag`, if the user gave a value.
+    pub(super) fn set(&mut self, flag: &str, value: Option<impl Serialize>) {
+        let pointer = self.pointer(flag).expect("every flag is in the table of its command");
+        if let Some(value) = value {
+            *self.slot(pointer) = json!(value);
+        }
+    }
+
+    /// Adds entries to the map of `flag`. Other entries of the map are kept.
+    pub(super) fn insert(&mut self, flag: &str, entries: Vec<(String, String)>) {
+        let map: Map<_, _> =
+            entries.into_iter().map(|(name, value)| (name, json!(value))).collect();
+        self.set(flag, (!map.is_empty()).then_some(map));
+    }
+
+    /// Clears settings that cannot be combined with one that is being set.
+    pub(super) fn clear(&mut self, pointers: &[&str]) {
+        for pointer in pointers {
+            *self.slot(pointer) = Value::Null;
+        }
+    }
+
+    /// Applies `--unset`. Each name is a flag, or `FLAG.NAME` for one entry of a map.
+    pub(super) fn unset(&mut self, names: &[String]) -> anyhow::Result<()> {
+        for name in names {
+            let (flag, entry) = match name.split_once('.') {
+                Some((flag, entry)) => (flag, Some(entry)),
+                None => (name.as_str(), None),
+            };
+            let flag = flag.replace('_', "-");
+            let flag = match flag.as_str() {
+                // A webhook cannot exist without its URL, nor a check without its kind.
+                "push-url" => "push",
+                "ttl-seconds" | "http" => "check",
+                other => other,
+            };
+            let pointer = self.pointer(flag).with_context(|| {
+                let known: Vec<_> = self.flags.iter().map(|(flag, _)| *flag).collect();
+                format!("--unset {name}: unknown setting; expected one of {}", known.join(", "))
+            })?;
+            let is_cleared = |at| self.document.pointer(&pointer[..at]) == Some(&Value::Null);
+            let mut parents = pointer.match_indices('/').map(|(at, _)| at);
+            if parents.any(is_cleared) || is_cleared(pointer.len()) {
+                continue;
+            }
+            let slot = match entry {
+                Some(_) if !MAPS.contains(&flag) => {
+                    bail!("--unset {name}: {flag} has no entries; use --unset {flag}")
+                }
+                Some(entry) => member(self.slot(pointer), entry),
+                None => self.slot(pointer),
+            };
+            if !slot.is_null() {
+                bail!("--unset {name} conflicts with a flag that sets it");
+            }
+        }
+        Ok(())
+    }
+
+    fn pointer(&self, flag: &str) -> Option<&'static str> {
+        self.flags.iter().find(|(name, _)| *name == flag).map(|(_, pointer)| *pointer)
+    }
+
+    /// The value at `pointer`, inserted as `null` if it is absent.
+    fn slot(&mut self, pointer: &str) -> &mut Value {
+        pointer.split('/').skip(1).fold(&mut self.document, member)
+    }
+
+    /// The result of applying the patch to `settings`.
+    pub(super) fn applied_to(&self, mut settings: Value) -> Value {
+        merge(&mut settings, &self.document);
+        settings
+    }
+}
+
+/// A member of `object`, which becomes an empty object first if it is anything else.
+fn member<'a>(object: &'a mut Value, name: &str) -> &'a mut Value {
+    if !object.is_object() {
+        *object = json!({});
+    }
+    &mut object[name]
+}
+
+/// RFC 7396, except that a patch that only removes members does not create their parent.
+fn merge(target: &mut Value, patch: &Value) {
+    let Value::Object(changes) = patch else {
+        *target = patch.clone();
+        return;
+    };
+    for (name, change) in changes {
+        if target.get(name).is_none() && only_removes(change) {
+            continue;
+        }
+        let slot = member(target, name);
+        merge(slot, change);
+        if slot.is_null()
+            && let Some(object) = target.as_object_mut()
+        {
+            object.remove(name);
+        }
+    }
+}
+
+fn only_removes(patch: &Value) -> bool {
+    patch.is_null() || patch.as_object().is_some_and(|changes| changes.values().all(only_removes))
+}
+
+/// A resource that supports `GET`, `PUT` and `PATCH` at one URL.
+pub(super) struct Resource {
+    pub(super) url: String,
+    /// For messages, such as `queue jobs`.
+    pub(super) label: String,
+    /// Extracts the body of a `PUT` from the response to a `GET`.
+    pub(super) settings: fn(Value) -> Value,
+    /// Settings that a new resource needs: at least one JSON pointer of each list, and the flags
+    /// that provide them.
+    pub(super) required: &'static [(&'static [&'static str], &'static str)],
+}
+
+impl Resource {
+    /// Changes the settings in `patch`, creating the resource if it does not exist. With a `spec`
+    /// file, replaces all settings with those of the file plus the patch.
+    pub(super) async fn apply(
+        &self,
+        session: &Session,
+        patch: &Patch,
+        spec: Option<&Path>,
+    ) -> anyhow::Result<Response> {
+        let settings = match spec {
+            Some(file) => patch.applied_to(input::json_file(file)?),
+            None => {
+                let update = Request::new("PATCH", &self.url)
+                    .body("application/merge-patch+json", patch.document.to_string());
+                let has_patch = match session.http.send(update.clone()).await {
+                    Err(error) if error.status == Some(404) => true,
+                    Err(error) if error.status == Some(405) => false,
+                    result => return Ok(result?),
+                };
+                match self.read(session).await? {
+                    None => self.initial(patch)?,
+                    // The 404 was about something that the settings refer to, or another client
+                    // has just created the resource. A PUT would discard its settings.
+                    Some(_) if has_patch => return Ok(session.http.send(update).await?),
+                    Some(current) => patch.applied_to(current),
+                }
+            }
+        };
+        Ok(session.http.send(Request::put(&self.url).json(&settings)).await?)
+    }
+
+    /// The current settings, or `None` if the resource does not exist.
+    async fn read(&self, session: &Session) -> anyhow::Result<Option<Value>> {
+        match session.http.send(Request::get(&self.url)).await {
+            Err(error) if error.status == Some(404) => Ok(None),
+            result => Ok(Some((self.settings)(result?.parse()?))),
+        }
+    }
+
+    fn initial(&self, patch: &Patch) -> anyhow::Result<Value> {
+        let settings = patch.applied_to(json!({}));
+        for (pointers, flags) in self.required {
+            if !pointers.iter().any(|pointer| settings.pointer(pointer).is_some()) {
+                bail!("{} does not exist; creating it requires {flags}", self.label);
+            }
+        }
+        Ok(settings)
+    }
+}
+
+/// The members of `view` that are listed in `names`.
+pub(super) fn only(mut view: Value, names: &[&str]) -> Value {
+    if let Some(object) = view.as_object_mut() {
+        object.retain(|name, _| names.contains(&name.as_str()));
+    }
+    view
+}
+
+/// The members of `view` that are not listed in `names`.
+pub(super) fn except(mut view: Value, names: &[&str]) -> Value {
+    if let Some(object) = view.as_object_mut() {
+        object.retain(|name, _| !names.contains(&name.as_str()));
+    }
+    view
+}
+
+#[cfg(test)]
+impl Patch {
+    pub(super) const fn document(&self) -> &Value {
+        &self.document
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FLAGS: Flags =
+        &[("capacity", "/capacity/messages"), ("dead-letter", "/dead_letter"), ("meta", "/meta")];
+
+    fn unset(patch: &mut Patch, name: &str) -> anyhow::Result<()> {
+        patch.unset(&[name.to_owned()])
+    }
+
+    #[test]
+    fn patch_changes_only_named_settings() {
+        let mut patch = Patch::new(FLAGS);
+        patch.set("capacity", Some(20));
+        patch.insert("meta", vec![("a/b".to_owned(), "1".to_owned())]);
+        unset(&mut patch, "dead_letter").unwrap();
+        unset(&mut patch, "meta.x.y").unwrap();
+        let current = json!({
+            "capacity": { "messages": 10, "bytes": 5 }, "fifo": true, "dead_letter": "dead",
+            "meta": { "x.y": "1", "z": "2" },
+        });
+        let expected = json!({
+            "capacity": { "messages": 20, "bytes": 5 }, "fifo": true,
+            "meta": { "a/b": "1", "z": "2" },
+        });
+        assert_eq!(patch.applied_to(current), expected);
+    }
+
+    #[test]
+    fn unset_on_new_resource_creates_no_empty_objects() {
+        let mut patch = Patch::new(FLAGS);
+        unset(&mut patch, "capacity").unwrap();
+        assert_eq!(patch.document, json!({ "capacity": { "messages": null } }));
+        assert_eq!(patch.applied_to(json!({})), json!({}));
+    }
+
+    #[test]
+    fn unset_of_unknown_or_given_flag_is_rejected() {
+        let mut patch = Patch::new(FLAGS);
+        patch.set("capacity", Some(20));
+        assert!(unset(&mut patch, "capacity").unwrap_err().to_string().contains("conflicts"));
+        assert!(unset(&mut patch, "size").unwrap_err().to_string().contains("dead-letter"));
+    }
+}
