@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 /// Every code with its status and title, in one table: a new code does not compile without both.
 macro_rules! codes {
     ($($(#[doc = $doc:literal])* $variant:ident = $status:literal $name:literal $title:literal;)+) => {
-        /// What went wrong, for programs. Clients match on this, never on the text.
+        /// Machine-readable error code. Clients match on this, never on the text.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Code {
             $($(#[doc = $doc])* $variant,)+
@@ -66,100 +66,152 @@ macro_rules! codes {
 }
 
 codes! {
-    /// A parameter, header or field is missing, of the wrong type or out of range.
-    InvalidRequest = 400 "invalid-request" "The request is not valid";
-    /// Keys of one batch are in different hash slots, which may be in different groups.
-    CrossSlot = 400 "cross-slot" "The keys are not in one hash slot";
-    /// The body is not well-formed JSON, or its fields do not fit.
-    InvalidJson = 400 "invalid-json" "The body is not the JSON that is expected";
-    /// No or unknown credentials.
-    Unauthenticated = 401 "unauthenticated" "Credentials are missing or unknown";
-    /// Known credentials without the right to do this.
-    Forbidden = 403 "forbidden" "These credentials do not allow this";
-    /// No such path.
-    NotFound = 404 "not-found" "There is nothing at this path";
-    KeyNotFound = 404 "key-not-found" "The key does not exist";
-    LeaseNotFound = 404 "lease-not-found" "The lease does not exist or has expired";
-    ServiceNotFound = 404 "service-not-found" "No such service or instance is registered";
-    TopicNotFound = 404 "topic-not-found" "The topic does not exist";
-    MemberNotFound = 404 "member-not-found" "The cluster has no such member";
-    /// A lease that has no place in a lock or an election.
-    LockNotFound = 404 "lock-not-found" "This lease has no such lock or candidacy";
-    SubscriptionNotFound = 404 "subscription-not-found" "The subscription does not exist";
-    QueueNotFound = 404 "queue-not-found" "The queue does not exist";
-    PartitionNotFound = 404 "partition-not-found" "The topic has no such partition";
-    MethodNotFound = 404 "method-not-found" "The method is not registered";
-    CallNotFound = 404 "call-not-found" "No asynchronous call has this id";
-    RouteNotFound = 404 "route-not-found" "No route matches";
-    /// The path exists, the HTTP method does not; `Allow` lists those that do.
-    MethodNotAllowed = 405 "method-not-allowed" "This path does not take this method";
-    NotAcceptable = 406 "not-acceptable" "None of the accepted formats can be produced";
-    /// The caller did not send its request in time.
-    RequestTimeout = 408 "request-timeout" "The request took too long to arrive";
-    /// The request contradicts the present state; the detail says which.
-    Conflict = 409 "conflict" "The request contradicts the present state";
-    AlreadyExists = 409 "already-exists" "It exists already, with other settings";
-    /// A lock or a leadership did not become free in time. Nothing is left of the attempt.
-    Held = 409 "held" "Somebody else has it";
-    /// A session token of a history that was given up in a promotion.
-    HistoryLost = 409 "history-lost" "The session's history no longer exists";
-    /// Extension `epoch`: the newest one.
-    ProducerFenced = 409 "producer-fenced" "A newer instance of this producer publishes";
-    /// Extension `expected`: the sequence to send first.
-    ProducerGap = 409 "producer-gap" "The producer left out a sequence";
-    /// A newer primary exists: this write must not be carried out.
-    Fenced = 409 "fenced" "A newer primary has taken over";
-    /// What was asked for has been compacted away.
-    Compacted = 410 "compacted" "What was asked for has been compacted";
-    PreconditionFailed = 412 "precondition-failed" "A precondition does not hold";
-    TooLarge = 413 "too-large" "The request is larger than this server takes";
-    /// The request line alone is more than a head may be.
-    UriTooLong = 414 "uri-too-long" "The request's URL is too long";
-    UnsupportedMediaType = 415 "unsupported-media-type" "This content type is not understood here";
-    /// The offset or revision lies in the future.
-    RangeNotSatisfiable = 416 "range-not-satisfiable" "The position does not exist yet";
-    /// The request's `Host` is none of the names that this node is known by.
-    Misdirected = 421 "misdirected" "This node is not known by this name";
-    /// The idempotency key was used before for another request.
-    IdempotencyMismatch = 422 "idempotency-mismatch" "The idempotency key belongs to another request";
-    /// A queue is at its capacity. Nothing was dropped to make room.
-    QueueFull = 429 "queue-full" "The queue is full";
-    /// More requests than this caller may make.
-    RateLimited = 429 "rate-limited" "Too many requests";
-    /// Some other configured maximum is reached.
-    LimitReached = 429 "limit-reached" "A configured limit is reached";
-    /// The request line and header lines together, or their number.
-    HeadTooLarge = 431 "head-too-large" "The request's head is too large";
-    /// The caller closed the connection or gave up.
-    Cancelled = 499 "cancelled" "The caller gave up";
-    /// A mistake of ours. The log has the cause under the trace id.
-    Internal = 500 "internal" "The server made a mistake";
-    /// An upstream answered with something that is not a valid response, or hung up.
-    BadGateway = 502 "bad-gateway" "An upstream gave no valid answer";
-    /// No endpoint could be connected to. Nothing was sent.
-    Unreachable = 502 "unreachable" "No endpoint could be reached";
-    /// This node is at its limit of concurrent work. Nothing was done.
-    Overloaded = 503 "overloaded" "The server has too much to do";
-    /// This node is further behind than the read allows. Another node may serve it.
-    TooStale = 503 "too-stale" "This node is too far behind";
-    /// No leader or primary is known right now. Nothing was done.
-    NoLeader = 503 "no-leader" "There is no leader right now";
-    /// The hash slot of the key is changing hands between groups. Nothing was done.
-    SlotMoving = 503 "slot-moving" "The slot of the key is on its way to another group";
-    /// The server is starting, draining or cut off. Nothing was done.
-    Unavailable = 503 "unavailable" "The service is not available right now";
-    /// The gateway knows no healthy endpoint.
-    NoEndpoint = 503 "no-endpoint" "No healthy endpoint is known";
-    /// The endpoint's breaker is open. Nothing was sent.
-    BreakerOpen = 503 "breaker-open" "The circuit breaker is open";
-    /// The caller's time was over before anything was done.
-    DeadlineExceeded = 504 "deadline-exceeded" "The deadline has passed";
-    /// An upstream did not answer in time.
-    UpstreamTimeout = 504 "upstream-timeout" "An upstream did not answer in time";
-    /// It may have happened or not: repeat with the same `Idempotency-Key`.
-    Indeterminate = 504 "indeterminate" "The outcome is unknown";
-    /// Nothing was written. Reads, acknowledgements and deletes still work.
-    DiskFull = 507 "disk-full" "The disk is full";
+    /// A parameter, header or field is missing, has the wrong type or is out of range. Correct the
+    /// request before retrying.
+    InvalidRequest = 400 "invalid-request" "Invalid request";
+    /// The keys of a batch belong to different hash slots, which may be in different groups.
+    /// Nothing was written. Split the batch or give the keys a common hash tag.
+    CrossSlot = 400 "cross-slot" "Keys are in different hash slots";
+    /// The body is not well-formed UTF-8 JSON, or a field is unknown, missing or of the wrong type.
+    /// Correct the body before retrying.
+    InvalidJson = 400 "invalid-json" "Invalid JSON body";
+    /// The credentials are missing, unknown or expired. Retry with valid credentials.
+    Unauthenticated = 401 "unauthenticated" "Authentication required";
+    /// The credentials are valid but do not permit this operation. A retry fails until the
+    /// permission is granted.
+    Forbidden = 403 "forbidden" "Permission denied";
+    /// The path or resource does not exist. Check the URL before retrying.
+    NotFound = 404 "not-found" "Not found";
+    /// The key does not exist. A retry is safe and fails until the key is written.
+    KeyNotFound = 404 "key-not-found" "Key not found";
+    /// The lease does not exist, has expired or was revoked. Grant a new lease instead of retrying.
+    LeaseNotFound = 404 "lease-not-found" "Lease not found";
+    /// No such service or instance is registered. A retry is safe and fails until it registers.
+    ServiceNotFound = 404 "service-not-found" "Service not found";
+    /// The topic does not exist. Create it, then retry.
+    TopicNotFound = 404 "topic-not-found" "Topic not found";
+    /// The cluster has no member with this id or name. Check the member list before retrying.
+    MemberNotFound = 404 "member-not-found" "Member not found";
+    /// The lease neither holds nor waits for this lock or election. Acquire the lock or campaign
+    /// again instead of retrying.
+    LockNotFound = 404 "lock-not-found" "Lock not found";
+    /// The subscription does not exist. Create it, then retry.
+    SubscriptionNotFound = 404 "subscription-not-found" "Subscription not found";
+    /// The queue does not exist. Create it, then retry.
+    QueueNotFound = 404 "queue-not-found" "Queue not found";
+    /// The topic has no partition with this number. Correct the number before retrying.
+    PartitionNotFound = 404 "partition-not-found" "Partition not found";
+    /// The RPC method is not registered. Register it, then retry.
+    MethodNotFound = 404 "method-not-found" "RPC method not found";
+    /// No asynchronous call has this id, or its result has expired. Check the id before retrying.
+    CallNotFound = 404 "call-not-found" "Call not found";
+    /// No gateway route has this name or matches the request. Create the route, then retry.
+    RouteNotFound = 404 "route-not-found" "Route not found";
+    /// The path does not support this HTTP method. Retry with a method from the `Allow` header.
+    MethodNotAllowed = 405 "method-not-allowed" "Method not allowed";
+    /// The server cannot produce any format listed in `Accept`. Retry with another `Accept` header.
+    NotAcceptable = 406 "not-acceptable" "Not acceptable";
+    /// The client did not send its headers or body in time. The request was not applied, so a retry
+    /// is safe.
+    RequestTimeout = 408 "request-timeout" "Request timeout";
+    /// The request conflicts with the current state, as `detail` explains. Nothing was changed.
+    /// Resolve the conflict, then retry.
+    Conflict = 409 "conflict" "Conflict with the current state";
+    /// A resource with this name or id already exists. Nothing was changed. Use the existing
+    /// resource or another name.
+    AlreadyExists = 409 "already-exists" "Already exists";
+    /// A lock or leadership did not become free within the wait time. The client has left the wait
+    /// queue, so a retry is safe.
+    Held = 409 "held" "Held by another client";
+    /// The session token refers to writes that were discarded in a failover. A retry with this
+    /// token fails; start a new session and read the data again.
+    HistoryLost = 409 "history-lost" "Session history lost";
+    /// A newer epoch of this idempotent producer has published; the field `epoch` has it. Nothing
+    /// was written. Stop this producer instance instead of retrying.
+    ProducerFenced = 409 "producer-fenced" "Producer fenced";
+    /// The idempotent producer skipped a sequence number. Nothing was written. Resend starting at
+    /// the sequence in the field `expected`.
+    ProducerGap = 409 "producer-gap" "Producer sequence gap";
+    /// A newer primary exists, so this node rejected the request. It is safe to retry against the
+    /// current primary.
+    Fenced = 409 "fenced" "Fenced by a newer primary";
+    /// The requested revision or log position has been compacted. A retry fails; read the current
+    /// state and resume from there.
+    Compacted = 410 "compacted" "Compacted";
+    /// A condition such as `If-Match` does not hold. Nothing was changed. Read the current state,
+    /// then retry with an updated condition.
+    PreconditionFailed = 412 "precondition-failed" "Precondition failed";
+    /// The body, message or batch exceeds a size limit. Split or shrink it before retrying.
+    TooLarge = 413 "too-large" "Request too large";
+    /// The request line exceeds 64 KiB. Shorten the URL before retrying.
+    UriTooLong = 414 "uri-too-long" "URI too long";
+    /// The operation does not accept this `Content-Type`. Retry with a supported type.
+    UnsupportedMediaType = 415 "unsupported-media-type" "Unsupported media type";
+    /// The offset or revision does not exist yet. A retry is safe and succeeds once the position
+    /// has been written.
+    RangeNotSatisfiable = 416 "range-not-satisfiable" "Position out of range";
+    /// The `Host` header is not one of the names in `access.hosts`. Retry with an allowed host
+    /// name.
+    Misdirected = 421 "misdirected" "Host not allowed";
+    /// The idempotency key was already used for a different request. Nothing was changed. Retry
+    /// with a new key.
+    IdempotencyMismatch = 422 "idempotency-mismatch" "Idempotency key reused";
+    /// The queue is at its capacity. Nothing was stored or dropped. It is safe to retry after
+    /// `Retry-After`.
+    QueueFull = 429 "queue-full" "Queue full";
+    /// The client exceeded a rate or per-IP limit. The request was not executed. It is safe to
+    /// retry after `Retry-After`.
+    RateLimited = 429 "rate-limited" "Rate limit exceeded";
+    /// A quota or configured maximum is reached. Nothing was changed. A retry is safe and succeeds
+    /// once resources are freed.
+    LimitReached = 429 "limit-reached" "Limit reached";
+    /// The request line and headers exceed 64 KiB or 100 fields. Reduce them before retrying.
+    HeadTooLarge = 431 "head-too-large" "Request headers too large";
+    /// The client closed the connection before the response; this code appears in logs. The outcome
+    /// is unknown, so retry a write only if it is idempotent.
+    Cancelled = 499 "cancelled" "Request cancelled";
+    /// An unexpected server error; the server's log has the cause under `trace_id`. The outcome is
+    /// unknown, so retry a write only if it is idempotent.
+    Internal = 500 "internal" "Internal server error";
+    /// An upstream sent an invalid response or closed the connection. The outcome is unknown, so
+    /// retry a write only if it is idempotent.
+    BadGateway = 502 "bad-gateway" "Bad gateway";
+    /// No connection to an endpoint could be established. The request was not sent, so a retry is
+    /// safe.
+    Unreachable = 502 "unreachable" "Upstream unreachable";
+    /// The node is at a concurrency limit. The request was not executed. It is safe to retry with
+    /// backoff.
+    Overloaded = 503 "overloaded" "Server overloaded";
+    /// The node lags further behind than the read allows. It is safe to retry, later or on another
+    /// node.
+    TooStale = 503 "too-stale" "Replica too stale";
+    /// No leader or primary is known, for example during an election. The request was not executed,
+    /// so a retry is safe.
+    NoLeader = 503 "no-leader" "No leader";
+    /// The key's hash slot is migrating to another group. The request was not executed, so a retry
+    /// is safe.
+    SlotMoving = 503 "slot-moving" "Hash slot is migrating";
+    /// The node is starting, shutting down or cannot reach a dependency. The request was not
+    /// executed, so a retry is safe.
+    Unavailable = 503 "unavailable" "Service unavailable";
+    /// The gateway knows no healthy endpoint of the service. The request was not sent, so a retry
+    /// is safe.
+    NoEndpoint = 503 "no-endpoint" "No healthy endpoint";
+    /// The endpoint's circuit breaker is open. The request was not sent. It is safe to retry after
+    /// `Retry-After`.
+    BreakerOpen = 503 "breaker-open" "Circuit breaker open";
+    /// The deadline expired before the request had any effect. It is safe to retry with a longer
+    /// deadline.
+    DeadlineExceeded = 504 "deadline-exceeded" "Deadline exceeded";
+    /// An upstream did not respond in time. The outcome is unknown, so retry a write only if it is
+    /// idempotent.
+    UpstreamTimeout = 504 "upstream-timeout" "Upstream timeout";
+    /// The write may or may not have been applied. Retry with the same `Idempotency-Key`, or read
+    /// the current state first.
+    Indeterminate = 504 "indeterminate" "Outcome unknown";
+    /// The disk is full and nothing was written. Reads, acknowledgements and deletes still work. A
+    /// retry is safe and succeeds once space is freed.
+    DiskFull = 507 "disk-full" "Disk full";
 }
 
 impl fmt::Display for Code {
@@ -182,28 +234,28 @@ impl<'de> Deserialize<'de> for Code {
     }
 }
 
-/// The body of every error of the native APIs: `application/problem+json`.
+/// Error response of the native APIs: RFC 9457 problem details, sent as `application/problem+json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ProblemDetails {
-    /// A stable URN: `urn:quartet:problem:<code>`.
+    /// Stable URN of the problem type: `urn:quartet:problem:<code>`.
     #[serde(rename = "type", default = "blank")]
     pub kind: String,
-    /// The same text for every problem of this type.
+    /// Short summary, the same for every occurrence of this problem type.
     #[serde(default)]
     pub title: String,
-    /// The HTTP status.
+    /// HTTP status code of the response.
     #[serde(default)]
     pub status: u16,
-    /// What happened this time and what to do about it.
+    /// Explanation of this occurrence and how to fix it. The wording may change between versions.
     #[serde(default)]
     pub detail: String,
-    /// For programs: see [`Code`]. Kept as text, so that a client reads a newer server's codes.
+    /// Stable, machine-readable error code, such as `queue-full`. Newer servers may add codes.
     #[serde(default)]
     pub code: String,
-    /// The trace of the request that failed.
+    /// Trace id of the failed request, for searching logs and traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace_id: Option<String>,
-    /// Members that belong to one code, such as `oldest_revision` for `compacted`.
+    /// Additional fields that are specific to the code, such as `oldest_revision` for `compacted`.
     #[serde(flatten)]
     pub extensions: BTreeMap<String, Value>,
 }

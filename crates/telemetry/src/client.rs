@@ -35,7 +35,7 @@ type Address = (Box<str>, u16);
 
 /// Lets `registry` show the durations of this process's calls.
 pub fn register_client_metrics(registry: &Registry) {
-    let help = "Time from a call's start to the end of its answer's head, for each attempt.";
+    let help = "Duration of outgoing HTTP requests until the response headers arrive, per attempt.";
     registry.register_family(NAME, help, &DURATIONS);
 }
 
@@ -83,7 +83,7 @@ impl Peer {
 
 /// An attempt in progress. One that is dropped was given up by its caller, and counts for nothing.
 #[derive(Debug)]
-#[must_use = "its end is what counts"]
+#[must_use = "the call is measured when it ends"]
 pub struct Attempt {
     peer: Peer,
     method: &'static str,

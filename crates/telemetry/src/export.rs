@@ -37,12 +37,12 @@ impl Accounts {
     pub(crate) fn new(registry: &Registry) -> Self {
         let dropped = registry.counters(
             "telemetry_spans_dropped",
-            "Spans that were recorded and lost.",
+            "Sampled spans that were dropped before or during export.",
             &["reason"],
         );
         Self {
             waiting: Arc::default(),
-            exported: registry.counter("telemetry_spans_exported", "Spans that were exported."),
+            exported: registry.counter("telemetry_spans_exported", "Spans exported successfully."),
             queue_full: dropped.with(&["queue_full"]),
             export_failed: dropped.with(&["export_failed"]),
         }
@@ -137,7 +137,7 @@ impl<E: SpanExporter> SpanExporter for Counted<E> {
             Ok(()) => {
                 self.accounts.exported.add(len as u64);
                 if self.warned.swap(false, Ordering::Relaxed) {
-                    tracing::info!(url = self.url, "traces are exported again");
+                    tracing::info!(url = self.url, "trace export recovered");
                 }
             }
             Err(error) => {
@@ -147,7 +147,8 @@ impl<E: SpanExporter> SpanExporter for Counted<E> {
                         url = self.url,
                         %error,
                         hint = hint(&self.url),
-                        "traces cannot be exported; said once, see telemetry_spans_dropped_total"
+                        "trace export failed; further failures are counted in \
+                             telemetry_spans_dropped_total"
                     );
                 }
             }
@@ -171,11 +172,11 @@ impl<E: SpanExporter> SpanExporter for Counted<E> {
 /// What is usually wrong.
 fn hint(url: &str) -> &'static str {
     if url.contains(":4317") {
-        "4317 is the gRPC port of OTLP; http/protobuf is on 4318"
+        "4317 is the OTLP/gRPC port; use the OTLP/HTTP port, 4318"
     } else if !url.ends_with("/v1/traces") {
-        "an address in OTEL_EXPORTER_OTLP_TRACES_ENDPOINT is used as it is; it usually ends in /v1/traces"
+        "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT is used verbatim and usually ends in /v1/traces"
     } else {
-        "is a collector (Jaeger: port 4318) running there?"
+        "check that an OTLP collector is running at this address"
     }
 }
 

@@ -46,11 +46,12 @@ impl HttpMetrics {
         Self {
             durations: registry.histograms(
                 "http_server_request_duration_seconds",
-                "Time from a request's head to its answer's head.",
+                "Duration of HTTP requests, from request headers received to response \
+                     headers ready.",
                 &["http_request_method", "http_route", "http_response_status_code"],
                 SECONDS,
             ),
-            active: registry.gauge("http_server_active_requests", "Requests in progress."),
+            active: registry.gauge("http_server_active_requests", "HTTP requests in flight."),
             routes: RwLock::default(),
         }
     }

@@ -48,6 +48,19 @@ pub fn init(
     Ok(Telemetry { plan, export, _logs: logs })
 }
 
+/// Fails exactly when [`init`] would, without installing or sending anything. Like [`init`], it
+/// must be called outside a tokio runtime.
+pub fn check(settings: &Settings, env: Lookup<'_>) -> Result<(), InitError> {
+    let plan = Plan::new(settings, env)?;
+    logs::check_level(&settings.log_level)?;
+    match &plan.destination {
+        Destination::Otlp { url } => {
+            export::otlp(url, plan.queue, &Accounts::new(&Registry::default())).map(drop)
+        }
+        Destination::Off(_) | Destination::Console => Ok(()),
+    }
+}
+
 fn start_export(
     plan: &Plan,
     resource: Resource,
@@ -102,11 +115,11 @@ impl Telemetry {
     pub fn shutdown(self) {
         let Some((provider, accounts)) = self.export else { return };
         if let Err(error) = provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT) {
-            tracing::warn!(%error, "the last spans may be lost");
+            tracing::warn!(%error, "failed to flush spans at shutdown");
         }
         let dropped = accounts.dropped();
         if 0 < dropped {
-            tracing::warn!(dropped, "dropped spans");
+            tracing::warn!(dropped, "some spans were dropped");
         }
     }
 }

@@ -34,7 +34,7 @@ mod logs;
 pub mod testing;
 
 pub use client::register_client_metrics;
-pub use init::{Telemetry, init};
+pub use init::{Telemetry, check, init};
 pub use logs::check_level;
 pub use process::register_process_metrics;
 pub use server::{

@@ -7,13 +7,20 @@ use crate::metrics::Registry;
 
 /// Registers the `process_*` metrics that dashboards expect, and `quartet_build_info`.
 pub fn register_process_metrics(registry: &Registry, service: &str, version: &str) {
-    let resident = registry.gauge("process_resident_memory_bytes", "Resident memory size.");
+    let resident =
+        registry.gauge("process_resident_memory_bytes", "Resident memory size in bytes.");
     let descriptors = registry.gauge("process_open_fds", "Open file descriptors.");
-    let threads = registry.gauge("process_threads", "Threads.");
-    let start =
-        registry.gauge("process_start_time_seconds", "When the process started, in Unix time.");
+    let threads = registry.gauge("process_threads", "Operating system threads in the process.");
+    let start = registry.gauge(
+        "process_start_time_seconds",
+        "Start time of the process in seconds since the Unix epoch.",
+    );
     start.set(unix_now());
-    let build = registry.gauges("quartet_build_info", "What runs here.", &["service", "version"]);
+    let build = registry.gauges(
+        "quartet_build_info",
+        "Service name and version as labels; the value is always 1.",
+        &["service", "version"],
+    );
     build.with(&[&format!("quartet-{service}"), version]).set(1.0);
     registry.before_encoding(move || {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();

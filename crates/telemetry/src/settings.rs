@@ -37,28 +37,31 @@ pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
     /// The URL has no scheme that we can speak.
-    #[error("`{url}` is not an OTLP address; it must begin with http://, as in {DEFAULT_ENDPOINT}")]
+    #[error("invalid OTLP endpoint `{url}`: it must start with http://, as in {DEFAULT_ENDPOINT}")]
     Endpoint {
         /// As it was given.
         url: String,
     },
     /// Encryption is not built in.
     #[error(
-        "`{url}`: exporting over https is not supported; send to a collector on this machine over \
-         http, which can forward it"
+        "invalid OTLP endpoint `{url}`: https is not supported; export over http to a \
+             local collector that forwards the spans"
     )]
     Https {
         /// As it was given.
         url: String,
     },
     /// The log filter does not parse.
-    #[error("`{level}` is not a log level; write `info`, or `info,hyper=warn`")]
+    #[error(
+        "invalid log level `{level}`; use error, warn, info, debug or trace, optionally per \
+         module as in `info,hyper=warn`"
+    )]
     LogLevel {
         /// As it was given.
         level: String,
     },
     /// The exporter could not be built.
-    #[error("the exporter to {url} could not be built")]
+    #[error("cannot create the OTLP exporter for `{url}`")]
     Exporter {
         /// Where it should have sent.
         url: String,
@@ -113,7 +116,7 @@ impl Plan {
         let sdk_log_level = get("OTEL_LOG_LEVEL");
         if get("OTEL_METRICS_EXPORTER").is_some_and(|name| !matches!(&*name, "prometheus" | "none"))
         {
-            let text = "OTEL_METRICS_EXPORTER: metrics are not pushed; scrape /metrics";
+            let text = "OTEL_METRICS_EXPORTER: pushing metrics is not supported; scrape /metrics";
             warnings.push(text.to_owned());
         }
         Ok(Self {
@@ -161,7 +164,7 @@ fn destination(
     let url = match (get("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"), base) {
         (Some(url), _) => url.trim().to_owned(),
         (None, Some(base)) => traces_url(base.trim()),
-        (None, None) => return Ok(Destination::Off("no OTEL_EXPORTER_OTLP_ENDPOINT")),
+        (None, None) => return Ok(Destination::Off("no OTLP endpoint is set")),
     };
     if url.starts_with("https://") {
         return Err(InitError::Https { url });
@@ -178,7 +181,7 @@ fn exemplars(get: Lookup<'_>, warnings: &mut Vec<String>) -> Exemplars {
         Some("always_on") => Exemplars::All,
         Some("always_off") => Exemplars::None,
         Some(other) => {
-            let text = format!("OTEL_METRICS_EXEMPLAR_FILTER: `{other}` is not known; ignored");
+            let text = format!("OTEL_METRICS_EXEMPLAR_FILTER: ignoring unknown filter `{other}`");
             warnings.push(text);
             Exemplars::Sampled
         }
@@ -201,7 +204,7 @@ fn sampler(settings: &Settings, get: Lookup<'_>, warnings: &mut Vec<String>) -> 
     }
     let Some(name) = get("OTEL_TRACES_SAMPLER") else { return fallback };
     Sampler::parse(name.trim(), ratio.unwrap_or(1.0)).unwrap_or_else(|| {
-        warnings.push(format!("OTEL_TRACES_SAMPLER: `{name}` is not known; using {fallback}"));
+        warnings.push(format!("OTEL_TRACES_SAMPLER: unknown sampler `{name}`; using {fallback}"));
         fallback
     })
 }

@@ -24,7 +24,10 @@ pub struct TraceContext {
 
 /// The text is not a `traceparent`. By the standard it is then as good as absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a traceparent: 00-<32 hex digits>-<16 hex digits>-<2 hex digits> in lower case")]
+#[error(
+    "invalid traceparent: expected 00-<32 hex digits>-<16 hex digits>-<2 hex digits> in \
+     lower case"
+)]
 pub struct InvalidTraceparent;
 
 impl TraceContext {
