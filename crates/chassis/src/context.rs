@@ -22,7 +22,7 @@ use crate::health::Health;
 
 /// Handed to a service's start function.
 #[derive(Clone, Debug)]
-pub struct Context<C: ServiceConfig> {
+pub struct Context<C> {
     /// The checked settings.
     pub config: Arc<C>,
     /// This node's name.
@@ -55,6 +55,30 @@ pub struct Context<C: ServiceConfig> {
     pub faces: Faces,
     /// Paths on which the service keeps bounds itself.
     pub bounds: Bounds,
+}
+
+impl<C> Context<C> {
+    /// The same context with another configuration type.
+    pub(crate) fn with_config<D>(self, config: Arc<D>) -> Context<D> {
+        Context {
+            config,
+            node: self.node,
+            listen: self.listen,
+            peer_listen: self.peer_listen,
+            clock: self.clock,
+            tasks: self.tasks,
+            draining: self.draining,
+            stop: self.stop,
+            health: self.health,
+            metrics: self.metrics,
+            peers: self.peers,
+            trust: self.trust,
+            peer_trust: self.peer_trust,
+            members: self.members,
+            faces: self.faces,
+            bounds: self.bounds,
+        }
+    }
 }
 
 impl<C: ServiceConfig> Context<C> {

@@ -27,14 +27,16 @@ impl Deadline {
         for (name, value) in headers {
             let (parse, form): (fn(&str) -> _, _) = match name.as_str() {
                 headers::DEADLINE_MS => (parse_ms, "a number of milliseconds such as `1500`"),
-                headers::REQUEST_TIMEOUT => (parse_timeout, "seconds such as `2`, or `500ms`"),
+                headers::REQUEST_TIMEOUT => {
+                    (parse_timeout, "a duration such as `2` (seconds) or `500ms`")
+                }
                 headers::GRPC_TIMEOUT => {
-                    (parse_grpc, "at most eight digits and one of H M S m u n")
+                    (parse_grpc, "up to 8 digits followed by one of the units H, M, S, m, u, n")
                 }
                 _ => continue,
             };
             let Some(limit) = value.to_str().ok().and_then(|text| parse(text.trim())) else {
-                let detail = format!("the header {name} must be {form}");
+                let detail = format!("invalid header {name}: expected {form}");
                 return Err(Problem::new(Code::InvalidRequest, detail));
             };
             shortest = Some(shortest.map_or(limit, |shortest| shortest.min(limit)));

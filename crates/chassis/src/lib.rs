@@ -21,7 +21,9 @@ mod context;
 mod listen;
 mod process;
 mod register;
+mod routes;
 mod server;
+mod text_file;
 
 mod layers;
 mod operations;

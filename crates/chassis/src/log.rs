@@ -11,7 +11,7 @@ pub fn observe(wal: &Wal, metrics: &Registry, health: &Health) {
     let log = wal.clone();
     health.probe("disk", move || match log.stats().disk_full {
         false => Ok(()),
-        true => Err("the disk is full: new entries are refused until space is freed".into()),
+        true => Err("the disk is full; writes are rejected until space is freed".into()),
     });
     let (log, exported) = (wal.clone(), Exported::new(metrics));
     metrics.before_encoding(move || exported.refresh(&log.stats()));
@@ -33,17 +33,24 @@ struct Exported {
 impl Exported {
     fn new(metrics: &Registry) -> Self {
         Self {
-            fsyncs: metrics.counter("storage_fsyncs", "Fsyncs that somebody waited for."),
-            batches: metrics.counter("storage_batches", "Batches made durable."),
-            entries: metrics.counter("storage_entries", "Entries accepted."),
-            accepted: metrics.counter("storage_accepted_bytes", "Payload bytes accepted."),
-            written: metrics.counter("storage_written_bytes", "Bytes written to segments."),
-            rewritten: metrics
-                .counter("storage_rewritten_bytes", "Bytes moved once more, to cold segments."),
-            fsync_seconds: metrics.gauge("storage_last_fsync_seconds", "The newest fsync."),
-            disk_bytes: metrics.gauge("storage_disk_bytes", "Bytes that all segments occupy."),
-            live_bytes: metrics.gauge("storage_live_bytes", "Bytes that may still be read."),
-            queue_bytes: metrics.gauge("storage_queue_bytes", "Bytes that wait for the disk."),
+            fsyncs: metrics.counter("storage_fsyncs", "WAL fsync calls that a write waited for."),
+            batches: metrics.counter("storage_batches", "Write batches made durable in the WAL."),
+            entries: metrics.counter("storage_entries", "Entries appended to the WAL."),
+            accepted: metrics
+                .counter("storage_accepted_bytes", "Payload bytes appended to the WAL."),
+            written: metrics
+                .counter("storage_written_bytes", "Bytes written to WAL segment files."),
+            rewritten: metrics.counter(
+                "storage_rewritten_bytes",
+                "Live bytes rewritten to cold segments by WAL compaction.",
+            ),
+            fsync_seconds: metrics
+                .gauge("storage_last_fsync_seconds", "Duration of the most recent WAL fsync."),
+            disk_bytes: metrics.gauge("storage_disk_bytes", "Disk space used by all WAL segments."),
+            live_bytes: metrics
+                .gauge("storage_live_bytes", "Bytes of WAL entries that are still readable."),
+            queue_bytes: metrics
+                .gauge("storage_queue_bytes", "Bytes queued for writing to the WAL."),
         }
     }
 

@@ -55,8 +55,7 @@ impl Problem {
         tracing::error!(error = chain(error), "request failed");
         Self::new(
             Code::Internal,
-            "this is a mistake in the server, not in the request; the server's log has the cause \
-             under this trace_id",
+            "internal server error; the server's log has the cause under this trace_id",
         )
     }
 
@@ -64,7 +63,7 @@ impl Problem {
     #[must_use]
     pub fn nothing_at(path: &str) -> Self {
         let path: String = path.chars().take(200).collect();
-        let detail = format!("there is nothing at `{path}`; GET /docs lists what there is");
+        let detail = format!("no such path `{path}`; see /docs for the API reference");
         Self::new(Code::NotFound, detail)
     }
 

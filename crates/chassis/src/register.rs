@@ -11,18 +11,17 @@ use client::etcd::{Credentials, Etcd, Registration, RegistrationConfig};
 use client::{Trust, Url};
 use http::HeaderValue;
 
-use crate::config::{Coordinator, ServiceConfig};
+use crate::config::{Coordinator, ServiceInfo};
 use crate::context::{Context, StartError};
+use crate::text_file::read_text;
 
 /// Begins to register, if a coordinator is configured. The registration ends with the drain, so
 /// that callers leave before the listener does.
-pub(crate) fn register<C: ServiceConfig>(
-    context: &Context<C>,
-) -> Result<Option<Registration>, StartError> {
-    let base = context.config.base();
+pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registration>, StartError> {
+    let base = &context.config.base;
     let Some(etcd) = coordinator(&base.coordinator)? else { return Ok(None) };
     let (address, port) = advertised(&base.advertise, context.listen)?;
-    let mut meta = context.config.meta();
+    let mut meta = context.config.meta.clone();
     // Gateways ask there, and leave alone who is not ready.
     meta.insert(api::gateway::HEALTH_PATH.to_owned(), "/readyz".to_owned());
     if !base.zone.is_empty() {
@@ -32,7 +31,7 @@ pub(crate) fn register<C: ServiceConfig>(
         meta.insert(api::gateway::SCHEME.to_owned(), "https".to_owned());
     }
     let value = InstanceValue { address, port, tags: Vec::new(), meta, check: None, status: None };
-    let config = RegistrationConfig::new(C::SERVICE, &context.node, value);
+    let config = RegistrationConfig::new(context.config.service, &context.node, value);
     let (tasks, stop) = (&context.tasks, context.draining.clone());
     Ok(Some(Registration::start(etcd, config, tasks, stop)))
 }
@@ -43,7 +42,7 @@ pub fn coordinator(settings: &Coordinator) -> Result<Option<Etcd>, StartError> {
         return Ok(None);
     }
     let urls = settings.endpoints.iter().map(|text| {
-        let message = format!("coordinator.endpoints: `{text}` is not a URL");
+        let message = format!("coordinator.endpoints: `{text}` is not a valid URL");
         Url::parse(text).map_err(|error| StartError::with_source(message, error))
     });
     let urls = urls.collect::<Result<Vec<_>, _>>()?;
@@ -70,13 +69,14 @@ pub fn bearer(key: &str, file: &str) -> Result<Option<HeaderValue>, StartError> 
     if file.is_empty() {
         return Ok(None);
     }
-    let text = std::fs::read_to_string(file).map_err(|error| {
-        StartError::with_source(format!("{key}: `{file}` cannot be read"), error)
-    })?;
+    let text = read_text(file)
+        .map_err(|error| StartError::with_source(format!("{key}: cannot read `{file}`"), error))?;
     let token = text.trim();
     let value = HeaderValue::try_from(format!("Bearer {token}")).ok();
     let Some(mut value) = value.filter(|_| !token.is_empty()) else {
-        return Err(StartError::new(format!("{key}: there is no token in `{file}`")));
+        return Err(StartError::new(format!(
+            "{key}: `{file}` must contain one token and nothing else"
+        )));
     };
     value.set_sensitive(true);
     Ok(Some(value))
@@ -91,35 +91,39 @@ fn credentials(settings: &Coordinator) -> Result<Option<Credentials>, StartError
     if password_file.is_empty() {
         return Ok(Some(Credentials::new(user, password.reveal())));
     }
-    let read = std::fs::read_to_string(password_file).map_err(|error| {
-        let message = format!("coordinator.password_file: {password_file} cannot be read");
+    let read = read_text(password_file).map_err(|error| {
+        let message = format!("coordinator.password_file: cannot read `{password_file}`");
         StartError::with_source(message, error)
     })?;
     let password = read.strip_suffix('\n').unwrap_or(&read);
     let password = password.strip_suffix('\r').unwrap_or(password);
     if password.is_empty() {
-        let message = format!("coordinator.password_file: {password_file} is empty");
+        let message = format!("coordinator.password_file: `{password_file}` is empty");
         return Err(StartError::new(message));
     }
     Ok(Some(Credentials::new(user, password)))
 }
 
 /// `host:port` as others reach it.
-fn advertised(advertise: &str, listen: SocketAddr) -> Result<(String, u16), StartError> {
+pub(crate) fn advertised(advertise: &str, listen: SocketAddr) -> Result<(String, u16), StartError> {
     if advertise.is_empty() && listen.ip().is_unspecified() {
         let message = format!(
-            "listen = {listen} is every address: say with `advertise` which one \
-                               others reach this node at, such as broker:7070"
+            "cannot register with the coordinator: listen = {listen} is a wildcard \
+                 address; set `advertise` to the HOST:PORT at which other services reach \
+                 this node"
         );
         return Err(StartError::new(message));
     }
     if advertise.is_empty() {
         return Ok((listen.ip().to_string(), listen.port()));
     }
-    let parts = advertise.rsplit_once(':');
+    let parts =
+        advertise.rsplit_once(':').filter(|(host, _)| !host.is_empty() && !host.contains('/'));
     let parsed = parts.and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)));
     parsed.ok_or_else(|| {
-        StartError::new(format!("advertise = `{advertise}`: write host:port, such as broker:7070"))
+        StartError::new(format!(
+            "invalid advertise = `{advertise}`; use HOST:PORT, such as broker:7070"
+        ))
     })
 }
 
@@ -139,7 +143,7 @@ mod tests {
         };
         let refused = credentials(&from_file).unwrap_err().to_string();
         assert!(refused.contains("password_file") && refused.contains(&path), "{refused}");
-        std::fs::write(&file, "hunter2\r\n").unwrap();
+        std::fs::write(&file, "\u{feff}hunter2\r\n").unwrap();
         let expected = Some(Credentials::new("gateway", "hunter2"));
         assert_eq!(credentials(&from_file).unwrap(), expected);
         std::fs::write(&file, "\n").unwrap();
@@ -158,5 +162,6 @@ mod tests {
         assert_eq!(on("0.0.0.0:7", "broker:70").unwrap(), ("broker".to_owned(), 70));
         assert!(on("0.0.0.0:7", "").is_err());
         assert!(on("127.0.0.1:7", "broker").is_err());
+        assert!(on("127.0.0.1:7", "http://broker:70").is_err());
     }
 }

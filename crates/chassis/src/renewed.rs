@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::config::ServiceConfig;
+use crate::config::ServiceInfo;
 use crate::context::{Context, StartError};
 use crate::problem::chain;
 
 /// How often they are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-impl<C: ServiceConfig> Context<C> {
+impl Context<ServiceInfo> {
     /// Looks again and again, until the service stops. `look` says whether there was something new; while
     /// that cannot be used, the old stays.
     pub(crate) fn follow(
@@ -21,10 +21,14 @@ impl<C: ServiceConfig> Context<C> {
             loop {
                 tokio::time::sleep(LOOK_EVERY).await;
                 match tokio::task::spawn_blocking(look.clone()).await {
-                    Ok(Ok(true)) => tracing::info!("a new {what} is in use"),
+                    Ok(Ok(true)) => tracing::info!(file = what, "reloaded a changed file"),
                     Ok(Err(error)) => {
                         let error = chain(&error);
-                        tracing::error!(error, "the new {what} is not used; correct it");
+                        tracing::error!(
+                            file = what,
+                            error,
+                            "reload failed; keeping the previous contents"
+                        );
                     }
                     _ => (),
                 }

@@ -19,7 +19,7 @@ use utoipa::openapi::OpenApi;
 use crate::auth::Guard;
 use crate::bounds::Bounds;
 use crate::clock::Clock;
-use crate::config::{Base, ServiceConfig};
+use crate::config::{Base, PeerTls, ServiceInfo};
 use crate::context::{Context, Members, PeerGate, Service, StartError};
 use crate::faces::Faces;
 use crate::front::Front;
@@ -29,6 +29,7 @@ use crate::listen::{self, App, Ending, Identity, Ready};
 use crate::operations::Operations;
 use crate::problem::Problem;
 use crate::register;
+use crate::routes::Routes;
 
 /// How long owner tasks may take to flush after `stop`. They only have to finish one batch.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,8 +43,8 @@ pub(crate) struct Sockets {
 }
 
 /// A server that answers.
-pub(crate) struct Server<C: ServiceConfig> {
-    pub(crate) context: Context<C>,
+pub(crate) struct Server {
+    pub(crate) context: Context<ServiceInfo>,
     /// Resolves when the process must not go on.
     pub(crate) failed: BoxFuture<'static, String>,
     accepting: Check,
@@ -67,23 +68,23 @@ impl Sockets {
 }
 
 async fn bind(key: &str, address: SocketAddr) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).await.map_err(|error| {
-        let message = format!("cannot listen on {address}; choose another `{key}`");
-        StartError::with_source(message, error)
-    })
+    TcpListener::bind(address).await.map_err(|error| cannot_listen(key, address, error))
+}
+
+pub(crate) fn cannot_listen(key: &str, address: SocketAddr, error: std::io::Error) -> StartError {
+    StartError::with_source(format!("cannot listen on {address}; choose another `{key}`"), error)
 }
 
 /// Accepts at once, answering probes; serves once `start` has returned.
-pub(crate) async fn start<C, F, Fut>(
-    config: C,
+pub(crate) async fn start<F, Fut>(
+    config: ServiceInfo,
     sockets: Sockets,
     clock: Clock,
     metrics: Registry,
     start: F,
-) -> Result<Server<C>, StartError>
+) -> Result<Server, StartError>
 where
-    C: ServiceConfig,
-    F: FnOnce(Context<C>) -> Fut,
+    F: FnOnce(Context<ServiceInfo>) -> Fut,
     Fut: Future<Output = Result<Service, StartError>>,
 {
     telemetry::register_client_metrics(&metrics);
@@ -117,7 +118,7 @@ where
         let outcome = tokio::select! {
             outcome = &mut starting => outcome.map(Some),
             Some(router) = opened.recv(), if peer_socket.is_some() => {
-                let socket = peer_socket.take().expect("it was just there");
+                let socket = peer_socket.take().expect("the select guard checked it");
                 serve_peers(router, socket).map(|()| None)
             }
         };
@@ -152,26 +153,24 @@ where
 }
 
 /// Who this node is to those who ask over TLS, also when that changes.
-fn identity<C: ServiceConfig>(context: &Context<C>) -> Result<Option<Arc<Identity>>, StartError> {
-    let identity = Identity::open(&context.config.base().tls).map_err(StartError::from_error)?;
+fn identity(context: &Context<ServiceInfo>) -> Result<Option<Arc<Identity>>, StartError> {
+    let identity = Identity::open(&context.config.base.tls).map_err(StartError::from_error)?;
     if let Some(identity) = identity.clone() {
-        context.follow("certificate", move || identity.look().map_err(StartError::from_error));
+        context.follow("TLS certificate", move || identity.look().map_err(StartError::from_error));
     }
     Ok(identity)
 }
 
 /// The same for peers, and what it shows when it connects to them.
-fn peer_identity<C: ServiceConfig>(
-    context: &Context<C>,
-) -> Result<Option<Arc<Identity>>, StartError> {
-    let identity = Identity::among_peers(&context.config.base().peer_tls, context.members.clone());
+fn peer_identity(context: &Context<ServiceInfo>) -> Result<Option<Arc<Identity>>, StartError> {
+    let identity = Identity::among_peers(&context.config.base.peer_tls, context.members.clone());
     let identity = identity.map_err(StartError::from_error)?;
     if let Some(identity) = identity.clone() {
         let (trust, config) = (Arc::clone(&context.peer_trust), Arc::clone(&context.config));
-        context.follow("certificate for peers", move || {
+        context.follow("peer TLS certificate", move || {
             let is_new = identity.look().map_err(StartError::from_error)?;
             if is_new {
-                let renewed = trust.renew(config.base().peer_tls.files());
+                let renewed = trust.renew(config.base.peer_tls.files());
                 renewed.map_err(StartError::from_error)?;
             }
             Ok(is_new)
@@ -181,45 +180,49 @@ fn peer_identity<C: ServiceConfig>(
 }
 
 /// Who asks callers who they are, if anybody; also when the tokens change.
-fn guard<C: ServiceConfig>(context: &Context<C>) -> Result<Option<Arc<Guard>>, StartError> {
-    let guard = Guard::open(&context.config.auth(), C::RULES, context.clock.clone());
+fn guard(context: &Context<ServiceInfo>) -> Result<Option<Arc<Guard>>, StartError> {
+    let guard = Guard::open(&context.config.auth, context.config.rules, context.clock.clone());
     let guard = guard.map_err(StartError::from_error)?;
     if let Some(guard) = guard.clone() {
-        context
-            .follow("file of tokens", move || guard.tokens.look().map_err(StartError::from_error));
+        context.follow("tokens file", move || guard.tokens.look().map_err(StartError::from_error));
     }
     Ok(guard)
 }
 
-fn context<C: ServiceConfig>(
-    config: C,
+/// TLS client settings for calls to other nodes: to their client listener, and to their peer listener.
+pub(crate) fn trust(peer_tls: &PeerTls) -> Result<(Trust, Trust), StartError> {
+    if !peer_tls.is_on() {
+        return Ok(Default::default());
+    }
+    let failed = |error| StartError::with_source("peer_tls", error);
+    Ok((
+        Trust::with_file(peer_tls.files().authorities).map_err(failed)?,
+        Trust::mutual(peer_tls.files()).map_err(failed)?,
+    ))
+}
+
+fn context(
+    config: ServiceInfo,
     sockets: &Sockets,
     clock: Clock,
     metrics: Registry,
     peers: PeerGate,
-) -> Result<Context<C>, StartError> {
+) -> Result<Context<ServiceInfo>, StartError> {
     let address = |socket: &TcpListener| {
-        let failed = |error| StartError::with_source("a listener has no address", error);
+        let failed = |error| StartError::with_source("cannot get the address of a listener", error);
         socket.local_addr().map_err(failed)
     };
-    let peer_tls = &config.base().peer_tls;
-    let failed = |error| StartError::with_source("peer_tls", error);
-    let (trust, peer_trust) = match peer_tls.is_on() {
-        false => Default::default(),
-        true => (
-            Trust::with_file(peer_tls.files().authorities).map_err(failed)?,
-            Trust::mutual(peer_tls.files()).map_err(failed)?,
-        ),
-    };
+    let peer_tls = &config.base.peer_tls;
+    let (trust, peer_trust) = trust(peer_tls)?;
     Ok(Context {
         trust: Arc::new(trust),
         peer_trust: Arc::new(peer_trust),
         members: Members::with(&peer_tls.also),
-        node: config.base().node.clone(),
+        node: config.base.node.clone(),
         listen: address(&sockets.public)?,
         peer_listen: match &sockets.peer {
             Ok(socket) => address(socket)?,
-            Err(_taken) => config.base().peer_listen,
+            Err(_taken) => config.base.peer_listen,
         },
         config: Arc::new(config),
         clock,
@@ -242,16 +245,16 @@ struct House {
 }
 
 impl House {
-    fn new<C: ServiceConfig>(
-        context: &Context<C>,
+    fn new(
+        context: &Context<ServiceInfo>,
         ending: &Ending,
         (guard, layer): (Option<Arc<Guard>>, ServerLayer),
     ) -> Self {
-        let Base { node, limits, .. } = context.config.base();
+        let Base { node, limits, .. } = &context.config.base;
         let (clock, closing) = (context.clock.clone(), Arc::clone(&ending.closing));
         Self {
             operations: Operations {
-                service: C::SERVICE,
+                service: context.config.service,
                 node: node.as_str().into(),
                 health: context.health.clone(),
                 metrics: context.metrics.clone(),
@@ -282,28 +285,32 @@ impl House {
     /// What is served before the service has started: probes, and 503 for all else.
     fn app(&self) -> Arc<App> {
         let unavailable = || async {
-            let detail = "the service is starting; repeat in a moment";
+            let detail = "the service is starting; retry shortly";
             Problem::new(api::problem::Code::Unavailable, detail)
         };
         let router = Router::new()
             .route("/", axum::routing::any(unavailable))
-            .route("/{*path}", axum::routing::any(unavailable))
-            .merge(self.operations.clone().router(&OpenApi::default()));
-        Arc::new(App { starting: self.wrap(router), ready: OnceLock::new() })
+            .route("/{*path}", axum::routing::any(unavailable));
+        Arc::new(App { starting: self.routes(router, &OpenApi::default()), ready: OnceLock::new() })
     }
 
     fn ready(&self, router: Router, front: Option<Front>, openapi: &OpenApi) -> Ready {
-        let router = self.wrap(router.merge(self.operations.clone().router(openapi)));
+        let routes = self.routes(router, openapi);
         let front = front.map(|front| Fronted::new(front, Arc::clone(&self.edge), &self.layer));
-        Ready { router, front }
+        Ready { routes, front }
     }
 
-    fn wrap(&self, router: Router) -> Router {
-        layers::wrap(router, Arc::clone(&self.edge), self.layer.clone())
+    /// Adds the shared routes and the middleware to a service's router.
+    fn routes(&self, router: Router, openapi: &OpenApi) -> Routes {
+        let router = router.merge(self.operations.clone().router(openapi));
+        let router = layers::wrap(router, Arc::clone(&self.edge), self.layer.clone());
+        // The index is public, whatever the service's rules require for other methods on `/`.
+        let wrap = |index| layers::wrap(index, Arc::new(self.edge.unguarded()), self.layer.clone());
+        Routes::new(router, self.operations.clone().index_router(openapi).map(wrap))
     }
 }
 
-impl<C: ServiceConfig> Server<C> {
+impl Server {
     /// Whether only the public listener is used.
     pub(crate) fn public_only(&self) -> bool {
         self.public_only
@@ -314,7 +321,7 @@ impl<C: ServiceConfig> Server<C> {
     /// Readiness fails first, so that balancers look elsewhere; then nothing new is accepted and
     /// long polls and event streams end; then requests in progress finish; then owners flush.
     pub(crate) async fn drain(self) {
-        let drain = self.context.config.base().drain.clone();
+        let drain = self.context.config.base.drain.clone();
         self.accepting.fail("the node is shutting down");
         tokio::time::sleep(Duration::from_millis(drain.delay_ms)).await;
         self.ending.refuse.cancel();
@@ -324,7 +331,7 @@ impl<C: ServiceConfig> Server<C> {
         let timeout = Duration::from_secs(drain.timeout_seconds);
         if tokio::time::timeout(timeout, self.ending.connections.wait()).await.is_err() {
             let left = self.ending.connections.len();
-            tracing::warn!(connections = left, "still open after the drain timeout; closing them");
+            tracing::warn!(connections = left, "drain timeout expired; closing connections");
         }
         self.stop().await;
     }
@@ -344,7 +351,10 @@ impl<C: ServiceConfig> Server<C> {
             self.context.tasks.wait().await;
         };
         if tokio::time::timeout(FLUSH_TIMEOUT, ended).await.is_err() {
-            tracing::warn!(tasks = self.context.tasks.len(), "tasks did not end in time");
+            tracing::warn!(
+                tasks = self.context.tasks.len(),
+                "background tasks did not stop in time"
+            );
         }
     }
 }

@@ -1,11 +1,12 @@
 //! Real servers for tests: the whole chassis on port 0, in the test's own runtime.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use telemetry::metrics::Registry;
 
 use crate::clock::Clock;
-use crate::config::{self, ServiceConfig};
+use crate::config::{self, ServiceConfig, ServiceInfo};
 use crate::context::{Context, Service, StartError};
 use crate::server::{self, Server, Sockets};
 
@@ -18,7 +19,7 @@ pub struct Running<C: ServiceConfig> {
     pub peer_url: String,
     /// What the service was given.
     pub context: Context<C>,
-    server: Server<C>,
+    server: Server,
 }
 
 /// Starts a service on free ports of 127.0.0.1. What `config` says about addresses is not used.
@@ -82,8 +83,11 @@ where
     }
     config.validate().map_err(StartError::new)?;
     let sockets = Sockets::bind(listen, peer_listen).await?;
-    let server = server::start(config, sockets, clock, Registry::default(), start).await?;
-    let context = server.context.clone();
+    let (info, config) = (ServiceInfo::of(&config), Arc::new(config));
+    let typed = Arc::clone(&config);
+    let start = move |context: Context<ServiceInfo>| start(context.with_config(typed));
+    let server = server::start(info, sockets, clock, Registry::default(), start).await?;
+    let context = server.context.clone().with_config(config);
     Ok(Running {
         url: format!("http://{}", context.listen),
         peer_url: format!("http://{}", context.peer_listen),

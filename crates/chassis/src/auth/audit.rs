@@ -24,6 +24,6 @@ impl Act {
             return;
         }
         let status = status.as_u16();
-        tracing::info!(target: "audit", who, method, path, status, "administration");
+        tracing::info!(target: "audit", who, method, path, status, "admin request");
     }
 }

@@ -65,10 +65,7 @@ impl Caller {
             return Ok(());
         }
         let name: String = String::from_utf8_lossy(name).chars().take(200).collect();
-        Err(forbidden(format!(
-            "the token `{}` does not have the role `{role}` for `{name}`",
-            grant.name
-        )))
+        Err(forbidden(format!("token `{}` lacks the role `{role}` for `{name}`", grant.name)))
     }
 
     /// Fails unless it has this role for all names.
@@ -80,7 +77,7 @@ impl Caller {
         match &self.0 {
             Some(grant) if !(grant.has(role) && grant.prefixes.is_empty()) => {
                 Err(forbidden(format!(
-                    "the token `{}` does not have the role `{role}` for everything",
+                    "token `{}` lacks the role `{role}` without a prefix restriction",
                     grant.name
                 )))
             }
@@ -96,7 +93,7 @@ impl Caller {
 }
 
 fn forbidden(detail: String) -> Problem {
-    Problem::new(Code::Forbidden, format!("{detail}; whoever keeps the file of tokens can add it"))
+    Problem::new(Code::Forbidden, format!("{detail}; an operator can grant it in the tokens file"))
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Caller {

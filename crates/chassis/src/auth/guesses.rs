@@ -54,6 +54,7 @@ impl Guesses {
 }
 
 fn slower(limited: Limited) -> Problem {
-    let detail = "too many wrong tokens or passwords came from this address; correct them first";
+    let detail = "too many failed authentication attempts from this IP address; check the \
+         credentials and retry later";
     Problem::new(Code::RateLimited, detail).retry_after(limited.retry_after)
 }

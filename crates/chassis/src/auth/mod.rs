@@ -93,7 +93,9 @@ impl Guard {
                 return Ok(is_shown.then_some(After::Count(address)));
             }
             return Err(match token {
-                None => unauthenticated("this needs a token: send `Authorization: Bearer TOKEN`"),
+                None => {
+                    unauthenticated("authentication required: send `Authorization: Bearer TOKEN`")
+                }
                 Some(_) => self.refuse(address),
             });
         };
@@ -124,7 +126,7 @@ impl Guard {
     /// Fails if one unknown token more is too many.
     pub(crate) fn count(&self, address: Option<IpAddr>) -> Result<(), Problem> {
         self.guesses.count(address)?;
-        tracing::warn!(?address, "a token is unknown or has expired");
+        tracing::warn!(?address, "authentication failed: unknown or expired token");
         Ok(())
     }
 }

@@ -67,6 +67,7 @@ const OPERATIONS: &[Rule] = &[
     rule("/healthz", Need::Open, Need::Open),
     rule("/version", Need::Open, Need::Open),
     rule("/docs", Need::Open, Need::Open),
+    rule("/docs/{asset}", Need::Open, Need::Open),
     rule("/openapi.json", Need::Open, Need::Open),
     rule("/metrics", Need::All(Role::Read), Need::All(Role::Read)),
 ];

@@ -34,11 +34,14 @@ impl Grant {
 /// Why tokens cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TokensError {
-    #[error("auth.tokens_file = `{path}` cannot be read")]
+    #[error("auth.tokens_file: cannot read `{path}`")]
     Unreadable { path: String, source: std::io::Error },
-    #[error("auth.tokens_file = `{path}` is no file of tokens; `quartet token new` writes one")]
+    #[error(
+        "auth.tokens_file: `{path}` is not a valid tokens file; create one with `quartet \
+         token new`"
+    )]
     Malformed { path: String, source: Box<toml::de::Error> },
-    #[error("auth.tokens_file = `{path}`: the token `{name}`: {what}")]
+    #[error("auth.tokens_file: invalid token `{name}` in `{path}`: {what}")]
     Wrong { path: String, name: String, what: &'static str },
 }
 
@@ -93,7 +96,7 @@ pub fn is_same(one: &[u8; 32], other: &[u8; 32]) -> bool {
 
 fn read(path: &str) -> Result<String, TokensError> {
     let unreadable = |source| TokensError::Unreadable { path: path.to_owned(), source };
-    std::fs::read_to_string(path).map_err(unreadable)
+    crate::text_file::read_text(path).map_err(unreadable)
 }
 
 fn parse(path: &str, text: &str) -> Result<Known, TokensError> {
@@ -106,7 +109,7 @@ fn parse(path: &str, text: &str) -> Result<Known, TokensError> {
         let name = entry.name.clone();
         let wrong = |what| TokensError::Wrong { path: path.to_owned(), name, what };
         let grant = grant(entry).map_err(wrong)?;
-        let key = *grant.digest.first_chunk().expect("it has 32 bytes");
+        let key = *grant.digest.first_chunk().expect("a SHA-256 digest has 32 bytes");
         known.entry(key).or_default().push(Arc::new(grant));
     }
     Ok(known)
@@ -115,17 +118,19 @@ fn parse(path: &str, text: &str) -> Result<Known, TokensError> {
 fn grant(entry: TokenEntry) -> Result<Grant, &'static str> {
     let TokenEntry { name, sha256, roles, prefixes, expires } = entry;
     if name.is_empty() {
-        return Err("it needs a name");
+        return Err("`name` must not be empty");
     }
     if roles.is_empty() {
-        return Err("it needs roles: read, write, consume or admin");
+        return Err("`roles` must list at least one of read, write, consume and admin");
     }
     if prefixes.iter().any(String::is_empty) {
-        return Err("an empty prefix is no prefix; leave `prefixes` out for all names");
+        return Err("a prefix must not be empty; omit `prefixes` to allow all names");
     }
     let digest = digest(&sha256).ok_or("`sha256` must be 64 hex digits")?;
     let end = |text: String| OffsetDateTime::parse(&text, &Rfc3339).ok();
-    let end = expires.map(|text| end(text).ok_or("`expires` must be like 2027-01-01T00:00:00Z"));
+    let end = expires.map(|text| {
+        end(text).ok_or("`expires` must be an RFC 3339 time, such as 2027-01-01T00:00:00Z")
+    });
     let expires_ms = end.transpose()?.map(|end| {
         // A time before 1970 has passed as well.
         u64::try_from(end.unix_timestamp_nanos() / 1_000_000).unwrap_or(0)

@@ -108,7 +108,7 @@ impl Tls {
         if self.certificate_file.is_empty() == self.key_file.is_empty() {
             return Ok(());
         }
-        Err("tls.certificate_file and tls.key_file belong together; give both or none".to_owned())
+        Err("tls.certificate_file and tls.key_file must be set together".to_owned())
     }
 }
 
@@ -147,8 +147,7 @@ impl PeerTls {
         if named.iter().all(|file| file.is_empty()) || named.iter().all(|file| !file.is_empty()) {
             return Ok(());
         }
-        let detail =
-            "peer_tls.certificate_file, key_file and ca_file belong together; give all or none";
+        let detail = "peer_tls.certificate_file, key_file and ca_file must be set together";
         Err(detail.to_owned())
     }
 }

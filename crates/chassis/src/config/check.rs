@@ -6,6 +6,9 @@ use super::{Base, ConfigError, ServiceConfig};
 /// A node's name ends up in headers, metrics and paths.
 const MAX_NODE_LEN: usize = 64;
 const MAX_ZONE_LEN: usize = 256;
+const MAX_THREADS: u64 = 4096;
+/// Larger counts and timeouts overflow semaphores and timers.
+const MAX_LIMIT: u64 = 1_000_000_000_000_000;
 
 pub(super) fn check<C: ServiceConfig>(config: &C) -> Result<(), ConfigError> {
     let base = config.base();
@@ -13,6 +16,7 @@ pub(super) fn check<C: ServiceConfig>(config: &C) -> Result<(), ConfigError> {
         .and_then(|()| check_zone(base))
         .and_then(|()| check_listeners(base, config.auth().is_on()))
         .and_then(|()| check_limits(base))
+        .and_then(|()| check_maximums(base))
         .and_then(|()| check_endpoints(base))
         .and_then(|()| check_user(&base.coordinator))
         .and_then(|()| base.tls.check())
@@ -26,13 +30,16 @@ fn check_node(base: &Base) -> Result<(), String> {
     if (1..=MAX_NODE_LEN).contains(&base.node.len()) && base.node.bytes().all(allowed) {
         return Ok(());
     }
-    Err(format!("node = {:?}: use 1 to {MAX_NODE_LEN} letters, digits, `.`, `_` or `-`", base.node))
+    Err(format!(
+        "invalid node name {:?}; use 1 to {MAX_NODE_LEN} letters, digits, `.`, `_` or `-`",
+        base.node
+    ))
 }
 
 fn check_zone(base: &Base) -> Result<(), String> {
     match base.zone.len() <= MAX_ZONE_LEN {
         true => Ok(()),
-        false => Err(format!("zone is at most {MAX_ZONE_LEN} bytes")),
+        false => Err(format!("zone must not be longer than {MAX_ZONE_LEN} bytes")),
     }
 }
 
@@ -41,14 +48,19 @@ fn check_listeners(base: &Base, has_tokens: bool) -> Result<(), String> {
     for ((key, address), asks) in [(public, has_tokens), (peer, base.peer_tls.is_on())] {
         if !asks && !base.insecure && !address.ip().is_loopback() {
             let ask = if key == "listen" { "auth.tokens_file" } else { "peer_tls" };
+            let port = address.port();
             return Err(format!(
-                "{key} = {address} can be reached from other machines, and nothing asks callers who \
-                 they are: listen on 127.0.0.1, set {ask}, or allow it with --insecure"
+                "{key} = {address} is reachable from other machines but has no \
+                     authentication; listen on 127.0.0.1:{port}, configure {ask}, or pass \
+                     --insecure"
             ));
         }
     }
     if base.listen == base.peer_listen && base.listen.port() != 0 {
-        return Err(format!("listen and peer_listen are both {}; choose two ports", base.listen));
+        return Err(format!(
+            "listen and peer_listen are both {}; use different ports",
+            base.listen
+        ));
     }
     Ok(())
 }
@@ -65,20 +77,33 @@ fn check_limits(base: &Base) -> Result<(), String> {
         ("limits.request_timeout_seconds", limits.request_timeout_seconds),
     ];
     if let Some((key, _)) = positive.into_iter().find(|(_, value)| *value == 0) {
-        return Err(format!("{key} = 0: nothing would work; there is no `unlimited`"));
+        return Err(format!("{key} must be greater than 0; this limit cannot be disabled"));
     }
     let share = limits.address_share;
     if 0.0 < share && share <= 1.0 {
         return Ok(());
     }
-    Err(format!("limits.address_share = {share} must be more than 0 and at most 1"))
+    Err(format!("limits.address_share = {share} must be greater than 0 and at most 1"))
+}
+
+fn check_maximums(Base { threads, limits, .. }: &Base) -> Result<(), String> {
+    let values = [
+        ("threads", *threads as u64, MAX_THREADS),
+        ("limits.max_connections", limits.max_connections as u64, MAX_LIMIT),
+        ("limits.header_timeout_seconds", limits.header_timeout_seconds, MAX_LIMIT),
+        ("limits.request_timeout_seconds", limits.request_timeout_seconds, MAX_LIMIT),
+    ];
+    match values.into_iter().find(|(_, value, max)| value > max) {
+        Some((key, value, max)) => Err(format!("{key} = {value} must be at most {max}")),
+        None => Ok(()),
+    }
 }
 
 fn check_endpoints(base: &Base) -> Result<(), String> {
     let wrong = |url: &&String| !url.starts_with("http://") && !url.starts_with("https://");
     match base.coordinator.endpoints.iter().find(wrong) {
         Some(url) => {
-            Err(format!("coordinator.endpoints: `{url}` must begin with http:// or https://"))
+            Err(format!("coordinator.endpoints: `{url}` must start with http:// or https://"))
         }
         None => Ok(()),
     }
@@ -87,20 +112,19 @@ fn check_endpoints(base: &Base) -> Result<(), String> {
 fn check_user(coordinator: &Coordinator) -> Result<(), String> {
     let Coordinator { user, password_file, password, token_file, .. } = coordinator;
     if !user.is_empty() && !token_file.is_empty() {
-        return Err("coordinator.user and coordinator.token_file both say who this node is; \
-                    leave one of them out"
-            .into());
+        return Err("coordinator.user and coordinator.token_file are both set; use only one".into());
     }
     let (in_file, in_place) = (!password_file.is_empty(), !password.reveal().is_empty());
     match (user.is_empty(), in_file, in_place) {
         (true, false, false) | (false, true, false) | (false, false, true) => Ok(()),
-        (true, ..) => Err("coordinator: there is a password, but no coordinator.user".into()),
-        (false, true, true) => Err("coordinator.password_file and coordinator.password are both \
-                                    given; leave one of them out"
-            .into()),
+        (true, ..) => Err("a coordinator password is set without coordinator.user".into()),
+        (false, true, true) => {
+            Err("coordinator.password_file and coordinator.password are both set; use only one"
+                .into())
+        }
         (false, false, false) => Err(format!(
-            "coordinator.user = {user:?} needs coordinator.password_file, or the variable \
-             QUARTET_COORDINATOR__PASSWORD"
+            "coordinator.user = {user:?} requires coordinator.password_file or the \
+                 variable QUARTET_COORDINATOR__PASSWORD"
         )),
     }
 }

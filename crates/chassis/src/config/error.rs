@@ -8,7 +8,7 @@ use super::keys::Keys;
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file is not there, or not readable.
-    #[error("cannot read {}", path.display())]
+    #[error("cannot read the configuration file {}", path.display())]
     Unreadable {
         /// As given with `--config`.
         path: PathBuf,
@@ -17,7 +17,7 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// The file is not TOML.
-    #[error("{origin}: {message}")]
+    #[error("{origin}: invalid TOML: {message}")]
     Malformed {
         /// File and line.
         origin: String,
@@ -25,7 +25,7 @@ pub enum ConfigError {
         message: String,
     },
     /// No setting has this name.
-    #[error("{origin}: there is no setting `{key}`{}", did_you_mean(meant.as_deref(), origin))]
+    #[error("{origin}: unknown setting `{key}`{}", did_you_mean(meant.as_deref(), origin))]
     Unknown {
         /// Dotted.
         key: String,
@@ -47,7 +47,7 @@ pub enum ConfigError {
         text: String,
     },
     /// A table was given a value.
-    #[error("{origin}: `{key}` is a table; set the keys in it")]
+    #[error("{origin}: `{key}` is a table, not a value; set its keys under [{key}]")]
     NotATable {
         /// Dotted.
         key: String,
@@ -55,7 +55,7 @@ pub enum ConfigError {
         origin: String,
     },
     /// A variable or flag names a table.
-    #[error("{origin}: `{key}` is a table; name a key in it, such as {key}.NAME")]
+    #[error("{origin}: `{key}` is a table; set one of its keys, as in {key}.NAME")]
     NotALeaf {
         /// Dotted.
         key: String,
@@ -63,13 +63,13 @@ pub enum ConfigError {
         origin: String,
     },
     /// `--set` without `=`.
-    #[error("--set {text}: write --set key=value")]
+    #[error("--set {text}: expected KEY=VALUE")]
     NoAssignment {
         /// As given.
         text: String,
     },
     /// The value is of the right type but not one that the setting takes.
-    #[error("{origin}: `{key}`: {message}")]
+    #[error("{origin}: invalid `{key}`: {message}")]
     Rejected {
         /// Dotted.
         key: String,
@@ -95,7 +95,7 @@ impl ConfigError {
 
 /// In the spelling of the place where the mistake was made.
 fn did_you_mean(meant: Option<&str>, origin: &str) -> String {
-    let Some(meant) = meant else { return "; check-config lists all of them".to_owned() };
+    let Some(meant) = meant else { return "; `check-config` lists all settings".to_owned() };
     if origin.starts_with(super::sources::PREFIX) {
         let variable = meant.to_uppercase().replace('.', "__");
         return format!("; did you mean `{}{variable}`?", super::sources::PREFIX);

@@ -9,10 +9,11 @@ use toml::de::{DeTable, DeValue};
 
 use super::keys::{Found, Keys};
 use super::{ConfigError, Setting};
+use crate::text_file::read_text;
 
 /// Reads a file into settings, one for each leaf key.
 pub(super) fn read(path: &Path, keys: &Keys) -> Result<Vec<Setting>, ConfigError> {
-    let text = std::fs::read_to_string(path)
+    let text = read_text(path)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
     parse(&text, &path.display().to_string(), keys)
 }
@@ -82,7 +83,7 @@ fn origin(name: &str, text: &str, span: Range<usize>) -> String {
 }
 
 /// A TOML value as JSON. Dates become text.
-fn plain(value: &DeValue<'_>) -> Value {
+pub(super) fn plain(value: &DeValue<'_>) -> Value {
     match value {
         DeValue::String(text) => Value::from(text.as_ref()),
         DeValue::Integer(integer) => {

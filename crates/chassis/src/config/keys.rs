@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::file;
+
 /// Every leaf key, dotted, with what its default looks like.
 #[derive(Clone, Debug)]
 pub(super) struct Keys(BTreeMap<String, Kind>);
@@ -51,6 +53,12 @@ impl Keys {
         let below = format!("{path}.");
         let is_table = self.0.keys().any(|key| key.starts_with(&below));
         if is_table { Found::Table } else { Found::Unknown }
+    }
+
+    /// Splits the key of an entry into the map or list that it belongs to and the path below that.
+    pub(super) fn collection_of<'a>(&self, path: &'a str) -> Option<(&'a str, &'a str)> {
+        let mut splits = path.match_indices(['.', '[']).map(|(at, _)| path.split_at(at));
+        splits.find(|(key, _)| matches!(self.0.get(*key), Some(Kind::Open | Kind::List)))
     }
 
     /// The known key (or table) that is spelled most alike.
@@ -100,6 +108,13 @@ fn collect(prefix: &str, value: &Value, keys: &mut BTreeMap<String, Kind>) {
     }
 }
 
+/// Parses an array or object written as JSON, or as inline TOML like the output of `check-config`.
+pub(super) fn parse_document(text: &str) -> Option<Value> {
+    let text = Some(text.trim()).filter(|text| text.starts_with(['[', '{']))?;
+    let toml = || toml::de::DeValue::parse(text).ok().map(|value| file::plain(value.get_ref()));
+    serde_json::from_str(text).ok().or_else(toml)
+}
+
 impl Kind {
     /// Whether a value from a file fits. Where it does not, [`Kind::wanted`] says what would.
     pub(super) fn fits(self, value: &Value) -> bool {
@@ -117,20 +132,26 @@ impl Kind {
     /// Reads a value that is text because variables and flags are.
     pub(super) fn parse(self, text: &str) -> Option<Value> {
         match self {
-            Self::Bool => text.parse().ok().map(Value::Bool),
+            Self::Bool => match text.trim().to_lowercase().as_str() {
+                "true" | "1" => Some(true.into()),
+                "false" | "0" => Some(false.into()),
+                _ => None,
+            },
             Self::Integer => {
-                let signed = || text.parse::<i64>().map(Value::from).ok();
-                text.parse::<u64>().map(Value::from).ok().or_else(signed)
+                let signed = || text.trim().parse::<i64>().map(Value::from).ok();
+                text.trim().parse::<u64>().map(Value::from).ok().or_else(signed)
             }
-            Self::Float => text.parse::<f64>().ok().filter(|x| x.is_finite()).map(Value::from),
-            Self::List if text.trim_start().starts_with('[') => serde_json::from_str(text).ok(),
+            Self::Float => {
+                text.trim().parse::<f64>().ok().filter(|x| x.is_finite()).map(Value::from)
+            }
+            Self::List if text.trim_start().starts_with(['[', '{']) => {
+                parse_document(text).filter(Value::is_array)
+            }
             Self::List => {
                 let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
                 Some(items.map(Value::from).collect::<Vec<_>>().into())
             }
-            Self::Open if text.trim_start().starts_with(['{', '[']) => {
-                serde_json::from_str(text).ok()
-            }
+            Self::Open if text.trim_start().starts_with(['{', '[']) => parse_document(text),
             Self::Text | Self::Open => Some(text.into()),
         }
     }
@@ -139,11 +160,11 @@ impl Kind {
     pub(super) fn wanted(self) -> &'static str {
         match self {
             Self::Bool => "true or false",
-            Self::Integer => "a whole number",
+            Self::Integer => "an integer",
             Self::Float => "a number",
-            Self::Text => "a text",
-            Self::List => "a list",
-            Self::Open => "a value",
+            Self::Text => "a string",
+            Self::List => r#"a list, such as ["a", "b"]"#,
+            Self::Open => "a valid JSON or TOML value",
         }
     }
 }

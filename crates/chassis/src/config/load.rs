@@ -1,13 +1,20 @@
 //! The layers, one over the other.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use config::{Config, ConfigError as Rejected, Map, Source, Value, ValueKind};
+use config::builder::DefaultState;
+use config::{Config, ConfigBuilder, ConfigError as Rejected, Map, Source, Value, ValueKind};
 use serde::de::DeserializeOwned;
 
-use super::keys::Keys;
-use super::{ConfigError, Setting, check, file, sources};
+use super::keys::{Found, Keys, Kind};
+use super::sources::{self, Override};
+use super::{ConfigError, Setting, address, check, entry, file};
 use crate::config::ServiceConfig;
+use crate::extract::readable;
+
+/// The origin of a setting that has its default value.
+const DEFAULT_ORIGIN: &str = "default";
 
 /// Where settings come from, besides the defaults; later ones win.
 #[derive(Clone, Debug, Default)]
@@ -28,86 +35,181 @@ pub(crate) struct Loaded<C> {
     pub(crate) effective: Vec<Setting>,
 }
 
-/// Reads, layers and checks.
+/// Reads, layers and validates the settings.
 pub(crate) fn load<C: ServiceConfig>(sources: Sources) -> Result<Loaded<C>, ConfigError> {
-    let defaults = C::default();
-    let keys = Keys::of(&defaults);
-    let mut given = Vec::new();
-    if let Some(path) = &sources.file {
-        given.extend(file::read(path, &keys)?);
-    }
-    given.extend(sources::variables(sources.variables, &keys)?);
-    for (key, value, flag) in sources.flags {
-        given.push(sources::text(key.to_owned(), &value, format!("--{flag}"), &keys)?);
-    }
-    for assignment in &sources.assignments {
-        given.push(sources::assignment(assignment, &keys)?);
-    }
-    layer(&defaults, &keys, given)
+    let mut layers = Layers::of::<C>();
+    layers.add(&sources)?;
+    layers.finish()
 }
 
-/// As [`load`], from the text of a file alone.
+/// Like [`load`], from the text of a file alone.
 pub(super) fn from_text<C: ServiceConfig>(toml: &str) -> Result<C, ConfigError> {
-    let defaults = C::default();
-    let keys = Keys::of(&defaults);
-    let given = file::parse(toml, "toml", &keys)?;
-    layer(&defaults, &keys, given).map(|loaded| loaded.config)
+    let mut layers = Layers::of::<C>();
+    layers.settings.extend(file::parse(toml, "toml", &layers.keys)?);
+    layers.finish().map(|loaded| loaded.config)
 }
 
-fn layer<C: ServiceConfig>(
-    defaults: &C,
-    keys: &Keys,
-    given: Vec<Setting>,
-) -> Result<Loaded<C>, ConfigError> {
-    let mut settings = defaults_of(defaults, keys);
-    let first_given = settings.len();
-    settings.extend(given);
-    let config: C = read(&settings).map_err(|error| blame::<C>(&settings, first_given, &error))?;
-    check::check(&config)?;
-    Ok(Loaded { config, effective: effective(settings) })
+/// One warning for each `QUARTET_*` variable that [`load`] ignores.
+pub(crate) fn variable_warnings<C: ServiceConfig>(environment: &[(String, String)]) -> Vec<String> {
+    sources::warnings(environment, &Keys::of(&C::default()))
 }
 
-fn defaults_of<C: ServiceConfig>(defaults: &C, keys: &Keys) -> Vec<Setting> {
-    let tree = serde_json::to_value(defaults).expect("settings are plain data");
-    keys.leaves()
-        .filter_map(|key| {
-            let value = key.split('.').try_fold(&tree, |tree, name| tree.get(name))?;
-            Some(Setting {
-                key: key.to_owned(),
-                value: value.clone(),
-                origin: "default".to_owned(),
-            })
-        })
-        .collect()
+/// The defaults, followed by the given settings in ascending precedence.
+struct Layers {
+    keys: Keys,
+    settings: Vec<Setting>,
+    default_count: usize,
+    /// Deserializes settings as the service's configuration type and returns the error, if any.
+    rejection: fn(&[Setting]) -> Option<Rejected>,
 }
 
-/// Layers `settings` in their order and reads the result.
-fn read<C: DeserializeOwned>(settings: &[Setting]) -> Result<C, Rejected> {
-    let mut builder = Config::builder();
-    for setting in settings {
-        builder = builder.add_source(setting.clone());
+impl Layers {
+    fn of<C: ServiceConfig>() -> Self {
+        let defaults = serde_json::to_value(C::default()).expect("settings are plain data");
+        Self::new(&defaults, |settings| read::<C>(settings).err())
     }
-    builder.build()?.try_deserialize()
-}
 
-/// Finds the setting that a value was rejected in: flattened structs forget which one it was.
-fn blame<C: ServiceConfig>(
-    settings: &[Setting],
-    first_given: usize,
-    error: &Rejected,
-) -> ConfigError {
-    let (defaults, given) = settings.split_at(first_given);
-    for setting in given {
-        let alone: Vec<_> = defaults.iter().chain([setting]).cloned().collect();
-        if let Err(error) = read::<C>(&alone) {
-            return ConfigError::Rejected {
-                key: setting.key.clone(),
-                origin: setting.origin.clone(),
-                message: innermost(&error),
-            };
+    fn new(defaults: &serde_json::Value, rejection: fn(&[Setting]) -> Option<Rejected>) -> Self {
+        let keys = Keys::of(defaults);
+        let default = |key: &str| {
+            let value = key.split('.').try_fold(defaults, |tree, name| tree.get(name))?.clone();
+            Some(Setting { key: key.to_owned(), value, origin: DEFAULT_ORIGIN.to_owned() })
+        };
+        let settings: Vec<_> = keys.leaves().filter_map(default).collect();
+        Self { default_count: settings.len(), keys, settings, rejection }
+    }
+
+    fn add(&mut self, sources: &Sources) -> Result<(), ConfigError> {
+        if let Some(path) = &sources.file {
+            self.settings.extend(file::read(path, &self.keys)?);
         }
+        let mut overrides = sources::variables(&sources.variables, &self.keys);
+        overrides
+            .extend(sources.flags.iter().map(|(key, text, flag)| Override::flag(key, text, flag)));
+        for assignment in &sources.assignments {
+            overrides.push(Override::assignment(assignment)?);
+        }
+        for given in overrides {
+            let setting = self.typed(given)?;
+            self.settings.push(setting);
+        }
+        Ok(())
     }
-    ConfigError::Invalid { message: error.to_string() }
+
+    /// Converts the text of a variable or flag to the type of its key.
+    fn typed(&self, given: Override) -> Result<Setting, ConfigError> {
+        if let Some((collection, path)) = self.keys.collection_of(&given.key) {
+            return self.with_entry(collection, &entry::segments(path), &given);
+        }
+        let Override { key, text, origin, .. } = given;
+        let kind = match self.keys.find(&key) {
+            Found::Leaf(kind) => kind,
+            Found::Table => return Err(ConfigError::NotALeaf { key, origin }),
+            Found::Unknown => return Err(ConfigError::unknown(key, origin, &self.keys)),
+        };
+        let Some(value) = kind.parse(&text) else {
+            let text = format!("`{text}`");
+            return Err(ConfigError::WrongKind { key, origin, wanted: kind.wanted(), text });
+        };
+        let setting = Setting { key, value, origin };
+        if kind != Kind::Open {
+            return Ok(setting);
+        }
+        let mut readings =
+            entry::readings(&text).into_iter().map(|value| Setting { value, ..setting.clone() });
+        Ok(readings.find(|reading| self.has_right_type(reading)).unwrap_or(setting))
+    }
+
+    /// Returns the current value of a map or list with one entry set.
+    fn with_entry(
+        &self,
+        collection: &str,
+        path: &[String],
+        given: &Override,
+    ) -> Result<Setting, ConfigError> {
+        let current = effective(&self.settings).into_iter().find(|it| it.key == collection);
+        let current = current.map(|setting| setting.value).unwrap_or_default();
+        let mut readings = Vec::new();
+        for reading in entry::readings(&given.text) {
+            let mut value = current.clone();
+            let slot = entry::slot(&mut value, path, given.spelling).map_err(|message| {
+                ConfigError::Rejected {
+                    key: given.key.clone(),
+                    origin: given.origin.clone(),
+                    message,
+                }
+            })?;
+            *slot = reading;
+            readings.push(Setting {
+                key: collection.to_owned(),
+                value,
+                origin: given.origin.clone(),
+            });
+        }
+        let fitting = readings.iter().position(|reading| self.has_right_type(reading));
+        Ok(readings.swap_remove(fitting.unwrap_or(0)))
+    }
+
+    /// Other errors, such as a missing field, may still be resolved by a later setting.
+    fn has_right_type(&self, setting: &Setting) -> bool {
+        self.rejection_of(setting).is_none_or(|error| !error.to_string().contains("invalid type"))
+    }
+
+    fn rejection_of(&self, setting: &Setting) -> Option<Rejected> {
+        let defaults = &self.settings[..self.default_count];
+        (self.rejection)(&[defaults, std::slice::from_ref(setting)].concat())
+    }
+
+    fn finish<C: ServiceConfig>(mut self) -> Result<Loaded<C>, ConfigError> {
+        self.resolve_addresses()?;
+        let effective = effective(&self.settings);
+        let config: C = read(&effective).map_err(|error| self.blame(&effective, &error))?;
+        check::check(&config)?;
+        Ok(Loaded { config, effective })
+    }
+
+    /// Resolves only the addresses that take effect.
+    fn resolve_addresses(&mut self) -> Result<(), ConfigError> {
+        for key in ["listen", "peer_listen"] {
+            let Some(setting) = self.settings.iter_mut().rfind(|it| it.key == key) else {
+                continue;
+            };
+            let resolved = address::resolve(setting.value.as_str().unwrap_or_default());
+            let resolved = resolved.map_err(|message| ConfigError::Rejected {
+                key: key.to_owned(),
+                origin: setting.origin.clone(),
+                message,
+            })?;
+            setting.value = resolved.to_string().into();
+        }
+        Ok(())
+    }
+
+    /// Finds the setting that was rejected, because errors from flattened structs name no key.
+    fn blame(&self, effective: &[Setting], error: &Rejected) -> ConfigError {
+        let given = effective.iter().filter(|setting| setting.origin != DEFAULT_ORIGIN);
+        let mut rejections = given.filter_map(|it| Some((it, self.rejection_of(it)?)));
+        let Some((Setting { key, origin, .. }, error)) = rejections.next() else {
+            return ConfigError::Invalid { message: error.to_string() };
+        };
+        let key = match &error {
+            Rejected::At { key: Some(entry), .. } if entry.starts_with(key) => entry,
+            _ => key,
+        };
+        let message = readable(&innermost(&error));
+        ConfigError::Rejected { key: key.clone(), origin: origin.clone(), message }
+    }
+}
+
+fn read<C: DeserializeOwned>(settings: &[Setting]) -> Result<C, Rejected> {
+    build(settings)?.try_deserialize()
+}
+
+fn build(settings: &[Setting]) -> Result<Config, Rejected> {
+    let add = |builder: ConfigBuilder<DefaultState>, setting: &Setting| {
+        builder.add_source(setting.clone())
+    };
+    settings.iter().fold(Config::builder(), add).build()
 }
 
 /// The sentence without the library's own words about origin and key.
@@ -118,11 +220,23 @@ fn innermost(error: &Rejected) -> String {
     }
 }
 
-/// The last setting of each key is the one that counts.
-fn effective(settings: Vec<Setting>) -> Vec<Setting> {
-    let mut last = std::collections::BTreeMap::new();
+/// The last setting of each key wins, except that maps are merged entry by entry.
+fn effective(settings: &[Setting]) -> Vec<Setting> {
+    let mut last = BTreeMap::<&str, Setting>::new();
     for setting in settings {
-        last.insert(setting.key.clone(), setting);
+        let mut merged = setting.clone();
+        if let Some(earlier) = last.get(setting.key.as_str())
+            && earlier.value.is_object()
+        {
+            merged.value = earlier.value.clone();
+            json_patch::merge(&mut merged.value, &setting.value);
+            if earlier.origin.ends_with(&setting.origin) {
+                merged.origin.clone_from(&earlier.origin);
+            } else if earlier.origin != DEFAULT_ORIGIN {
+                merged.origin = format!("{}, {}", earlier.origin, setting.origin);
+            }
+        }
+        last.insert(&setting.key, merged);
     }
     last.into_values().collect()
 }

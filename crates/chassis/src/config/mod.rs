@@ -4,15 +4,19 @@
 //! of its own, so an empty file is a working node. Its default value is also the list of known
 //! keys: `deny_unknown_fields` does not work with flattened structs.
 //!
-//! **Invariant:** a key or variable that no setting has is an error, never ignored.
+//! **Invariant:** an unknown key in a file or flag is an error. An unknown `QUARTET_*` variable is a
+//! warning, because other programs share the environment.
 //! **Invariant:** a value is read as what its key wants; nothing is guessed from how it looks.
 
+mod address;
 mod base;
 mod check;
 mod default_file;
 mod duration;
+mod entry;
 mod error;
 mod file;
+mod info;
 mod keys;
 mod load;
 mod show;
@@ -28,7 +32,8 @@ pub use base::{
 pub(crate) use default_file::check_default_file;
 pub use duration::{milliseconds, seconds};
 pub use error::ConfigError;
-pub(crate) use load::{Loaded, Sources, load};
+pub(crate) use info::ServiceInfo;
+pub(crate) use load::{Loaded, Sources, load, variable_warnings};
 pub(crate) use show::show;
 
 use crate::auth::Rule;
@@ -50,6 +55,16 @@ pub trait ServiceConfig:
     /// Under load, requests that are ready together are all read before any is written for. It pays where
     /// sockets take most of the time: see [`crate::join_burst`].
     const WRITES_IN_BURSTS: bool = false;
+
+    /// The service needs `peer_listen` and a writable `data_dir` to start.
+    const STATEFUL: bool = true;
+
+    /// Subcommands that the service handles before it calls [`crate::run_given`]. They are listed in
+    /// `--help`, the man page and the shell completions.
+    #[must_use]
+    fn subcommands() -> Vec<clap::Command> {
+        Vec::new()
+    }
 
     /// The settings that all services share.
     fn base(&self) -> &Base;
@@ -74,7 +89,7 @@ pub trait ServiceConfig:
 
     /// Validates the files that the service's own settings refer to, without side effects.
     ///
-    /// `check-config` calls this. It must fail exactly when startup would fail on those files.
+    /// Both `check-config` and startup call this.
     fn check_files(&self) -> Result<(), StartError> {
         Ok(())
     }

@@ -1,15 +1,18 @@
-//! Settings from variables and flags: text that becomes what its key wants.
+//! Settings from environment variables and flags, which are text until their key gives them a type.
 
+use super::ConfigError;
+use super::entry::Spelling;
 use super::keys::{Found, Keys};
-use super::{ConfigError, Setting};
 
-/// All variables of ours begin with this.
+/// The prefix of all Quartet environment variables.
 pub(super) const PREFIX: &str = "QUARTET_";
 
-/// Variables of ours that are no settings: tests and the command line read them.
+/// Quartet variables that are not settings: the CLI, scripts and tests read them.
 const NOT_SETTINGS: &[&str] = &[
+    "QUARTET_BIN",
     "QUARTET_CA_FILE",
     "QUARTET_CONFIG",
+    "QUARTET_PORT_OFFSET",
     "QUARTET_PROFILE",
     "QUARTET_SIM_SEED",
     "QUARTET_SIM_SEEDS",
@@ -17,46 +20,72 @@ const NOT_SETTINGS: &[&str] = &[
     "QUARTET_TOKEN",
 ];
 
-/// `QUARTET_LIMITS__MAX_BODY_BYTES` sets `limits.max_body_bytes`. An empty variable sets nothing.
-pub(super) fn variables(
-    variables: impl IntoIterator<Item = (String, String)>,
-    keys: &Keys,
-) -> Result<Vec<Setting>, ConfigError> {
-    let ours = variables.into_iter().filter(|(name, value)| {
-        name.starts_with(PREFIX) && !NOT_SETTINGS.contains(&name.as_str()) && !value.is_empty()
-    });
-    let setting = |(name, value): (String, String)| {
-        let key = name[PREFIX.len()..].to_lowercase().replace("__", ".");
-        text(key, &value, name, keys)
-    };
-    ours.map(setting).collect()
+/// A value given by a variable or a flag.
+#[derive(Clone, Debug)]
+pub(super) struct Override {
+    pub(super) key: String,
+    pub(super) text: String,
+    /// The name of the variable or flag.
+    pub(super) origin: String,
+    pub(super) spelling: Spelling,
 }
 
-/// `--set key=value`.
-pub(super) fn assignment(assignment: &str, keys: &Keys) -> Result<Setting, ConfigError> {
-    let Some((key, value)) = assignment.split_once('=') else {
-        return Err(ConfigError::NoAssignment { text: assignment.to_owned() });
-    };
-    let key = key.trim().to_owned();
-    text(key, value, "--set".to_owned(), keys)
-}
-
-/// A setting from text.
-pub(super) fn text(
-    key: String,
-    value: &str,
-    origin: String,
-    keys: &Keys,
-) -> Result<Setting, ConfigError> {
-    match keys.find(&key) {
-        Found::Leaf(kind) => match kind.parse(value) {
-            Some(value) => Ok(Setting { key, value, origin }),
-            None => {
-                let text = format!("`{value}`");
-                Err(ConfigError::WrongKind { key, origin, wanted: kind.wanted(), text })
-            }
-        },
-        Found::Table => Err(ConfigError::NotALeaf { key, origin }),
-        Found::Unknown => Err(ConfigError::unknown(key, origin, keys)),
+impl Override {
+    pub(super) fn flag(key: &str, text: &str, flag: &str) -> Self {
+        let (key, text, origin) = (key.to_owned(), text.to_owned(), format!("--{flag}"));
+        Self { key, text, origin, spelling: Spelling::Exact }
     }
+
+    /// Parses the argument of `--set`.
+    pub(super) fn assignment(assignment: &str) -> Result<Self, ConfigError> {
+        match assignment.split_once('=') {
+            Some((key, text)) => Ok(Self::flag(key.trim(), text, "set")),
+            None => Err(ConfigError::NoAssignment { text: assignment.to_owned() }),
+        }
+    }
+}
+
+/// The variables that name a setting: `QUARTET_LIMITS__MAX_BODY_BYTES` sets
+/// `limits.max_body_bytes`. A map or list comes before its entries, and list entries are in order.
+pub(super) fn variables(environment: &[(String, String)], keys: &Keys) -> Vec<Override> {
+    let mut known: Vec<_> = candidates(environment).filter(|it| is_setting(it, keys)).collect();
+    known.sort_by_cached_key(|variable| {
+        variable.key.split('.').map(|name| (name.len(), name.to_owned())).collect::<Vec<_>>()
+    });
+    known
+}
+
+/// One warning for each `QUARTET_*` variable that names no setting. Values are never shown.
+pub(super) fn warnings(environment: &[(String, String)], keys: &Keys) -> Vec<String> {
+    let unknown = candidates(environment).filter(|it| !is_setting(it, keys));
+    let warning = |Override { key, origin, .. }| match keys.find(&key) {
+        Found::Table => ConfigError::NotALeaf { key, origin }.to_string(),
+        _ => ConfigError::unknown(key, origin, keys).to_string(),
+    };
+    unknown.filter(|variable| !is_service_link(variable)).map(warning).collect()
+}
+
+/// An empty variable sets nothing.
+fn candidates(environment: &[(String, String)]) -> impl Iterator<Item = Override> {
+    environment.iter().filter_map(|(name, text)| {
+        let key = name.strip_prefix(PREFIX)?.to_lowercase().replace("__", ".");
+        let (text, origin) = (text.clone(), name.clone());
+        let is_candidate = !text.is_empty() && !NOT_SETTINGS.contains(&name.as_str());
+        is_candidate.then_some(Override { key, text, origin, spelling: Spelling::Variable })
+    })
+}
+
+fn is_setting(variable: &Override, keys: &Keys) -> bool {
+    matches!(keys.find(&variable.key), Found::Leaf(_))
+        || keys.collection_of(&variable.key).is_some()
+}
+
+/// Kubernetes and Docker define variables such as `QUARTET_BROKER_SERVICE_HOST` and
+/// `QUARTET_BROKER_PORT_7070_TCP` for every Service whose name starts with `quartet`.
+fn is_service_link(Override { origin, text, .. }: &Override) -> bool {
+    let has_port_number = |(_, rest): (&str, &str)| rest.starts_with(|c: char| c.is_ascii_digit());
+    origin.ends_with("_SERVICE_HOST")
+        || origin.contains("_SERVICE_PORT")
+        || origin.ends_with("_PORT") && text.starts_with("tcp://")
+        || origin.rsplit_once("_PORT_").is_some_and(has_port_number)
 }

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Base, ConfigError, ServiceConfig, Sources, check_default_file, load, parse, show};
+use super::{
+    Base, ConfigError, ServiceConfig, Sources, check_default_file, load, parse, show,
+    variable_warnings,
+};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -16,6 +19,22 @@ struct Config {
     retry: Retry,
     labels: BTreeMap<String, String>,
     signing_secret: Option<String>,
+    upstreams: BTreeMap<String, Upstream>,
+    members: Vec<Member>,
+}
+
+#[derive(Clone, Debug, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Upstream {
+    endpoints: Vec<String>,
+    weight: u32,
+    zone: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Member {
+    name: String,
+    url: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Default, Serialize, Deserialize)]
@@ -33,6 +52,8 @@ impl Default for Config {
             retry: Retry { initial_ms: 10 },
             labels: BTreeMap::new(),
             signing_secret: None,
+            upstreams: BTreeMap::new(),
+            members: Vec::new(),
         }
     }
 }
@@ -123,9 +144,9 @@ fn a_password_is_not_shown_and_belongs_to_a_user() {
     let in_file = parse::<Config>("[coordinator]\nuser = 'a'\npassword_file = '/run/p'").unwrap();
     assert_eq!(in_file.base.coordinator.password_file, "/run/p");
     file_fails("[coordinator]\nuser = 'a'", &["coordinator.password_file"]);
-    file_fails("[coordinator]\npassword = 'hunter2'", &["no coordinator.user"]);
+    file_fails("[coordinator]\npassword = 'hunter2'", &["without coordinator.user"]);
     let both = "[coordinator]\nuser = 'a'\npassword = 'b'\npassword_file = 'c'";
-    file_fails(both, &["both given"]);
+    file_fails(both, &["both set"]);
     let shown = show(
         &load::<Config>(variables(&[
             ("QUARTET_COORDINATOR__USER", "a"),
@@ -142,11 +163,6 @@ fn a_typo_names_its_place_and_the_key_it_meant() {
     file_fails("\nmax_deliverys = 5", &["toml:2", "did you mean `max_deliveries`?"]);
     file_fails("[limits]\nmax_body = 5", &["toml:2", "`limits.max_body_bytes`"]);
     file_fails("[limit]\nx = 5", &["toml:1", "did you mean `limits`?"]);
-    let typo = variables(&[("QUARTET_LIMITS__MAX_BODY_BYTE", "5")]);
-    fails(typo, &["did you mean `QUARTET_LIMITS__MAX_BODY_BYTES`?"]);
-    // One underscore where two belong is the usual mistake.
-    let one = variables(&[("QUARTET_LIMITS_MAX_BODY_BYTES", "5")]);
-    fails(one, &["did you mean `QUARTET_LIMITS__MAX_BODY_BYTES`?"]);
     let set = Sources { assignments: vec!["nodes=n1".into()], ..Sources::default() };
     fails(set, &["--set", "did you mean `node`?"]);
 }
@@ -161,10 +177,10 @@ fn a_text_that_looks_like_a_number_stays_a_text() {
 
 #[test]
 fn a_value_of_another_type_says_which_key_and_which_type() {
-    file_fails("max_deliveries = 'five'", &["toml:1", "`max_deliveries`", "whole number"]);
+    file_fails("max_deliveries = 'five'", &["toml:1", "`max_deliveries`", "an integer"]);
     file_fails("limits = 5", &["`limits` is a table"]);
     fails(variables(&[("QUARTET_INSECURE", "yes")]), &["QUARTET_INSECURE", "true or false"]);
-    fails(variables(&[("QUARTET_LISTEN", "here")]), &["QUARTET_LISTEN", "`listen`", "socket"]);
+    fails(variables(&[("QUARTET_LISTEN", "here")]), &["QUARTET_LISTEN", "`listen`", "no port"]);
     file_fails("log = { format = 'xml' }", &["toml:1", "log.format", "xml"]);
     file_fails("max_deliveries = -1", &["toml:1", "max_deliveries"]);
     file_fails("node = ", &["toml:1"]);
@@ -227,4 +243,84 @@ fn a_file_of_defaults_names_every_key_with_its_default() {
     assert!(check_default_file::<Config>(&different).unwrap_err().contains("the default is 5"));
     let shorter = complete.replace("max_deliveries = 5", "");
     assert!(check_default_file::<Config>(&shorter).unwrap_err().contains("max_deliveries"));
+}
+
+fn assignments(assignments: &[&str]) -> Sources {
+    Sources {
+        assignments: assignments.iter().map(|&text| text.into()).collect(),
+        ..Sources::default()
+    }
+}
+
+#[test]
+fn unknown_variable_is_a_warning_with_a_suggestion() {
+    let sources = variables(&[
+        // One underscore where two belong is the usual mistake.
+        ("QUARTET_LIMITS_MAX_BODY_BYTES", "5"),
+        ("QUARTET_COORDINATOR", "hunter2"),
+        ("QUARTET_TOKEN", "hunter2"),
+        ("QUARTET_BROKER_SERVICE_HOST", "10.0.0.1"),
+        ("QUARTET_BROKER_PORT", "tcp://10.0.0.1:7070"),
+        ("QUARTET_BROKER_PORT_7070_TCP_PROTO", "tcp"),
+    ]);
+    let warnings = variable_warnings::<Config>(&sources.variables);
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert!(warnings[0].ends_with("did you mean `QUARTET_LIMITS__MAX_BODY_BYTES`?"));
+    assert!(warnings[1].starts_with("QUARTET_COORDINATOR: ") && !warnings[1].contains("hunter2"));
+    assert_eq!(load::<Config>(sources).unwrap().config, Config::default());
+}
+
+#[test]
+fn map_entries_from_file_variables_and_flags_are_merged() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "\u{feff}[upstreams.my-Shop]\r\nzone = 'a'\r\n").unwrap();
+    let mut sources = variables(&[("QUARTET_UPSTREAMS__MY_SHOP__ENDPOINTS", "http://a,http://b")]);
+    sources.file = Some(file.path().into());
+    sources.assignments = assignments(&[
+        "upstreams.my-Shop.weight=3",
+        r#"upstreams."v1.cart".endpoints=["http://c"]"#,
+        "labels=a=x,b=y",
+        "labels.c=007",
+    ])
+    .assignments;
+    let loaded = load::<Config>(sources).unwrap();
+    let endpoints = vec!["http://a".to_owned(), "http://b".to_owned()];
+    assert_eq!(
+        loaded.config.upstreams["my-Shop"],
+        Upstream { endpoints, weight: 3, zone: "a".into() }
+    );
+    assert_eq!(loaded.config.upstreams["v1.cart"].endpoints, ["http://c"]);
+    let shown = show(&loaded.effective);
+    assert!(shown.contains(r#"labels = { "a" = "x", "b" = "y", "c" = "007" }"#), "{shown}");
+    assert_eq!(parse::<Config>(&shown).unwrap(), loaded.config);
+}
+
+#[test]
+fn list_entries_are_set_by_index() {
+    let mut sources = variables(&[
+        ("QUARTET_MEMBERS__1__URL", "http://b"),
+        ("QUARTET_MEMBERS__1__NAME", "b"),
+        ("QUARTET_MEMBERS", "[{ name = 'a', url = 'http://old' }]"),
+    ]);
+    sources.assignments = vec!["members[0].url=http://a".into()];
+    let member = |name: &str| Member { name: name.into(), url: format!("http://{name}") };
+    assert_eq!(load::<Config>(sources).unwrap().config.members, [member("a"), member("b")]);
+}
+
+#[test]
+fn invalid_entry_names_its_key() {
+    fails(assignments(&["upstreams.shop.endpoint=x"]), &["upstreams.shop", "`endpoint`"]);
+    fails(assignments(&["upstreams.shop.weight=heavy"]), &["upstreams.shop.weight", "heavy"]);
+    fails(assignments(&["members.2.name=c"]), &["`members.2.name`", "use 0 to 0"]);
+    fails(assignments(&["members.0.name=a"]), &["members", "url"]);
+}
+
+#[test]
+fn listen_address_is_resolved_before_the_authentication_guard() {
+    let config = parse::<Config>("listen = 'localhost:1'\npeer_listen = 'localhost:2'").unwrap();
+    assert_eq!(config.base.peer_listen.to_string(), "127.0.0.1:2");
+    fails(variables(&[("QUARTET_LISTEN", ":1")]), &["listen = 0.0.0.0:1", "--insecure"]);
+    fails(assignments(&["peer_listen=:2"]), &["peer_listen = 0.0.0.0:2", "peer_tls"]);
+    let overridden = assignments(&["listen=nonsense", "listen=:1", "insecure=true"]);
+    assert_eq!(load::<Config>(overridden).unwrap().config.base.listen.to_string(), "0.0.0.0:1");
 }

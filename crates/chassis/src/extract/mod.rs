@@ -16,3 +16,4 @@ pub use merge_patch::MergePatch;
 pub use params::{Path, Query};
 
 pub(crate) use body::{read, too_large};
+pub(crate) use decode::readable;

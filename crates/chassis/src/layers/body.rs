@@ -17,11 +17,11 @@ pub(crate) struct MaxBody(pub(crate) u64);
 /// Why a body could not be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BodyError {
-    #[error("the body is larger than {} bytes", max.0)]
+    #[error("the request body exceeds the limit of {} bytes", max.0)]
     TooLarge { max: MaxBody },
-    #[error("no byte of the body arrived for {} s; send it faster", after.as_secs())]
+    #[error("received no request body data for {} s (`limits.body_timeout_seconds`)", after.as_secs())]
     Stalled { after: Duration },
-    #[error("the connection broke inside the body")]
+    #[error("the connection failed while the request body was being read")]
     Broken(#[source] Box<dyn Error + Send + Sync>),
 }
 
@@ -65,7 +65,7 @@ where
                 if this.timer.is_none() {
                     this.timer.set(Some(sleep(*this.silence)));
                 }
-                let mut timer = this.timer.as_mut().as_pin_mut().expect("it was just set");
+                let mut timer = this.timer.as_mut().as_pin_mut().expect("the timer is set above");
                 std::task::ready!(timer.as_mut().poll(cx));
                 timer.reset(Instant::now() + *this.silence);
                 return Poll::Ready(Some(Err(BodyError::Stalled { after: *this.silence })));

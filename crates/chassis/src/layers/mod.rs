@@ -136,11 +136,16 @@ impl Edge {
             max_waiting: u32::MAX as usize,
             ..self.limits.clone()
         };
+        Self { waiting: Waiting::new(&limits), limits, ..self.unguarded() }
+    }
+
+    /// The same without authentication. Both share the limit on requests in flight.
+    pub(crate) fn unguarded(&self) -> Self {
         Self {
             node: self.node.clone(),
             in_flight: Arc::clone(&self.in_flight),
-            waiting: Waiting::new(&limits),
-            limits,
+            waiting: Waiting::new(&self.limits),
+            limits: self.limits.clone(),
             clock: self.clock.clone(),
             closing: Arc::clone(&self.closing),
             faces: self.faces.clone(),
@@ -164,14 +169,15 @@ async fn not_found(request: Request) -> Problem {
 
 /// CONNECT names no path, so no route could say which methods it takes.
 fn refuse_connect() -> Problem {
-    let detail = "this is no forward proxy: CONNECT is not served; send requests to this server \
-                  itself";
+    let detail = "CONNECT is not supported: this server is not a forward proxy";
     Problem::new(Code::MethodNotAllowed, detail).with_header(header::ALLOW, METHODS)
 }
 
 async fn method_not_allowed(request: Request) -> Problem {
     let method = request.method();
-    let detail = format!("{method} is not possible here; the header `allow` lists what is");
+    let detail = format!(
+        "{method} is not allowed on this path; the `Allow` header lists the methods that are"
+    );
     Problem::new(Code::MethodNotAllowed, detail)
 }
 
@@ -322,7 +328,7 @@ impl<F: Future<Output = Response>> Future for Work<F> {
                 if this.timer.is_none() {
                     this.timer.set(Some(sleep(*left)));
                 }
-                let timer = this.timer.as_pin_mut().expect("it was just set");
+                let timer = this.timer.as_pin_mut().expect("the timer is set above");
                 std::task::ready!(timer.poll(cx));
                 expired(method).into_response()
             }
@@ -389,7 +395,8 @@ impl Edge {
             return Ok(Terms::Probe);
         }
         let Some(permit) = self.in_flight.try_enter() else {
-            let detail = "this node has as much to do as it can bear; slow down and repeat";
+            let detail = "too many requests in flight on this node (`limits.max_in_flight`); \
+                 retry with backoff";
             return Err(Problem::new(Code::Overloaded, detail));
         };
         let now = self.clock.now();
@@ -455,11 +462,12 @@ fn bound_body(
 /// A read that is given up has done nothing. A write may have.
 fn expired(method: &Method) -> Problem {
     if method.is_safe() {
-        let detail = "the answer was not ready in time; allow more or ask for less";
+        let detail =
+            "the deadline expired before the response was ready; retry with a longer timeout";
         return Problem::new(Code::DeadlineExceeded, detail);
     }
-    let detail = "no answer in time: it may or may not have been done; repeat it with the same \
-                  Idempotency-Key, or look";
+    let detail = "the request timed out and may or may not have been applied; retry with the same \
+         Idempotency-Key, or check the current state";
     Problem::new(Code::Indeterminate, detail)
 }
 

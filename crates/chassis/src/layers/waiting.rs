@@ -37,13 +37,14 @@ impl Waiting {
 
     pub(super) fn try_enter(&self, address: IpAddr) -> Result<Place, Problem> {
         let held = self.addresses.admit(address).ok_or_else(|| {
-            let detail = "this address has its share of all long polls and event streams \
-                          (`limits.max_waiting`, `limits.address_share`); end some of them first";
+            let detail = "too many long polls and SSE streams from this IP address \
+                 (`limits.address_share` of `limits.max_waiting`); close some and retry";
             Problem::new(Code::RateLimited, detail)
         })?;
         let permit = self.all.try_enter().ok_or_else(|| {
-            let detail = "this node has as many long polls and event streams as it may \
-                          (`limits.max_waiting`); ask without waiting, or come back later";
+            let detail = "too many long polls and SSE streams on this node \
+                 (`limits.max_waiting`); retry later, or send the request without \
+                 waiting";
             Problem::new(Code::Overloaded, detail)
         })?;
         Ok(Place { _permit: permit, _held: held })

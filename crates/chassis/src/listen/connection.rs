@@ -116,7 +116,7 @@ impl Server {
                     biased;
                     result = poll_fn(|cx| hush.poll(connection.as_mut(), cx)) => {
                         if let Err(error) = result {
-                            tracing::debug!(peer = %address, error, "connection ended");
+                            tracing::debug!(peer = %address, error, "connection closed with an error");
                         }
                         break;
                     }
@@ -148,7 +148,7 @@ impl Server {
 
     /// The only word to a connection whose address has too many.
     pub(super) fn turn_away(&self, stream: TcpStream, address: SocketAddr) {
-        tracing::debug!(peer = %address, "turned away: its address holds too many connections");
+        tracing::debug!(peer = %address, "connection rejected: per-IP connection limit reached");
         if self.identity.is_some() {
             // To agree on how to say it would take a place.
             return;
@@ -199,7 +199,7 @@ impl Server {
                 // Whoever does not listen learns nothing.
                 let _ = wire.refuse(word).await;
             }
-            Err(error) => tracing::debug!(%error, "no agreement on TLS"),
+            Err(error) => tracing::debug!(%error, "TLS handshake failed"),
         }
         None
     }
@@ -343,7 +343,8 @@ mod tests {
     /// Thousands of connections wait for their next request, and each holds all of this meanwhile.
     #[tokio::test]
     async fn a_plain_connection_holds_no_room_for_tls() {
-        let app = App { starting: Router::new(), ready: std::sync::OnceLock::new() };
+        let starting = crate::routes::Routes::new(Router::new(), None);
+        let app = App { starting, ready: std::sync::OnceLock::new() };
         let (node, clock) = (HeaderValue::from_static("n"), Clock::manual(0));
         let settings = Settings { limits: Limits::default(), node, clock, identity: None };
         let server = Server::new(Arc::new(app), settings);

@@ -20,7 +20,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::Request;
 use axum::response::Response;
 use futures_util::future::Either;
@@ -29,11 +28,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tower::Service as _;
 
 use crate::clock::Clock;
 use crate::config::Limits;
 use crate::layers::Fronted;
+use crate::routes::Routes;
 pub(crate) use addresses::{Addresses, Held, network};
 pub use hush::quietly;
 pub(crate) use tls::Identity;
@@ -69,14 +68,14 @@ pub fn is_secure(extensions: &http::Extensions) -> bool {
 /// What a listener serves: one router while the service starts, another from then on.
 #[derive(Debug)]
 pub(crate) struct App {
-    pub(crate) starting: Router,
+    pub(crate) starting: Routes,
     pub(crate) ready: OnceLock<Ready>,
 }
 
 /// A started service.
 #[derive(Debug)]
 pub(crate) struct Ready {
-    pub(crate) router: Router,
+    pub(crate) routes: Routes,
     pub(crate) front: Option<Fronted>,
 }
 
@@ -95,9 +94,8 @@ impl App {
             return Either::Left(front.answer(way, request));
         }
         request.extensions_mut().insert(peer);
-        // A router is always ready.
-        let mut router = ready.map_or(&self.starting, |ready| &ready.router).clone();
-        Either::Right(Box::pin(router.call(request)))
+        let routes = ready.map_or(&self.starting, |ready| &ready.routes);
+        Either::Right(Box::pin(routes.call(request)))
     }
 }
 
@@ -175,7 +173,7 @@ async fn next(
             Ok((stream, peer)) => return Some((stream, peer, place)),
             Err(error) if is_the_callers(&error) => (),
             Err(error) => {
-                tracing::warn!(%error, "accept failed; raise the limit of open files if it stays");
+                tracing::warn!(%error, "accept failed; if this persists, raise the open file limit");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }

@@ -52,39 +52,40 @@ impl Refusals {
 
     /// The answer to a client that does not speak TLS where it is spoken.
     pub(super) fn plain(&self) -> Bytes {
-        let detail = "this port speaks HTTPS; begin the URL with https://";
+        let detail = "this port requires TLS; use an https:// URL";
         self.answer(Code::InvalidRequest, detail.to_owned())
     }
 
     /// The answer to a connection of an address that holds too many already.
     pub(super) fn crowded(&self) -> Bytes {
-        let detail = "this address holds its share of all connections (`limits.address_share`); close \
-                      some, or use them for more than one request";
+        let detail = "too many connections from this IP address (`limits.address_share`); close \
+             or reuse existing connections";
         self.answer(Code::RateLimited, detail.to_owned())
     }
 
     fn detail(&self, code: Code) -> String {
         match code {
             Code::HeadTooLarge => format!(
-                "the request's head is larger than {} bytes or has more than 100 header lines; \
-                 send less of it, or send it in the body",
+                "the request line and headers exceed {} bytes or 100 header fields; send \
+                     fewer or smaller headers",
                 self.max_head_bytes
             ),
             Code::UriTooLong => format!(
-                "the request's URL is longer than the {} bytes that a head may have; send a part of it in \
-                 the body",
+                "the request URL exceeds the limit of {} bytes; use a shorter URL",
                 self.max_head_bytes
             ),
             Code::RequestTimeout => format!(
-                "the request's head did not arrive within {} s; send it in one go",
+                "the request headers did not arrive within {} s \
+                     (`limits.header_timeout_seconds`)",
                 self.header_timeout.as_secs()
             ),
             _ => {
-                let protocol = if self.is_secure { "" } else { ". This port speaks plain HTTP" };
+                let protocol =
+                    if self.is_secure { "" } else { ". This port serves plain HTTP, not HTTPS" };
                 format!(
-                    "the head of this request cannot be read: its first line, a header line or \
-                     its length is malformed; correct it. A URL takes `>`, `<`, blanks and quotes \
-                     only percent-encoded, `>` as %3E{protocol}"
+                    "malformed HTTP request: invalid request line, header or content \
+                         length. In a URL, percent-encode spaces, quotes, `<` and `>` (as \
+                         %3E){protocol}"
                 )
             }
         }
@@ -95,7 +96,8 @@ impl Refusals {
         let mut details = ProblemDetails::new(code, detail);
         details.trace_id = Some(trace_id.clone());
         let body = serde_json::to_string(&details).expect("strings always encode");
-        let status = StatusCode::from_u16(code.status()).expect("codes have statuses of HTTP");
+        let status =
+            StatusCode::from_u16(code.status()).expect("every code has a valid HTTP status");
         let date = SystemTime::UNIX_EPOCH + Duration::from_millis(self.clock.unix_ms());
         let lines = [
             ("content-type", headers::PROBLEM_JSON),

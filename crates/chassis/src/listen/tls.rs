@@ -27,15 +27,15 @@ pub(super) type Socket = Either<TcpStream, Box<tokio_rustls::server::TlsStream<T
 /// Why a certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsError {
-    #[error("{key} = `{path}` cannot be read")]
+    #[error("{key}: cannot read `{path}`")]
     Unreadable { key: &'static str, path: String, source: io::Error },
-    #[error("{key} = `{path}` is no {what} in PEM")]
+    #[error("{key}: `{path}` contains no valid PEM {what}")]
     Malformed { key: &'static str, path: String, what: &'static str, source: pem::Error },
-    #[error("{key} = `{path}` holds no certificate; PEM is expected")]
+    #[error("{key}: `{path}` contains no PEM certificate")]
     Empty { key: &'static str, path: String },
-    #[error("{certificate} and {key} cannot be used together")]
+    #[error("{key} does not match {certificate}, or its key type is unsupported")]
     Unusable { certificate: &'static str, key: &'static str, source: rustls::Error },
-    #[error("{key} = `{path}` holds no authority that can be used")]
+    #[error("{key}: `{path}` contains no usable CA certificate")]
     Authority { key: &'static str, path: String, source: VerifierBuilderError },
 }
 
@@ -141,7 +141,8 @@ impl Identity {
             if !shown.is_some_and(|shown| is_members(shown, &self.members)) {
                 // Our authority vouches for it, but it may have others to vouch for.
                 tracing::warn!(
-                    "a certificate that names no member's host was refused; correct it, or name its host in peer_tls.also"
+                    "rejected a peer certificate that matches no member's host; reissue \
+                         it or add its host to peer_tls.also"
                 );
                 return Err(io::ErrorKind::PermissionDenied.into());
             }
@@ -166,7 +167,7 @@ impl File {
 
     fn read(&self) -> Result<Vec<u8>, TlsError> {
         let Self { key, path } = self;
-        std::fs::read(path).map_err(|source| TlsError::Unreadable {
+        crate::text_file::read_pem(path).map_err(|source| TlsError::Unreadable {
             key,
             path: path.clone(),
             source,
@@ -205,7 +206,7 @@ impl Files {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
-            .expect("the provider speaks TLS 1.2 and 1.3");
+            .expect("the crypto provider supports TLS 1.2 and 1.3");
         let config = match (&self.authorities, &contents.authorities) {
             (Some(file), Some(contents)) => {
                 let mut roots = RootCertStore::empty();
@@ -241,8 +242,9 @@ mod tests {
         let files = Tls { certificate_file: path("certificate"), key_file: path("key") };
         let renew = || {
             let made = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
-            std::fs::write(&files.certificate_file, made.cert.pem()).unwrap();
-            std::fs::write(&files.key_file, made.signing_key.serialize_pem()).unwrap();
+            let windows = |pem: String| format!("\u{feff}{}", pem.replace('\n', "\r\n"));
+            std::fs::write(&files.certificate_file, windows(made.cert.pem())).unwrap();
+            std::fs::write(&files.key_file, windows(made.signing_key.serialize_pem())).unwrap();
         };
         renew();
         let identity = Identity::open(&files).unwrap().expect("files are named");

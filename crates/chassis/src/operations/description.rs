@@ -11,6 +11,8 @@ use utoipa::openapi::OpenApi;
 /// Below it errors are problems. Other paths are those of compatible faces, which have forms of their own.
 const NATIVE: &str = "/v1/";
 
+const SHARED_TAG: &str = "operations";
+
 /// The service's document, with our version and the shared paths in it.
 pub(super) fn whole(service: &str, openapi: &OpenApi) -> Value {
     let mut document = serde_json::to_value(openapi).unwrap_or_default();
@@ -22,15 +24,21 @@ pub(super) fn whole(service: &str, openapi: &OpenApi) -> Value {
     components["schemas"]["ProblemDetails"] =
         serde_json::to_value(ProblemDetails::schema()).unwrap_or_default();
     components["responses"]["Problem"] = json!({
-        "description": "What went wrong and what to do about it; `code` is for programs",
+        "description": "An error as RFC 9457 problem details. Match on `code`, not on the text.",
         "content": problem(),
     });
+    components["securitySchemes"]["bearer"] = json!({
+        "type": "http",
+        "scheme": "bearer",
+        "description": "A token created by `quartet token new`. Required only if the service has \
+                        `auth.tokens_file` set.",
+    });
+    // The empty requirement makes the token optional: authentication may be disabled.
+    document["security"] = json!([{}, { "bearer": [] }]);
+    add_shared_tag(&mut document);
     let Some(paths) = document["paths"].as_object_mut() else { return document };
-    for (path, summary) in SHARED {
-        paths.entry(*path).or_insert_with(|| {
-            json!({ "get": { "tags": ["operations"], "summary": summary, "operationId": path[1..],
-                             "responses": { "200": {} } } })
-        });
+    for (path, summary, description) in SHARED {
+        paths.entry(*path).or_insert_with(|| shared_path(path, summary, description));
     }
     for (path, operations) in paths {
         for operation in operations.as_object_mut().into_iter().flat_map(Map::values_mut) {
@@ -38,6 +46,44 @@ pub(super) fn whole(service: &str, openapi: &OpenApi) -> Value {
         }
     }
     document
+}
+
+/// Describes the tag of the shared paths. Viewers list tags in this order, so it comes last, after
+/// the tags that the service uses without describing them.
+fn add_shared_tag(document: &mut Value) {
+    let mut tags = document["tags"].as_array().cloned().unwrap_or_default();
+    let items = document["paths"].as_object().into_iter().flat_map(Map::values);
+    let operations = items.filter_map(Value::as_object).flat_map(Map::values);
+    for name in operations.filter_map(|operation| operation["tags"][0].as_str()) {
+        if !tags.iter().any(|tag| tag["name"] == name) {
+            tags.push(json!({ "name": name }));
+        }
+    }
+    tags.retain(|tag| tag["name"] != SHARED_TAG);
+    tags.push(
+        json!({ "name": SHARED_TAG, "description": "Health, metrics, version and API reference" }),
+    );
+    document["tags"] = tags.into();
+}
+
+fn shared_path(path: &str, summary: &str, description: &str) -> Value {
+    let mut get = json!({
+        "tags": [SHARED_TAG],
+        "summary": summary,
+        "description": description,
+        "operationId": path[1..],
+        "responses": { "200": {} },
+    });
+    if path == "/readyz" {
+        get["parameters"] = json!([{
+            "name": "verbose",
+            "in": "query",
+            "description": "If present, with any value, also lists passing checks and notices.",
+            "schema": { "type": "string" },
+        }]);
+        get["responses"]["503"] = json!({ "description": "The node is not ready." });
+    }
+    json!({ "get": get })
 }
 
 fn problem() -> Value {
@@ -56,7 +102,9 @@ fn finish(is_native: bool, operation: &mut Value) {
         let Some(response) = response.as_object_mut() else { continue };
         let status: Option<StatusCode> = status.parse().ok();
         let reason = status.and_then(|status| status.canonical_reason());
-        response.entry("description").or_insert_with(|| reason.unwrap_or("Otherwise").into());
+        response
+            .entry("description")
+            .or_insert_with(|| reason.unwrap_or("Any other status").into());
         let is_error = status.is_some_and(|status| 400 <= status.as_u16());
         // What generates the document takes a problem for any other JSON.
         let says_so = response.get("content").is_some_and(|content| {
@@ -74,14 +122,30 @@ fn finish(is_native: bool, operation: &mut Value) {
     }
 }
 
-/// The shared paths and what they are for.
-const SHARED: &[(&str, &str)] = &[
-    ("/livez", "Whether this process answers; depends on nothing else"),
-    ("/readyz", "Whether it can serve: 503 names what is missing; ?verbose lists every check"),
-    ("/metrics", "Metrics for Prometheus, with exemplars in the OpenMetrics format"),
-    ("/version", "What runs here"),
-    ("/openapi.json", "This API, for programs"),
-    ("/docs", "This API, for people"),
+/// The shared paths, each with its summary and description.
+const SHARED: &[(&str, &str, &str)] = &[
+    (
+        "/livez",
+        "Check liveness",
+        "Returns 200 while the process can respond. Does not depend on peers, a leader or the disk.",
+    ),
+    (
+        "/readyz",
+        "Check readiness",
+        "Returns 200 if the node can serve requests, and otherwise 503 with the failing checks. \
+         Returns JSON if the `Accept` header includes `application/json`. `/readyz/NAME` evaluates \
+         a single check.",
+    ),
+    (
+        "/metrics",
+        "Get Prometheus metrics",
+        "Returns the OpenMetrics format with exemplars, or the Prometheus text format for \
+         `Accept: text/plain`. If authentication is enabled, requires the role `read` without a \
+         prefix restriction.",
+    ),
+    ("/version", "Get the version", "Returns the service name, its version and the node name."),
+    ("/openapi.json", "Get the OpenAPI document", "Returns this API description as OpenAPI 3.1."),
+    ("/docs", "Browse the API reference", "Returns the interactive API reference as an HTML page."),
 ];
 
 #[cfg(test)]
@@ -103,6 +167,8 @@ mod tests {
         assert_eq!(of("/v1/topics")["operationId"], "topics_show");
         assert_eq!(of("/openapi.json")["operationId"], "operations_openapi_json");
         assert_eq!(of("/livez")["responses"]["200"]["description"], "OK");
+        assert_eq!(document["components"]["securitySchemes"]["bearer"]["scheme"], "bearer");
+        assert_eq!(document["tags"][3]["name"], "operations");
         assert_eq!(queues["responses"]["404"]["content"], problem());
         assert_eq!(queues["responses"]["default"]["$ref"], "#/components/responses/Problem");
         assert_eq!(streams["responses"], json!({ "404": { "description": "gone" } }));

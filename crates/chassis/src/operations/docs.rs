@@ -1,106 +1,74 @@
-//! `/docs`: the OpenAPI document as one page, without a script, a font or a request elsewhere.
+//! `/docs`: Swagger UI for the service's OpenAPI document, served from the binary.
+//!
+//! Every URL in the page is relative, so the page also works behind a gateway's path prefix.
 
-use std::fmt::Write as _;
+use std::io::Read as _;
 
-use serde_json::Value;
+use api::problem::Code;
+use axum::Extension;
+use axum::extract::State;
+use axum::response::{Html, IntoResponse, Response};
+use flate2::read::GzDecoder;
+use http::{HeaderMap, header};
 
-const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;\
-padding:0 1rem;color:#1b1b1f;background:#fff}h2{margin-top:2rem;border-bottom:1px solid #ccc}\
-details{margin:.4rem 0;padding:.4rem .8rem;border:1px solid #ddd;border-radius:.4rem}\
-summary{cursor:pointer}code{font:14px ui-monospace,monospace}b{display:inline-block;width:4.5rem}\
-table{border-collapse:collapse;margin:.5rem 0}td{padding:.1rem .8rem .1rem 0;vertical-align:top}\
-@media(prefers-color-scheme:dark){body{color:#e6e6ea;background:#17171b}\
-details{border-color:#444}a{color:#9bf}}";
+use super::Operations;
+use crate::extract::Path;
+use crate::problem::Problem;
+use crate::routes::TrailingSlash;
 
-const METHODS: [&str; 7] = ["get", "put", "post", "delete", "patch", "head", "options"];
+/// Keeps the page from contacting any other host. Swagger UI uses inline styles and `data:` images.
+const CONTENT_SECURITY_POLICY: &str =
+    "default-src 'self'; img-src 'self' data: blob:; style-src 'self' 'unsafe-inline'";
 
-/// Lists every operation by tag.
-pub(super) fn page(service: &str, document: &Value) -> String {
-    let mut page = format!(
-        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
-         <meta name=\"viewport\" content=\"width=device-width\">\
-         <title>quartet-{service}</title><style>{STYLE}</style><h1>quartet-{service}</h1>"
-    );
-    if let Some(description) = document["info"]["description"].as_str() {
-        let _ = write!(page, "<p>{}</p>", escape(description));
-    }
-    page.push_str("<p>For programs: <a href=\"/openapi.json\">/openapi.json</a></p>");
-    for (tag, operations) in by_tag(document) {
-        let _ = write!(page, "<h2>{}</h2>", escape(&tag));
-        for (method, path, operation) in operations {
-            write_operation(&mut page, method, path, operation);
-        }
-    }
-    page
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
+
+const PAGE: &str = include_str!("docs.html");
+const INITIALIZER: &str = include_str!("docs.js");
+const BUNDLE_GZIP: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/swagger-ui-bundle.js.gz"));
+const STYLE_GZIP: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/swagger-ui.css.gz"));
+
+pub(super) async fn page(
+    State(operations): State<Operations>,
+    trailing_slash: Option<Extension<TrailingSlash>>,
+) -> impl IntoResponse {
+    let root = if trailing_slash.is_some() { ".." } else { "." };
+    let page = PAGE.replace("{service}", operations.service).replace("{root}", root);
+    ([(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY)], Html(page))
 }
 
-type Operation<'a> = (&'static str, &'a str, &'a Value);
-
-fn by_tag(document: &Value) -> Vec<(String, Vec<Operation<'_>>)> {
-    let mut tags: Vec<(String, Vec<Operation<'_>>)> = Vec::new();
-    for (path, item) in document["paths"].as_object().into_iter().flatten() {
-        for method in METHODS {
-            let Some(operation) = item.get(method) else { continue };
-            let tag = operation["tags"][0].as_str().unwrap_or("api").to_owned();
-            let entry = (method, path.as_str(), operation);
-            match tags.iter_mut().find(|(name, _)| *name == tag) {
-                Some((_, operations)) => operations.push(entry),
-                None => tags.push((tag, vec![entry])),
-            }
-        }
+pub(super) async fn asset(
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let (content_type, gzipped) = match name.as_str() {
+        "swagger-ui-bundle.js" => (JAVASCRIPT, BUNDLE_GZIP),
+        "swagger-ui.css" => (CSS, STYLE_GZIP),
+        "init.js" => return Ok(([(header::CONTENT_TYPE, JAVASCRIPT)], INITIALIZER).into_response()),
+        _ => return Err(Problem::new(Code::NotFound, "no such asset of the API reference")),
+    };
+    let common = [
+        (header::CONTENT_TYPE, content_type),
+        (header::CACHE_CONTROL, "max-age=3600"),
+        (header::VARY, "accept-encoding"),
+    ];
+    if accepts_gzip(&headers) {
+        return Ok((common, [(header::CONTENT_ENCODING, "gzip")], gzipped).into_response());
     }
-    // The service's own operations come first.
-    tags.sort_by_key(|(tag, _)| tag == "operations");
-    tags
+    // Takes milliseconds, which is too long for a worker thread.
+    let inflating = tokio::task::spawn_blocking(move || {
+        let mut plain = Vec::new();
+        GzDecoder::new(gzipped).read_to_end(&mut plain).map(|_| plain)
+    });
+    let inflated = inflating.await.map_err(|error| Problem::internal(&error))?;
+    Ok((common, inflated.map_err(|error| Problem::internal(&error))?).into_response())
 }
 
-fn write_operation(page: &mut String, method: &str, path: &str, operation: &Value) {
-    let text = |value: &Value| escape(value.as_str().unwrap_or_default());
-    let _ = write!(
-        page,
-        "<details><summary><b><code>{}</code></b><code>{}</code> {}</summary>",
-        method.to_uppercase(),
-        escape(path),
-        text(&operation["summary"])
-    );
-    if let Some(description) = operation["description"].as_str() {
-        let _ = write!(page, "<p>{}</p>", escape(description).replace('\n', "<br>"));
-    }
-    page.push_str("<table>");
-    for parameter in operation["parameters"].as_array().into_iter().flatten() {
-        let _ = write!(
-            page,
-            "<tr><td>{}</td><td><code>{}</code></td><td>{}</td></tr>",
-            text(&parameter["in"]),
-            text(&parameter["name"]),
-            text(&parameter["description"])
-        );
-    }
-    // What is the same for all of them is only referred to.
-    let responses = operation["responses"].as_object().into_iter().flatten();
-    for (status, response) in responses.filter(|(_, response)| response["$ref"].is_null()) {
-        let description = text(&response["description"]);
-        let _ = write!(page, "<tr><td>answers</td><td>{status}</td><td>{description}</td></tr>");
-    }
-    page.push_str("</table></details>");
-}
-
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn every_operation_is_listed_and_text_is_escaped() {
-        let document = json!({ "info": { "title": "t", "version": "0" }, "paths": {
-            "/v1/kv/{key}": { "put": { "summary": "Store <b>", "responses": {} } } } });
-        let page = page("replica", &document);
-        assert!(page.contains("<code>PUT</code></b><code>/v1/kv/{key}</code> Store &lt;b&gt;"));
-        assert!(!page.contains("http://") && !page.contains("https://"), "{page}");
-    }
+fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::ACCEPT_ENCODING).iter();
+    values.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(',')).any(|item| {
+        let (coding, weight) = item.split_once(';').unwrap_or((item, ""));
+        let weight = weight.trim().strip_prefix("q=").and_then(|weight| weight.parse().ok());
+        coding.trim().eq_ignore_ascii_case("gzip") && weight.unwrap_or(1.0_f32) > 0.0
+    })
 }

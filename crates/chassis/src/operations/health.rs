@@ -40,7 +40,8 @@ pub(super) async fn readyz_check(
     match findings.into_iter().find(|finding| finding.name == check) {
         Some(finding) => Ok(answer(&[finding], true, &headers)),
         None => {
-            let detail = format!("there is no check `{check}`; GET /readyz?verbose lists them");
+            let detail =
+                format!("unknown readiness check `{check}`; GET /readyz?verbose lists all checks");
             Err(Problem::new(api::problem::Code::NotFound, detail))
         }
     }

@@ -3,13 +3,14 @@
 mod description;
 mod docs;
 mod health;
+mod index;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use http::{HeaderMap, header};
 use serde_json::json;
@@ -34,10 +35,9 @@ impl Operations {
     pub(crate) fn router(self, openapi: &OpenApi) -> Router {
         let taken: BTreeSet<&str> = openapi.paths.paths.keys().map(String::as_str).collect();
         let document = description::whole(self.service, openapi);
-        let page: Arc<str> = docs::page(self.service, &document).into();
         let text = serde_json::to_vec(&document).expect("an OpenAPI document is JSON").into();
         let document = JsonBytes(text);
-        let routes: [(&str, MethodRouter<Self>); 8] = [
+        let routes: [(&str, MethodRouter<Self>); 9] = [
             ("/livez", get(health::livez)),
             ("/healthz", get(health::livez)),
             ("/readyz", get(health::readyz)),
@@ -45,10 +45,17 @@ impl Operations {
             ("/metrics", get(metrics)),
             ("/version", get(version)),
             ("/openapi.json", get(move || async move { document })),
-            ("/docs", get(move || async move { Html(page.to_string()) })),
+            ("/docs", get(docs::page)),
+            ("/docs/{asset}", get(docs::asset)),
         ];
         let free = routes.into_iter().filter(|(path, _)| !taken.contains(path));
         free.fold(Router::new(), |router, (path, route)| router.route(path, route)).with_state(self)
+    }
+
+    /// Serves `GET /`, unless `openapi` shows that the service does.
+    pub(crate) fn index_router(self, openapi: &OpenApi) -> Option<Router> {
+        let is_taken = openapi.paths.paths.get("/").is_some_and(|item| item.get.is_some());
+        (!is_taken).then(|| Router::new().route("/", get(index::index)).with_state(self))
     }
 }
 

@@ -3,50 +3,58 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
+use super::healthcheck::reachable;
 use crate::VERSION;
-use crate::config::{Base, LogFormat, ServiceConfig};
+use crate::config::{Base, LogFormat};
 use crate::context::Context;
 use crate::server::Server;
 
 /// Says that the node is ready: a few lines for people, or one event for collectors.
-pub(super) fn announce<C: ServiceConfig>(server: &Server<C>, tracing: &str) {
-    if !C::READY.is_empty() {
-        tracing::info!("{}", C::READY);
+pub(super) fn announce(server: &Server, tracing: &str) {
+    let ready_message = server.context.config.ready_message;
+    if !ready_message.is_empty() {
+        tracing::info!("{ready_message}");
     }
-    if server.context.config.base().log.format == LogFormat::Text {
+    if server.context.config.base.log.format == LogFormat::Text {
         telemetry::note!("{}", banner(server, tracing).trim_end());
         return;
     }
     let Context { node, listen, peer_listen, config, .. } = &server.context;
-    let data_dir = config.base().data_dir.display();
+    let data_dir = config.base.data_dir.display();
     tracing::info!(node, %listen, %peer_listen, %data_dir, tracing, "ready");
 }
 
 /// Where it listens, where its data is, where traces go, and one line to try.
-fn banner<C: ServiceConfig>(server: &Server<C>, tracing: &str) -> String {
+fn banner(server: &Server, tracing: &str) -> String {
     let context = &server.context;
-    let base = context.config.base();
+    let base = &context.config.base;
+    let (service, has_tokens) = (context.config.service, context.config.auth.is_on());
     let listen = context.listen;
-    let mut text = format!("quartet-{} {VERSION}, node {}\n", C::SERVICE, context.node);
+    let mut text = format!("quartet-{service} {VERSION}, node {}\n", context.node);
     let mut line = |name: &str, value: &str| {
         let _ = writeln!(text, "  {name:<8} {value}");
     };
     let scheme = if base.tls.is_on() { "https" } else { "http" };
     line("listen", &format!("{scheme}://{listen}"));
     if !server.public_only() {
-        line("peers", &context.peer_url());
+        let scheme = if base.peer_tls.is_on() { "https" } else { "http" };
+        line("peers", &format!("{scheme}://{}", context.peer_listen));
     }
     line("data", &base.data_dir.display().to_string());
-    line("docs", &format!("{scheme}://{listen}/docs"));
+    let address = reachable(listen).to_string();
+    line("docs", &format!("{scheme}://{address}/docs"));
     if let Some((_, value)) = tracing.split_once(": ") {
         line("tracing", value);
     }
     // curl takes an address without a scheme for plain HTTP.
-    let address = listen.to_string();
     let address = if scheme == "https" { format!("https://{address}") } else { address };
-    line("try", &format!("curl {}", example(C::SERVICE, &address)));
-    for address in unguarded(base, context.config.auth().is_on(), !server.public_only()) {
-        line("WARNING", &format!("anyone who reaches {address} may read and change everything"));
+    let token = if has_tokens { "-H \"Authorization: Bearer $QUARTET_TOKEN\" " } else { "" };
+    line("try", &format!("curl {token}{}", example(service, &address)));
+    for address in unguarded(base, has_tokens, !server.public_only()) {
+        line(
+            "WARNING",
+            &format!("{address} has no authentication: any client can read and change all data"),
+        );
     }
     text
 }
@@ -61,7 +69,7 @@ fn unguarded(base: &Base, has_tokens: bool, has_peers: bool) -> Vec<SocketAddr> 
 fn example(service: &str, listen: &str) -> String {
     match service {
         "coordinator" | "replica" => format!("-X PUT {listen}/v1/kv/color -d blue"),
-        "broker" => format!("-X POST {listen}/v1/topics/orders/messages -d hello"),
+        "broker" => format!("-X PUT {listen}/v1/topics/orders"),
         "gateway" => {
             format!("{listen}/v1/rpc -d '{{\"id\":\"1\",\"method\":\"echo\",\"data\":\"hello\"}}'")
         }

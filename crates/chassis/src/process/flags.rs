@@ -2,155 +2,189 @@
 
 use std::path::PathBuf;
 
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint, value_parser};
+use clap_complete::Shell;
 
+use super::preflight::Target;
 use crate::VERSION;
-use crate::config::{ServiceConfig, Sources};
+use crate::config::Sources;
 
-/// What the process was asked to do.
+/// A parsed command line.
+#[derive(Debug)]
+pub(super) enum Invocation {
+    Run(Task, Sources),
+    Man,
+    Completion(Shell),
+}
+
+/// The commands that need the settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Task {
     Serve,
-    CheckConfig,
+    CheckConfig(Target),
     Healthcheck,
 }
 
 /// Flags that stand for a key: (key, flag, placeholder, help).
 const KEYS: [(&str, &str, &str, &str); 4] = [
-    ("listen", "listen", "ADDR", "Where users are served, such as 127.0.0.1:7070"),
-    ("peer_listen", "peer-listen", "ADDR", "Where other nodes of this service connect"),
-    ("data_dir", "data-dir", "DIR", "Where everything durable is kept"),
-    ("node", "node", "NAME", "This node's name"),
+    (
+        "listen",
+        "listen",
+        "ADDR",
+        "Address of the client API: HOST:PORT, or :PORT for all interfaces",
+    ),
+    ("peer_listen", "peer-listen", "ADDR", "Address for traffic from other nodes of this service"),
+    ("data_dir", "data-dir", "DIR", "Directory for all durable state"),
+    ("node", "node", "NAME", "Node name, unique among the nodes of this service"),
 ];
 
-/// Reads the command line. `Err` is clap's: an error, or help that was asked for.
-pub(super) fn parse<C: ServiceConfig>(
-    arguments: impl IntoIterator<Item = String>,
-    variables: Vec<(String, String)>,
-) -> Result<(Task, Sources), clap::Error> {
-    let matches =
-        command(C::SERVICE).after_help(after_help(C::HELP)).try_get_matches_from(arguments)?;
-    let task = match matches.subcommand_name() {
-        Some("check-config") => Task::CheckConfig,
-        Some("healthcheck") => Task::Healthcheck,
-        _ => Task::Serve,
+const NOTES: &str = "\
+Without arguments, the service runs as a single node on 127.0.0.1 and stores its data under ./data.
+
+Settings are read from these sources, and later ones win: defaults, the configuration file,
+environment variables, flags. The variable for a setting is its key in upper case with the prefix
+QUARTET_ and two underscores for each dot, such as QUARTET_LIMITS__MAX_IN_FLIGHT.
+
+The exit status is 0 after a graceful shutdown, 1 if the service fails, and 2 for invalid arguments
+or settings.";
+
+/// Parses the command line. `Err` is a usage error, or the requested help or version text.
+pub(super) fn parse(
+    command: &Command,
+    arguments: Vec<String>,
+    environment: &[(String, String)],
+) -> Result<Invocation, clap::Error> {
+    let matches = command.clone().try_get_matches_from(arguments)?;
+    let (task, after) = match matches.subcommand() {
+        None => (Task::Serve, None),
+        Some(("check-config", after)) if after.get_flag("other-host") => {
+            (Task::CheckConfig(Target::OtherHost), Some(after))
+        }
+        Some(("check-config", after)) => (Task::CheckConfig(Target::ThisHost), Some(after)),
+        Some(("healthcheck", after)) => (Task::Healthcheck, Some(after)),
+        Some(("man", _)) => return Ok(Invocation::Man),
+        Some(("completion", after)) => {
+            return Ok(Invocation::Completion(*after.get_one("shell").expect("it is required")));
+        }
+        Some((name, _)) => {
+            let message = format!("`{name}` must be the first argument");
+            return Err(command.clone().error(ErrorKind::ArgumentConflict, message));
+        }
     };
-    Ok((task, sources(&matches, variables)))
+    let from_variable =
+        environment.iter().find(|(name, value)| name == "QUARTET_CONFIG" && !value.is_empty());
+    let file = from_variable.map(|(_, path)| path.into());
+    let mut sources = Sources { file, variables: environment.to_vec(), ..Sources::default() };
+    for matches in std::iter::once(&matches).chain(after) {
+        add_flags(&mut sources, matches);
+    }
+    Ok(Invocation::Run(task, sources))
 }
 
-fn command(service: &'static str) -> Command {
+/// Builds the command line of a service, with its own `help` text and `subcommands`.
+pub(super) fn command(service: &'static str, help: &str, subcommands: Vec<Command>) -> Command {
     let name = format!("quartet-{service}");
-    let file = Arg::new("config")
-        .long("config")
-        .value_name("FILE")
-        .value_parser(clap::value_parser!(PathBuf))
-        .help("Settings as TOML; QUARTET_* variables and flags win over it")
-        .global(true);
-    let set = Arg::new("set")
-        .long("set")
-        .value_name("KEY=VALUE")
-        .action(ArgAction::Append)
-        .help("Any setting, such as --set limits.max_in_flight=100")
-        .global(true);
-    let insecure = Arg::new("insecure")
-        .long("insecure")
-        .action(ArgAction::SetTrue)
-        .help("Allow listening beyond this machine without authentication")
-        .global(true);
-    let keys = KEYS.map(|(_, flag, placeholder, help)| {
-        Arg::new(flag).long(flag).value_name(placeholder).help(help).global(true)
-    });
+    let other_host = Arg::new("other-host").long("other-host").action(ArgAction::SetTrue).help(
+        "Check settings that are meant for another machine: only warn about missing files, and \
+         skip the checks of addresses and the data directory",
+    );
+    let check_config = Command::new("check-config")
+        .about("Validate the settings and the files they refer to, and print the effective values")
+        .args(setting_flags())
+        .arg(other_host);
+    let healthcheck = Command::new("healthcheck")
+        .about("Query /readyz of the running service; exit with 0 if it is ready and 1 if not")
+        .args(setting_flags());
+    let shell = Arg::new("shell")
+        .value_name("SHELL")
+        .value_parser(value_parser!(Shell))
+        .required(true)
+        .help("Shell to generate the script for");
     Command::new(service)
         .display_name(name.clone())
         .bin_name(name)
         .version(VERSION)
         .about(about(service))
-        .args([file])
-        .args(keys)
-        .args([insecure, set])
-        .subcommand(
-            Command::new("check-config")
-                .about("Check the settings and print them with where each comes from"),
-        )
-        .subcommand(
-            Command::new("healthcheck")
-                .about("Ask the running process whether it is ready: exit code 0 or 1"),
-        )
+        .after_help(format!("{NOTES}\n\n{help}").trim_end().to_owned())
+        .args(setting_flags())
+        .subcommands([check_config, healthcheck])
+        .subcommands(subcommands)
+        .subcommand(Command::new("completion").about("Print a shell completion script").arg(shell))
+        .subcommand(Command::new("man").about("Print the man page in roff format"))
 }
 
-fn after_help(of_service: &str) -> String {
-    let text = "Without arguments it runs alone, on this machine only, with data in ./data.";
-    if of_service.is_empty() { text.to_owned() } else { format!("{text}\n\n{of_service}") }
+/// These are not clap's global arguments, which would apply to every subcommand and would drop a
+/// `--set` before the subcommand if another one follows it.
+fn setting_flags() -> Vec<Arg> {
+    let file = Arg::new("config")
+        .long("config")
+        .value_name("FILE")
+        .value_parser(value_parser!(PathBuf))
+        .value_hint(ValueHint::FilePath)
+        .help("TOML configuration file [env: QUARTET_CONFIG]");
+    let set = Arg::new("set").long("set").value_name("KEY=VALUE").action(ArgAction::Append).help(
+        "Override any setting, as in --set limits.max_in_flight=100. Lists are comma-separated \
+             or JSON. Can be repeated",
+    );
+    let insecure = Arg::new("insecure")
+        .long("insecure")
+        .action(ArgAction::SetTrue)
+        .help("Allow listening on non-loopback addresses without authentication");
+    let keys = KEYS.map(|(_, flag, placeholder, help)| {
+        Arg::new(flag).long(flag).value_name(placeholder).help(help)
+    });
+    [file].into_iter().chain(keys).chain([insecure, set]).collect()
 }
 
 fn about(service: &str) -> &'static str {
     match service {
-        "coordinator" => "Linearizable keys, watches, leases and service discovery over HTTP",
-        "broker" => "Topics, subscriptions and work queues over HTTP",
-        "replica" => "A replicated key-value store over HTTP",
-        "gateway" => "One entry point: routing, retries, circuit breaking, calls over HTTP",
-        _ => "A service over HTTP",
+        "coordinator" => "Linearizable key-value store with watches, leases and service discovery",
+        "broker" => "Message broker with topics, subscriptions and work queues over HTTP",
+        "replica" => "Primary-replica key-value store over HTTP",
+        "gateway" => "API gateway with routing, retries, circuit breaking and RPC over HTTP",
+        _ => "HTTP service",
     }
 }
 
-fn sources(matches: &ArgMatches, variables: Vec<(String, String)>) -> Sources {
-    let from_variable =
-        || variables.iter().find(|(name, value)| name == "QUARTET_CONFIG" && !value.is_empty());
-    let file = matches
-        .get_one::<PathBuf>("config")
-        .cloned()
-        .or_else(|| from_variable().map(|(_, path)| path.into()));
-    let mut flags: Vec<_> = KEYS
-        .iter()
-        .filter_map(|(key, flag, ..)| {
-            let value = matches.get_one::<String>(flag)?;
-            Some((*key, value.clone(), *flag))
-        })
-        .collect();
-    if matches.get_flag("insecure") {
-        flags.push(("insecure", "true".to_owned(), "insecure"));
+fn add_flags(sources: &mut Sources, matches: &ArgMatches) {
+    if let Some(file) = matches.get_one::<PathBuf>("config") {
+        sources.file = Some(file.clone());
     }
-    let assignments = matches.get_many::<String>("set").into_iter().flatten().cloned().collect();
-    Sources { file, variables, flags, assignments }
+    for (key, flag, ..) in KEYS {
+        sources.flags.extend(matches.get_one::<String>(flag).map(|text| (key, text.clone(), flag)));
+    }
+    if matches.get_flag("insecure") {
+        sources.flags.push(("insecure", "true".to_owned(), "insecure"));
+    }
+    sources.assignments.extend(matches.get_many::<String>("set").into_iter().flatten().cloned());
 }
 
 #[cfg(test)]
 mod tests {
-    use serde::{Deserialize, Serialize};
-
+    use super::super::manual;
     use super::*;
-    use crate::config::Base;
 
-    #[derive(Clone, Serialize, Deserialize)]
-    struct TestConfig {
-        #[serde(flatten)]
-        base: Base,
-    }
-
-    impl Default for TestConfig {
-        fn default() -> Self {
-            Self { base: Base::new("broker", 1, 2) }
-        }
-    }
-
-    impl ServiceConfig for TestConfig {
-        const SERVICE: &'static str = "broker";
-
-        fn base(&self) -> &Base {
-            &self.base
-        }
+    fn with_restore() -> Command {
+        let from = Arg::new("from").long("from").help("Backup file");
+        let restore = Command::new("restore").about("Restore a backup").arg(from);
+        command("broker", "", vec![restore])
     }
 
     fn read(arguments: &[&str]) -> (Task, Sources) {
         let arguments = ["quartet-broker"].iter().chain(arguments).map(|text| (*text).to_owned());
-        parse::<TestConfig>(arguments, Vec::new()).unwrap()
+        let environment = [("QUARTET_CONFIG".to_owned(), "a.toml".to_owned())];
+        match parse(&with_restore(), arguments.collect(), &environment).unwrap() {
+            Invocation::Run(task, sources) => (task, sources),
+            other => panic!("{other:?}"),
+        }
     }
 
     #[test]
     fn flags_stand_before_or_after_the_subcommand() {
         let (task, sources) =
-            read(&["--node", "n1", "check-config", "--set", "a=1", "--set", "b=2"]);
-        assert_eq!(task, Task::CheckConfig);
+            read(&["--node", "n1", "--set", "a=1", "check-config", "--set", "b=2"]);
+        assert_eq!(task, Task::CheckConfig(Target::ThisHost));
         assert_eq!(sources.flags, [("node", "n1".to_owned(), "node")]);
         assert_eq!(sources.assignments, ["a=1", "b=2"]);
         let (task, sources) = read(&["healthcheck", "--listen", "127.0.0.1:1", "--insecure"]);
@@ -160,17 +194,23 @@ mod tests {
 
     #[test]
     fn the_command_line_is_sound() {
-        command("broker").debug_assert();
+        with_restore().debug_assert();
     }
 
     #[test]
     fn the_file_may_come_from_a_variable_but_the_flag_wins() {
-        let variables = vec![("QUARTET_CONFIG".to_owned(), "a.toml".to_owned())];
-        let file = |arguments: &[&str]| {
-            let arguments = arguments.iter().map(|text| (*text).to_owned());
-            parse::<TestConfig>(arguments, variables.clone()).unwrap().1.file.unwrap()
-        };
-        assert_eq!(file(&["x"]), PathBuf::from("a.toml"));
-        assert_eq!(file(&["x", "--config", "b.toml"]), PathBuf::from("b.toml"));
+        assert_eq!(read(&[]).1.file, Some("a.toml".into()));
+        assert_eq!(read(&["--config", "b.toml"]).1.file, Some("b.toml".into()));
+    }
+
+    #[test]
+    fn man_page_and_completions_include_service_subcommands() {
+        let page = manual::man_page(&with_restore()).unwrap();
+        for part in [".TH quartet-broker 1", ".SS \"quartet-broker restore\"", "Backup file"] {
+            assert!(page.contains(part), "{part} in {page}");
+        }
+        assert_eq!(page.matches("TOML configuration file").count(), 1, "{page}");
+        let script = manual::completion_script(with_restore(), Shell::Bash);
+        assert!(script.contains("quartet-broker") && script.contains("--from"), "{script}");
     }
 }

@@ -4,10 +4,11 @@
 //! service, ready; then, on a signal, the drain, the owners' flush, the last spans.
 
 mod banner;
-mod files;
 mod flags;
 mod healthcheck;
+mod manual;
 mod notify;
+mod preflight;
 mod run;
 mod signals;
 

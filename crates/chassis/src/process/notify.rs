@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 pub(super) fn notify(socket: Option<&str>, state: &str) {
     let Some(socket) = socket else { return };
     if let Err(error) = send(socket, state) {
-        tracing::warn!(%error, socket, state, "systemd could not be notified");
+        tracing::warn!(%error, socket, state, "failed to notify systemd");
     }
 }
 

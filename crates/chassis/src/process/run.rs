@@ -1,23 +1,27 @@
 //! `main` of every service.
 
 use std::io::Write as _;
+use std::ops::ControlFlow;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use telemetry::metrics::Registry;
 use telemetry::{Settings, Telemetry, register_process_metrics};
 use tokio::runtime::{Builder, Runtime};
 
 use super::banner::announce;
-use super::files;
-use super::flags::{self, Task};
+use super::flags::{self, Invocation, Task};
 use super::healthcheck;
+use super::manual;
 use super::notify::notify;
+use super::preflight::{self, Target};
 use super::signals::Signals;
 use crate::VERSION;
 use crate::burst;
 use crate::clock::Clock;
-use crate::config::{self, Base, Loaded, LogFormat, ServiceConfig};
+use crate::config::{self, Base, Loaded, LogFormat, ServiceConfig, ServiceInfo, Setting, Sources};
 use crate::context::{Context, Service, StartError};
 use crate::memory;
 use crate::problem::chain;
@@ -72,36 +76,65 @@ where
     Fut: Future<Output = Result<Service, StartError>>,
 {
     let Given { arguments, environment } = given;
-    let (task, sources) = match flags::parse::<C>(arguments, environment.clone()) {
-        Ok(parsed) => parsed,
+    let command = flags::command(C::SERVICE, C::HELP, C::subcommands());
+    let (task, sources) = match parse_or_finish(command, arguments, &environment) {
+        ControlFlow::Continue(parsed) => parsed,
+        ControlFlow::Break(code) => return code,
+    };
+    let warnings = config::variable_warnings::<C>(&environment);
+    let Loaded { config, effective } = match config::load::<C>(sources) {
+        Ok(loaded) => loaded,
         Err(error) => {
-            let _ = error.print();
-            return ExitCode::from(error.exit_code().clamp(0, 255) as u8);
+            print_warnings(C::SERVICE, &warnings);
+            return complain(C::SERVICE, &error, USAGE);
         }
     };
-    let loaded = match config::load::<C>(sources) {
-        Ok(loaded) => loaded,
-        Err(error) => return complain::<C>(&error, USAGE),
-    };
+    let launch = Launch { info: ServiceInfo::of(&config), environment, warnings };
     match task {
-        Task::CheckConfig => check_config(&loaded),
-        Task::Healthcheck => ask(&loaded.config),
-        Task::Serve => serve(loaded.config, &environment, start),
+        Task::CheckConfig(target) => launch.check_config(config.check_files(), target, &effective),
+        Task::Healthcheck => ask(&launch.info.base),
+        Task::Serve => {
+            let service_files = config.check_files();
+            let start: Start<'_> =
+                Box::new(move |context| Box::pin(start(context.with_config(Arc::new(config)))));
+            launch.serve(service_files, start)
+        }
     }
+}
+
+/// A service's start function without its types. Everything below is compiled once, in this crate.
+type Start<'a> =
+    Box<dyn FnOnce(Context<ServiceInfo>) -> LocalBoxFuture<'a, Result<Service, StartError>> + 'a>;
+
+/// Parses the command line, and executes the commands that need no settings.
+fn parse_or_finish(
+    command: clap::Command,
+    arguments: Vec<String>,
+    environment: &[(String, String)],
+) -> ControlFlow<ExitCode, (Task, Sources)> {
+    let output = match flags::parse(&command, arguments, environment) {
+        Ok(Invocation::Run(task, sources)) => return ControlFlow::Continue((task, sources)),
+        Ok(Invocation::Man) => manual::man_page(&command).expect("writing to memory cannot fail"),
+        Ok(Invocation::Completion(shell)) => manual::completion_script(command, shell),
+        Err(error) => {
+            let _ = error.print();
+            return ControlFlow::Break(ExitCode::from(error.exit_code().clamp(0, 255) as u8));
+        }
+    };
+    say(&output);
+    ControlFlow::Break(ExitCode::SUCCESS)
 }
 
 /// The last words of a process that cannot start or go on.
-fn complain<C: ServiceConfig>(error: &(dyn std::error::Error + 'static), code: u8) -> ExitCode {
-    telemetry::note!("quartet-{}: {}", C::SERVICE, chain(error));
+fn complain(service: &str, error: &(dyn std::error::Error + 'static), code: u8) -> ExitCode {
+    telemetry::note!("quartet-{service}: {}", chain(error));
     ExitCode::from(code)
 }
 
-fn check_config<C: ServiceConfig>(loaded: &Loaded<C>) -> ExitCode {
-    if let Err(error) = files::check(&loaded.config) {
-        return complain::<C>(&error, USAGE);
+fn print_warnings(service: &str, warnings: &[String]) {
+    for warning in warnings {
+        telemetry::note!("quartet-{service}: warning: ignoring {warning}");
     }
-    say(&config::show(&loaded.effective));
-    ExitCode::SUCCESS
 }
 
 /// To standard output. A reader that has gone (`| head`) is not an error.
@@ -109,9 +142,8 @@ fn say(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
-fn ask<C: ServiceConfig>(config: &C) -> ExitCode {
-    let listen = config.base().listen;
-    match healthcheck::ask(listen, config.base().tls.is_on()) {
+fn ask(Base { listen, tls, .. }: &Base) -> ExitCode {
+    match healthcheck::ask(*listen, tls.is_on()) {
         Ok(Ok(answer)) => {
             say(&format!("{answer}\n"));
             ExitCode::SUCCESS
@@ -121,50 +153,78 @@ fn ask<C: ServiceConfig>(config: &C) -> ExitCode {
             ExitCode::FAILURE
         }
         Err(error) => {
-            telemetry::note!("{listen}/readyz: {error}; is it running?");
+            telemetry::note!("cannot query {listen}/readyz: {error}; is the service running?");
             ExitCode::FAILURE
         }
     }
 }
 
-fn serve<C, F, Fut>(config: C, environment: &[(String, String)], start: F) -> ExitCode
-where
-    C: ServiceConfig,
-    F: FnOnce(Context<C>) -> Fut,
-    Fut: Future<Output = Result<Service, StartError>>,
-{
-    let env = |name: &str| {
-        environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())
-    };
-    let metrics = Registry::default();
-    let settings = telemetry_settings(&config);
-    let telemetry = match telemetry::init(&settings, &metrics, &env) {
-        Ok(telemetry) => telemetry,
-        Err(error) => return complain::<C>(&error, USAGE),
-    };
-    log_panics();
-    register_process_metrics(&metrics, C::SERVICE, VERSION);
-    let runtime = match runtime::<C>(config.base().threads) {
-        Ok(runtime) => runtime,
-        Err(error) => return complain::<C>(&error, 1),
-    };
-    let systemd = env("NOTIFY_SOCKET");
-    let process = Process { metrics, telemetry: &telemetry, systemd: systemd.as_deref() };
-    runtime.spawn(memory::give_back());
-    let outcome = runtime.block_on(process.live(config, start));
-    // A blocking read of a slow disk does not keep the process.
-    runtime.shutdown_timeout(Duration::from_secs(1));
-    telemetry.shutdown();
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => complain::<C>(&error, 1),
+/// The validated settings and the environment of a process that is about to start.
+struct Launch {
+    info: ServiceInfo,
+    environment: Vec<(String, String)>,
+    /// About `QUARTET_*` variables that name no setting.
+    warnings: Vec<String>,
+}
+
+impl Launch {
+    fn variable(&self, name: &str) -> Option<String> {
+        self.environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())
+    }
+
+    fn check_config(
+        &self,
+        service_files: Result<(), StartError>,
+        target: Target,
+        effective: &[Setting],
+    ) -> ExitCode {
+        print_warnings(self.info.service, &self.warnings);
+        let checked =
+            telemetry::check(&telemetry_settings(&self.info), &|name| self.variable(name))
+                .map_err(StartError::from_error)
+                .and_then(|()| preflight::check(&self.info, service_files, target));
+        if let Err(error) = checked {
+            return complain(self.info.service, &error, USAGE);
+        }
+        say(&config::show(effective));
+        ExitCode::SUCCESS
+    }
+
+    fn serve(self, service_files: Result<(), StartError>, start: Start<'_>) -> ExitCode {
+        let service = self.info.service;
+        let metrics = Registry::default();
+        let settings = telemetry_settings(&self.info);
+        let telemetry = match telemetry::init(&settings, &metrics, &|name| self.variable(name)) {
+            Ok(telemetry) => telemetry,
+            Err(error) => return complain(service, &error, USAGE),
+        };
+        for warning in &self.warnings {
+            tracing::warn!(reason = %warning, "ignoring an environment variable");
+        }
+        log_panics();
+        register_process_metrics(&metrics, service, VERSION);
+        let checked = preflight::check(&self.info, service_files, Target::ThisHost);
+        let outcome = checked.and_then(|()| runtime(&self.info)).and_then(|runtime| {
+            let systemd = self.variable("NOTIFY_SOCKET");
+            let process = Process { metrics, telemetry: &telemetry, systemd: systemd.as_deref() };
+            runtime.spawn(memory::give_back());
+            let outcome = runtime.block_on(process.live(self.info, start));
+            // A blocking read of a slow disk does not keep the process.
+            runtime.shutdown_timeout(Duration::from_secs(1));
+            outcome
+        });
+        telemetry.shutdown();
+        match outcome {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => complain(service, &error, 1),
+        }
     }
 }
 
-fn telemetry_settings<C: ServiceConfig>(config: &C) -> Settings {
-    let Base { node, log, telemetry, .. } = config.base();
+fn telemetry_settings(info: &ServiceInfo) -> Settings {
+    let Base { node, log, telemetry, .. } = &info.base;
     Settings {
-        service: C::SERVICE.to_owned(),
+        service: info.service.to_owned(),
         node: node.clone(),
         version: VERSION.to_owned(),
         otlp_endpoint: telemetry.otlp_endpoint.clone(),
@@ -174,18 +234,19 @@ fn telemetry_settings<C: ServiceConfig>(config: &C) -> Settings {
     }
 }
 
-fn runtime<C: ServiceConfig>(threads: usize) -> std::io::Result<Runtime> {
+fn runtime(info: &ServiceInfo) -> Result<Runtime, StartError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut builder = Builder::new_multi_thread();
-    if C::WRITES_IN_BURSTS {
+    if info.writes_in_bursts {
         burst::configure(&mut builder);
     }
     builder
-        .worker_threads(if threads == 0 { cores } else { threads })
+        .worker_threads(if info.base.threads == 0 { cores } else { info.base.threads })
         .max_blocking_threads(MAX_BLOCKING_THREADS)
         .thread_name("quartet")
         .enable_all()
         .build()
+        .map_err(|error| StartError::with_source("cannot start the async runtime", error))
 }
 
 /// A panic is one log line with its place; the request that met it is answered 500.
@@ -206,22 +267,17 @@ struct Process<'a> {
 
 impl Process<'_> {
     /// Starts, serves, drains.
-    async fn live<C, F, Fut>(self, config: C, start: F) -> Result<(), StartError>
-    where
-        C: ServiceConfig,
-        F: FnOnce(Context<C>) -> Fut,
-        Fut: Future<Output = Result<Service, StartError>>,
-    {
+    async fn live(self, info: ServiceInfo, start: Start<'_>) -> Result<(), StartError> {
         let mut signals = Signals::listen()
-            .map_err(|error| StartError::with_source("signals cannot be received", error))?;
-        let (listen, peer_listen) = (config.base().listen, config.base().peer_listen);
+            .map_err(|error| StartError::with_source("cannot install signal handlers", error))?;
+        let (listen, peer_listen) = (info.base.listen, info.base.peer_listen);
         let sockets = Sockets::bind(listen, peer_listen).await?;
-        let starting = server::start(config, sockets, Clock::system(), self.metrics.clone(), start);
+        let starting = server::start(info, sockets, Clock::system(), self.metrics.clone(), start);
         let mut server = tokio::select! {
             server = starting => server?,
             // Nothing was acknowledged yet, so there is nothing to drain.
             name = signals.next() => {
-                tracing::info!(signal = name, "stopped during the start");
+                tracing::info!(signal = name, "stopped during startup");
                 return Ok(());
             }
         };
@@ -238,9 +294,9 @@ impl Process<'_> {
         self.end(server, signals, failure).await
     }
 
-    async fn end<C: ServiceConfig>(
+    async fn end(
         &self,
-        server: Server<C>,
+        server: Server,
         signals: Signals,
         failure: Option<String>,
     ) -> Result<(), StartError> {
@@ -254,7 +310,7 @@ impl Process<'_> {
                 Ok(())
             }
             Some(reason) => {
-                tracing::error!(reason, "the service cannot go on");
+                tracing::error!(reason, "fatal error; shutting down");
                 // No drain: what is in progress could not be finished anyway.
                 server.stop().await;
                 Err(StartError::new(reason))

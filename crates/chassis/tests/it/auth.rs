@@ -130,10 +130,10 @@ async fn a_service_does_not_start_with_tokens_that_cannot_be_used() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.toml");
     for (text, said) in [
-        ("[[token]]\nname = 'a'", "no file of tokens"),
-        (&entry("a", "roles = []"), "it needs roles"),
-        (&entry("a", "roles = ['read']\nprefixes = ['']"), "an empty prefix"),
-        (&entry("a", "roles = ['read']\nexpires = 'soon'"), "`expires` must be like"),
+        ("[[token]]\nname = 'a'", "not a valid tokens file"),
+        (&entry("a", "roles = []"), "`roles` must list"),
+        (&entry("a", "roles = ['read']\nprefixes = ['']"), "a prefix must not be empty"),
+        (&entry("a", "roles = ['read']\nexpires = 'soon'"), "`expires` must be an RFC 3339 time"),
         ("[[token]]\nname = 'a'\nsha256 = '+f'\nroles = ['read']", "64 hex digits"),
     ] {
         std::fs::write(&file, text).unwrap();

@@ -78,9 +78,59 @@ async fn the_api_describes_itself() {
     assert!(document["paths"]["/readyz"].is_object(), "{text}");
     let (status, page) = get(&server.url, "/docs").await;
     assert_eq!(status, 200);
-    assert!(page.contains("/readyz") && !page.contains("//"), "{page}");
+    assert!(page.contains("\"./openapi.json\"") && !page.contains("//"), "{page}");
     let (_, version) = get(&server.url, "/version").await;
     assert!(version.contains("quartet-trial") && version.contains("trial-1"), "{version}");
+}
+
+/// A server with authentication enabled and no valid token.
+async fn locked(tokens: &tempfile::NamedTempFile) -> testing::Running<Config> {
+    let mut config = Config::default();
+    config.auth.tokens_file = tokens.path().display().to_string();
+    testing::start(config, service::start).await
+}
+
+#[tokio::test]
+async fn docs_assets_load_without_token_with_and_without_trailing_slash() {
+    let server = locked(&tempfile::NamedTempFile::new().unwrap()).await;
+    for path in ["/docs", "/docs/"] {
+        let base = reqwest::Url::parse(&format!("{}{path}", server.url)).unwrap();
+        let (_, page) = get(&server.url, path).await;
+        let links: Vec<_> = page.split('"').filter(|text| text.starts_with('.')).collect();
+        assert_eq!(links.len(), 5, "{page}");
+        for link in links {
+            assert_eq!(get(base.join(link).unwrap().as_str(), "").await.0, 200, "{link}");
+        }
+    }
+    let (_, bundle) = get(&server.url, "/docs/swagger-ui-bundle.js").await;
+    assert!(bundle.contains("SwaggerUIBundle"));
+    let request = Client::new().get(format!("{}/docs/swagger-ui-bundle.js", server.url));
+    let compressed = request.header("accept-encoding", "br, gzip;q=0.5").send().await.unwrap();
+    assert_eq!(compressed.headers()["content-encoding"], "gzip");
+}
+
+#[tokio::test]
+async fn index_links_to_docs_and_probes_without_token() {
+    let server = locked(&tempfile::NamedTempFile::new().unwrap()).await;
+    let index: Value = serde_json::from_str(&get(&server.url, "/").await.1).unwrap();
+    assert_eq!(index["service"], "quartet-trial");
+    assert_eq!(index["links"]["docs"], "/docs");
+    assert_eq!(index["links"]["readyz"], "/readyz");
+    let page = Client::new().get(&server.url).header("accept", "text/html").send().await.unwrap();
+    assert!(page.text().await.unwrap().contains("<a href=\"./docs\">"));
+    assert_eq!(Client::new().post(&server.url).send().await.unwrap().status(), 401);
+}
+
+#[tokio::test]
+async fn trailing_slash_gets_same_response_and_authorization() {
+    let server = running(|_| ()).await;
+    assert_eq!(get(&server.url, "/page/?limit=3").await, (StatusCode::OK, "3".into()));
+    let echoed = Client::new().post(format!("{}/echo/", server.url)).body("x").send().await;
+    assert_eq!(echoed.unwrap().text().await.unwrap(), "x");
+    let server = locked(&tempfile::NamedTempFile::new().unwrap()).await;
+    assert_eq!(get(&server.url, "/readyz/").await.0, 200);
+    assert_eq!(get(&server.url, "/metrics/").await.0, 401);
+    assert_eq!(get(&server.url, "/items/7/").await.0, 401);
 }
 
 #[tokio::test]

@@ -105,7 +105,7 @@ async fn what_cannot_start_says_what_to_change() {
     for (arguments, code, text) in [
         (["--set", &format!("listen={address}")], 1, "choose another `listen`"),
         (["--set", "limits.max_body=1"], 2, "did you mean `limits.max_body_bytes`?"),
-        (["--set", "telemetry.otlp_endpoint=localhost:4317"], 2, "must begin with http://"),
+        (["--set", "telemetry.otlp_endpoint=localhost:4317"], 2, "must start with http://"),
     ] {
         let mut command = command();
         let output = command.args(arguments).output().await.unwrap();
@@ -125,22 +125,64 @@ async fn a_check_opens_the_files_that_settings_name() {
         let output = command.args(["--set", &file, "check-config"]).output().await.unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    // It may be a secret that only a service is given that starts.
     let (code, said) = check().await;
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("not there yet: auth.tokens_file"), "{said}");
+    assert_eq!(code, Some(2), "{said}");
+    let missing = format!("auth.tokens_file={}", file.display());
+    let elsewhere =
+        command().args(["check-config", "--other-host", "--set", &missing]).output().await;
+    assert!(elsewhere.unwrap().status.success());
     std::fs::write(&file, "token = 1").unwrap();
     let (code, said) = check().await;
     assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("is no file of tokens"), "{said}");
-    std::fs::write(&file, "").unwrap();
+    assert!(said.contains("is not a valid tokens file"), "{said}");
+    std::fs::write(&file, "\u{feff}# No tokens.\r\n").unwrap();
     assert_eq!(check().await, (Some(0), String::new()));
     // As one that somebody else keeps to themselves.
     std::fs::remove_file(&file).unwrap();
     std::fs::create_dir(&file).unwrap();
     let (code, said) = check().await;
     assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("cannot be read"), "{said}");
+    assert!(said.contains("cannot read"), "{said}");
+}
+
+#[tokio::test]
+async fn check_config_and_startup_reject_same_settings() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let below_file = format!("data_dir={}/data", file.path().display());
+    let coordinator = "coordinator.endpoints=http://127.0.0.1:1";
+    for (settings, cause) in [
+        (&["auth.tokens_file=missing.toml"][..], "auth.tokens_file: cannot read `missing.toml`"),
+        (&[coordinator, "coordinator.token_file=missing"], "coordinator.token_file: cannot read"),
+        (&[coordinator, "advertise=broker"], "invalid advertise"),
+        (&["telemetry.otlp_endpoint=localhost:4318"], "invalid OTLP endpoint"),
+        (&["telemetry.otlp_endpoint=http://a b"], "cannot create the OTLP exporter"),
+        (&["log.level=loud"], "invalid log level `loud`"),
+        (&["listen=:0"], "--insecure"),
+        (&["listen=:7", "peer_listen=localhost:7", "insecure=true"], "overlap"),
+        (&[&below_file], "data_dir: cannot use"),
+    ] {
+        for subcommand in [None, Some("check-config")] {
+            let mut command = command();
+            command.args(settings.iter().flat_map(|setting| ["--set", setting])).args(subcommand);
+            let output = command.output().await.unwrap();
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && stderr.contains(cause), "{subcommand:?}: {stderr}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn check_config_passes_while_service_runs_and_warns_about_unknown_variable() {
+    let command = || {
+        let mut command = command();
+        command.env("QUARTET_NODES", "n1");
+        command
+    };
+    let trial = Trial::start(command()).await;
+    let listen = format!("listen={}", trial.url);
+    let output = command().args(["check-config", "--set", &listen]).output().await.unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && stderr.contains("did you mean `QUARTET_NODE`?"), "{stderr}");
 }
 
 #[tokio::test]

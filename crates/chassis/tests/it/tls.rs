@@ -60,7 +60,7 @@ async fn whoever_speaks_plain_http_is_told_to_use_https() {
     raw.send(REQUEST).await;
     let answer = raw.answer().await;
     assert_eq!(answer.status(), 400);
-    assert!(answer.body.contains("begin the URL with https://"), "{answer:?}");
+    assert!(answer.body.contains("use an https:// URL"), "{answer:?}");
     assert!(raw.until_closed().await.is_empty());
 }
 
@@ -88,9 +88,9 @@ async fn a_server_does_not_start_with_a_certificate_that_cannot_be_used() {
     let swapped =
         Tls { certificate_file: good.key_file.clone(), key_file: good.certificate_file.clone() };
     for (tls, said) in [
-        (foreign, "cannot be used together"),
-        (missing, "`/nowhere/a.pem` cannot be read"),
-        (swapped, "holds no certificate"),
+        (foreign, "does not match"),
+        (missing, "cannot read `/nowhere/a.pem`"),
+        (swapped, "contains no PEM certificate"),
     ] {
         let mut config = Config::default();
         config.base.tls = tls;

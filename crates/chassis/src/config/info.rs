@@ -1,0 +1,35 @@
+//! The part of a service's configuration that the chassis itself uses.
+
+use std::collections::BTreeMap;
+
+use super::{Auth, Base, ServiceConfig};
+use crate::auth::Rule;
+
+/// A [`ServiceConfig`] without its type, so that the server is compiled once, in this crate,
+/// instead of once per service.
+#[derive(Clone, Debug)]
+pub(crate) struct ServiceInfo {
+    pub(crate) service: &'static str,
+    pub(crate) ready_message: &'static str,
+    pub(crate) writes_in_bursts: bool,
+    pub(crate) is_stateful: bool,
+    pub(crate) rules: &'static [Rule],
+    pub(crate) base: Base,
+    pub(crate) auth: Auth,
+    pub(crate) meta: BTreeMap<String, String>,
+}
+
+impl ServiceInfo {
+    pub(crate) fn of<C: ServiceConfig>(config: &C) -> Self {
+        Self {
+            service: C::SERVICE,
+            ready_message: C::READY,
+            writes_in_bursts: C::WRITES_IN_BURSTS,
+            is_stateful: C::STATEFUL,
+            rules: C::RULES,
+            base: config.base().clone(),
+            auth: config.auth(),
+            meta: config.meta(),
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! `GET /`: links to the API reference and the health endpoints, as HTML or JSON.
+
+use std::fmt::Write as _;
+
+use axum::extract::State;
+use axum::response::{Html, IntoResponse, Response};
+use http::{HeaderMap, header};
+use serde_json::{Map, json};
+
+use super::Operations;
+use crate::VERSION;
+use crate::extract::Json;
+
+struct Link {
+    name: &'static str,
+    path: &'static str,
+    description: &'static str,
+}
+
+const DASHBOARD: Link = Link { name: "dashboard", path: "/ui", description: "Dashboard" };
+
+const LINKS: &[Link] = &[
+    Link { name: "docs", path: "/docs", description: "Interactive API reference" },
+    Link { name: "openapi", path: "/openapi.json", description: "OpenAPI document" },
+    Link { name: "livez", path: "/livez", description: "Liveness probe" },
+    Link { name: "readyz", path: "/readyz", description: "Readiness probe" },
+    Link { name: "metrics", path: "/metrics", description: "Prometheus metrics" },
+    Link { name: "version", path: "/version", description: "Version information" },
+];
+
+pub(super) async fn index(State(operations): State<Operations>, headers: HeaderMap) -> Response {
+    let dashboard = (operations.service == "gateway").then_some(&DASHBOARD);
+    let links = dashboard.into_iter().chain(LINKS);
+    let service = format!("quartet-{}", operations.service);
+    let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    let vary = [(header::VARY, "accept")];
+    if accept.is_some_and(|accept| accept.contains("text/html")) {
+        return (vary, Html(page(&service, &operations.node, links))).into_response();
+    }
+    let links: Map<_, _> = links.map(|link| (link.name.to_owned(), link.path.into())).collect();
+    let node = &*operations.node;
+    let index = json!({ "service": service, "version": VERSION, "node": node, "links": links });
+    (vary, Json(index)).into_response()
+}
+
+/// Links are relative, so that they work behind a gateway's path prefix. Node names are restricted
+/// to characters that need no escaping.
+fn page(service: &str, node: &str, links: impl Iterator<Item = &'static Link>) -> String {
+    let mut page = format!(
+        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
+         <meta name=\"viewport\" content=\"width=device-width\">\
+         <meta name=\"color-scheme\" content=\"light dark\"><link rel=\"icon\" href=\"data:,\">\
+         <title>{service}</title>\
+         <body style=\"font:16px/1.7 system-ui,sans-serif;max-width:40rem;margin:2rem auto;\
+         padding:0 1rem\"><h1>{service}</h1><p>Version {VERSION}, node {node}</p><ul>"
+    );
+    for Link { path, description, .. } in links {
+        let _ = write!(page, "<li><a href=\".{path}\">{path}</a>: {description}</li>");
+    }
+    page + "</ul></body></html>\n"
+}

@@ -1,0 +1,141 @@
+//! Checks of the files, directories and addresses that the settings refer to.
+//!
+//! Both `check-config` and startup run these checks, so they accept the same settings. The checks
+//! leave nothing behind and succeed while the service is running: a port or data directory that is
+//! in use is detected only at startup.
+
+use std::error::Error;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::path::Path;
+
+use rustix::fs::Access;
+use rustls::pki_types::pem;
+use tokio::net::TcpSocket;
+
+use crate::auth::Guard;
+use crate::clock::Clock;
+use crate::config::{Base, ServiceInfo};
+use crate::context::{Members, StartError};
+use crate::listen::Identity;
+use crate::{register, server};
+
+/// The machine that the settings are checked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    ThisHost,
+    /// Missing files are only reported, and addresses and the data directory are not checked.
+    OtherHost,
+}
+
+/// Returns the first problem. `service_files` is the result of the service's own `check_files`.
+pub(super) fn check(
+    info: &ServiceInfo,
+    service_files: Result<(), StartError>,
+    target: Target,
+) -> Result<(), StartError> {
+    let base = &info.base;
+    let files = [
+        Guard::open(&info.auth, info.rules, Clock::system())
+            .map(drop)
+            .map_err(StartError::from_error),
+        Identity::open(&base.tls).map(drop).map_err(StartError::from_error),
+        Identity::among_peers(&base.peer_tls, Members::default())
+            .map_err(StartError::from_error)
+            .and_then(|_| server::trust(&base.peer_tls).map(drop)),
+        register::coordinator(&base.coordinator).map(drop),
+        service_files,
+    ];
+    for result in files {
+        match result {
+            Err(error) if target == Target::OtherHost && is_missing(&error) => {
+                telemetry::note!("quartet-{}: warning: {error}: not found", info.service);
+            }
+            result => result?,
+        }
+    }
+    if target == Target::OtherHost {
+        return Ok(());
+    }
+    if !base.coordinator.endpoints.is_empty() {
+        register::advertised(&base.advertise, base.listen)?;
+    }
+    check_address("listen", base.listen)?;
+    if info.is_stateful {
+        check_peer_address(base)?;
+        check_data_dir(&base.data_dir)?;
+    }
+    Ok(())
+}
+
+fn is_missing(error: &(dyn Error + 'static)) -> bool {
+    let io = match error.downcast_ref() {
+        Some(pem::Error::Io(error)) => Some(error),
+        _ => error.downcast_ref::<io::Error>(),
+    };
+    io.is_some_and(|error| error.kind() == ErrorKind::NotFound)
+        || error.source().is_some_and(is_missing)
+}
+
+fn check_peer_address(Base { listen, peer_listen, .. }: &Base) -> Result<(), StartError> {
+    let is_wildcard = listen.ip().is_unspecified() || peer_listen.ip().is_unspecified();
+    let is_same_port = listen.port() == peer_listen.port() && listen.port() != 0;
+    if is_same_port && is_wildcard && listen.is_ipv4() == peer_listen.is_ipv4() {
+        return Err(StartError::new(format!(
+            "listen = {listen} and peer_listen = {peer_listen} overlap; use different ports"
+        )));
+    }
+    check_address("peer_listen", *peer_listen)
+}
+
+/// Binds without listening, which finds foreign addresses and privileged ports.
+fn check_address(key: &str, address: SocketAddr) -> Result<(), StartError> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+    let bound = socket.and_then(|socket| {
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)
+    });
+    match bound {
+        Err(error) if error.kind() != ErrorKind::AddrInUse => {
+            Err(server::cannot_listen(key, address, error))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_data_dir(data_dir: &Path) -> Result<(), StartError> {
+    probe_directory(data_dir).map_err(|error| {
+        let message =
+            format!("data_dir: cannot use `{}` as a writable directory", data_dir.display());
+        StartError::with_source(message, error)
+    })
+}
+
+/// Checks that the directory is writable or can be created.
+fn probe_directory(directory: &Path) -> io::Result<()> {
+    let directory = Path::new(".").join(directory);
+    for ancestor in directory.ancestors() {
+        match ancestor.metadata() {
+            // A dangling symbolic link can neither be used nor be created.
+            Err(error) if error.kind() == ErrorKind::NotFound && !ancestor.is_symlink() => {}
+            Err(error) => return Err(error),
+            Ok(metadata) if !metadata.is_dir() => return Err(ErrorKind::NotADirectory.into()),
+            // Writes nothing, because a service must be able to restart on a full disk.
+            Ok(_) if ancestor == directory => {
+                return Ok(rustix::fs::access(ancestor, Access::WRITE_OK | Access::EXEC_OK)?);
+            }
+            Ok(_) => return probe_parent(ancestor),
+        }
+    }
+    Err(ErrorKind::NotFound.into())
+}
+
+/// Permission bits do not show whether a file system such as /proc allows new directories.
+fn probe_parent(parent: &Path) -> io::Result<()> {
+    let probe = parent.join(format!(".quartet-check-{}", std::process::id()));
+    match std::fs::create_dir(&probe) {
+        // Containers that share a volume can have the same process id.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        created => created.and_then(|()| std::fs::remove_dir(&probe)),
+    }
+}
