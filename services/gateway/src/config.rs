@@ -216,6 +216,7 @@ impl ServiceConfig for Config {
     const SERVICE: &'static str = "gateway";
     const RULES: &'static [Rule] = crate::handlers::RULES;
     const WRITES_IN_BURSTS: bool = true;
+    const STATEFUL: bool = false;
 
     fn base(&self) -> &Base {
         &self.base

@@ -230,6 +230,20 @@ pub(crate) fn send<'a>(
     gateway.send(outbound).map_err(|error| problem(gateway, error))
 }
 
+/// Returns true for a valid GET or HEAD request that no route matches. Returns false while the
+/// routes are still loading, because one of them may match.
+pub(crate) fn is_unrouted_read<B>(gateway: &Gateway, request: &Request<B>) -> bool {
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    if !is_read || gateway.shared.table.load().is_partial {
+        return false;
+    }
+    let (mut head, ()) = Request::new(()).into_parts();
+    (head.uri, head.version) = (request.uri().clone(), request.version());
+    (head.headers, head.extensions) = (request.headers().clone(), request.extensions().clone());
+    let method = request.method().as_str();
+    target::judge(&head).is_ok_and(|target| find(gateway, &target, &head, (method, "")).is_none())
+}
+
 /// `method`, `announced`: what is asked for, and which fields it will have besides those that are there.
 fn find(
     gateway: &Gateway,

@@ -30,7 +30,7 @@ use utoipa::OpenApi;
 
 use crate::availability::Availability;
 use crate::cause;
-use crate::edge::Edge;
+use crate::edge::{self, Edge};
 use crate::file::Known;
 use crate::gateway::Gateway;
 use crate::later::Later;
@@ -97,6 +97,10 @@ pub(crate) fn front(gateway: Gateway) -> Front {
 /// The pattern of a request that is passed on, as [`router`] has it.
 fn pattern(gateway: &Gateway, request: &Request) -> Option<&'static str> {
     let path = request.uri().path();
+    if path == "/" && edge::is_unrouted_read(gateway, request) {
+        // The chassis serves its index.
+        return None;
+    }
     if !is_reserved(path) || is_taken(gateway, request) {
         return Some("/{*path}");
     }

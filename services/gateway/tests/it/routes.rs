@@ -400,3 +400,23 @@ async fn what_would_have_no_effect_is_refused_and_serves_where_it_was_stored() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn index_is_served_until_a_route_matches_root() {
+    let backend = Backend::always("home page").await;
+    let (_etcd, gateway) = shop(&backend, json!({})).await;
+    let index: Value = get(&gateway, "/").send().await.unwrap().json().await.unwrap();
+    assert_eq!(index["links"]["dashboard"], "/ui");
+    put(&gateway, "site", &backend, json!({"match": {"path_prefix": "/"}})).await;
+    assert_eq!(get(&gateway, "/").send().await.unwrap().text().await.unwrap(), "home page");
+}
+
+#[tokio::test]
+async fn trailing_slash_is_ignored_on_own_paths_and_kept_on_proxied_paths() {
+    let backend = Backend::always("ok").await;
+    let (_etcd, gateway) = shop(&backend, json!({})).await;
+    for path in ["/ui/", "/docs/", "/v1/routes/", "/shop/cart/"] {
+        assert_eq!(get(&gateway, path).send().await.unwrap().status(), 200, "{path}");
+    }
+    assert_eq!(backend.only().request_line(), "GET /shop/cart/ HTTP/1.1");
+}

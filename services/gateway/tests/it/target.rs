@@ -93,7 +93,7 @@ async fn t5_connect_is_refused() {
 #[tokio::test]
 async fn what_nothing_takes_is_a_problem_that_says_what_there_is() {
     let gateway = gateway(&[]).await;
-    for path in ["/", "/nowhere", "/v1/nothing", "/v1/kv/a"] {
+    for path in ["/nowhere", "/v1/nothing", "/v1/kv/a"] {
         let answer = http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
         assert_eq!(answer.status(), 404, "{path}");
         let problem = problem(answer).await;
