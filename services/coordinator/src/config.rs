@@ -163,11 +163,14 @@ impl ServiceConfig for Config {
     const SERVICE: &'static str = "coordinator";
     /// Its handlers judge key by key, and know users besides tokens.
     const RULES: &'static [Rule] = &[rule("*", Need::Own, Need::Own)];
-    const HELP: &'static str = "To create a data directory from a backup, see `quartet-coordinator \
-        restore --help`.\nThe coordinator also accepts etcd's flags and ETCD_* environment \
-        variables.";
+    const HELP: &'static str =
+        "The coordinator also accepts etcd's flags and ETCD_* environment variables.";
     /// As etcd says it: scripts wait for these words.
     const READY: &'static str = "ready to serve client requests";
+
+    fn subcommands() -> Vec<clap::Command> {
+        vec![crate::command_line::restore::command()]
+    }
 
     fn base(&self) -> &Base {
         &self.base

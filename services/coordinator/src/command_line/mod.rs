@@ -5,7 +5,7 @@
 
 mod etcd;
 mod etcd_values;
-mod restore;
+pub(crate) mod restore;
 
 use std::process::ExitCode;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory as _, Parser};
 use sha2::{Digest as _, Sha256};
 
 use super::USAGE;
@@ -63,6 +63,11 @@ enum RestoreError {
     NotListed { name: String },
     #[error("cannot start the async runtime")]
     Runtime(#[source] std::io::Error),
+}
+
+/// The definition of `restore`, for the help, the man page and the completions.
+pub(crate) fn command() -> clap::Command {
+    Options::command()
 }
 
 pub(super) fn run(arguments: Vec<String>) -> ExitCode {

@@ -30,12 +30,11 @@ const PAGE_MAX: usize = 10_000;
 const PAGE_BYTES: usize = 4 << 20;
 
 pub(super) fn router() -> Router<App> {
-    let key = get(read).put(write).delete(remove);
     Router::new()
         .route(api::coordinator::KEYS, get(list))
-        .route(api::coordinator::KEY, key.clone())
-        // An empty key is refused by its handlers, with a text.
-        .route("/v1/kv/", key)
+        .route(api::coordinator::KEY, get(read).put(write).delete(remove))
+        // GET lists the keys; the other handlers reject the empty key.
+        .route("/v1/kv/", get(list).put(write).delete(remove))
 }
 
 /// Get a key

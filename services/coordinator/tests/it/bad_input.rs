@@ -10,7 +10,7 @@ async fn malformed_requests_are_refused_with_a_problem() {
     let long = "k".repeat(5000);
     let instance = |value: Value| value.to_string();
     for (method, path, body) in [
-        ("GET", "/v1/kv/".to_owned(), String::new()),
+        ("DELETE", "/v1/kv/".to_owned(), String::new()),
         ("GET", format!("/v1/kv/{long}"), String::new()),
         ("PUT", format!("/v1/kv/{long}"), "v".into()),
         ("PUT", "/v1/kv/%zz".into(), "v".into()),

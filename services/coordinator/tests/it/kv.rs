@@ -194,3 +194,10 @@ async fn the_cluster_of_one_tells_the_truth() {
     assert_eq!(cluster["cluster_id"], header["cluster_id"]);
     assert_eq!(cluster["members"][0]["id"], header["member_id"]);
 }
+
+#[tokio::test]
+async fn trailing_slash_lists_keys_and_stays_part_of_a_key() {
+    let server = Server::start().await;
+    server.put("/v1/kv/dir/", "v").await;
+    assert_eq!(server.get("/v1/kv/").await.json()["kvs"][0]["key"], "dir/");
+}
