@@ -131,7 +131,7 @@ impl Error {
         let mut error = Self::local(
             code,
             outcome(status, None),
-            format!("the server answered {status} without a problem document: {shown}"),
+            format!("the server responded with {status}: {shown}"),
         );
         error.status = Some(status);
         error

@@ -106,7 +106,7 @@ impl Trust {
         {
             if system.certs.is_empty() {
                 let errors = system.errors;
-                tracing::warn!(?errors, "the system names no certificate authorities");
+                tracing::warn!(?errors, "no CA certificates found in the system trust store");
             }
             roots.add_parsable_certificates(system.certs);
         }
@@ -114,7 +114,7 @@ impl Trust {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("the provider speaks TLS 1.2 and 1.3")
+            .expect("the crypto provider supports TLS 1.2 and 1.3")
             .with_root_certificates(roots);
         Arc::new(match &self.own {
             None => config.with_no_client_auth(),
@@ -141,12 +141,20 @@ fn wrong(path: &Path, what: &str) -> Error {
     Error::invalid(format!("{}: {what}", path.display()))
 }
 
+/// Reads a PEM file. The parser accepts CRLF, but would skip a block behind a byte order mark.
+/// Concatenated files can have one in front of every block.
+fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
+    let bytes =
+        std::fs::read(path).map_err(|error| wrong(path, "cannot read the file").because(error))?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
+}
+
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    let read: Result<_, _> = CertificateDer::pem_slice_iter(&read_pem(path)?).collect();
     let read: Vec<_> =
-        read.map_err(|error| wrong(path, "certificates cannot be read").because(error))?;
+        read.map_err(|error| wrong(path, "cannot parse the certificates").because(error))?;
     if read.is_empty() {
-        return Err(wrong(path, "there is no certificate in it; PEM is expected"));
+        return Err(wrong(path, "the file contains no PEM certificate"));
     }
     Ok(read)
 }
@@ -155,18 +163,19 @@ fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let read = certificates(path)?;
     for one in &read {
         let added = RootCertStore::empty().add(one.clone());
-        added.map_err(|error| wrong(path, "a certificate cannot be used").because(error))?;
+        added.map_err(|error| wrong(path, "invalid CA certificate").because(error))?;
     }
     Ok(read)
 }
 
 fn certified(files: Mutual<'_>) -> Result<Arc<CertifiedKey>, Error> {
     let chain = certificates(files.certificate)?;
-    let key = PrivateKeyDer::from_pem_file(files.key)
-        .map_err(|error| wrong(files.key, "the private key cannot be read").because(error))?;
+    let key = PrivateKeyDer::from_pem_slice(&read_pem(files.key)?).map_err(|error| {
+        wrong(files.key, "the file contains no valid PEM private key").because(error)
+    })?;
     let provider = rustls::crypto::ring::default_provider();
     let certified = CertifiedKey::from_der(chain, key, &provider).map_err(|error| {
-        let what = "the certificate cannot be used with its key";
+        let what = "the certificate does not match the private key, or the key type is unsupported";
         wrong(files.certificate, what).because(error)
     })?;
     Ok(Arc::new(certified))
@@ -175,6 +184,24 @@ fn certified(files: Mutual<'_>) -> Result<Arc<CertifiedKey>, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pem_files_with_bom_and_crlf_are_read_completely() {
+        let dir = tempfile::tempdir().unwrap();
+        let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let write = |name: &str, pem: String, blocks: usize| {
+            let path = dir.path().join(name);
+            let block = format!("\u{feff}{}", pem.replace('\n', "\r\n"));
+            std::fs::write(&path, block.repeat(blocks)).unwrap();
+            path
+        };
+        let trust = Trust::mutual(Mutual {
+            certificate: &write("node.pem", issued.cert.pem(), 1),
+            key: &write("node.key", issued.signing_key.serialize_pem(), 1),
+            authorities: &write("ca.pem", issued.cert.pem(), 2),
+        });
+        assert_eq!(trust.unwrap().more, vec![issued.cert.der().clone(); 2]);
+    }
 
     #[test]
     fn a_file_without_a_certificate_is_refused_by_name() {

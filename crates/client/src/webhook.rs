@@ -75,13 +75,13 @@ pub enum CallError {
     #[error("cannot connect to {host}: {reason}")]
     NotReached { host: String, reason: String },
     /// Somebody took the call and did not prove to be who was called. Nothing was sent.
-    #[error("{host} does not prove who it is: {reason}")]
+    #[error("TLS certificate verification failed for {host}: {reason}")]
     Untrusted { host: String, reason: String },
     /// The connection broke before there was an answer.
-    #[error("the connection broke before there was an answer")]
+    #[error("the connection closed before a response arrived")]
     HungUp,
     /// There was no answer in time.
-    #[error("no answer within {} ms", .0.as_millis())]
+    #[error("no response within {} ms", .0.as_millis())]
     TimedOut(Duration),
 }
 

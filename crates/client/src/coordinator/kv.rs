@@ -98,7 +98,8 @@ impl Coordinator {
         };
         let etag = reply.header(ETAG.as_str()).unwrap_or_default().trim_matches('"');
         let mod_revision = etag.parse::<u64>().map_err(|error| {
-            Error::bad_answer("the answer has no revision in its ETag").because(error)
+            Error::bad_answer("the response has no valid revision in its ETag header")
+                .because(error)
         })?;
         Ok(Some(Value { value: reply.body.clone(), mod_revision }))
     }

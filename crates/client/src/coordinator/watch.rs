@@ -56,15 +56,15 @@ impl Watch {
 
 fn read<T: DeserializeOwned>(event: &Event) -> Result<T, Error> {
     serde_json::from_str(&event.data)
-        .map_err(|error| Error::bad_answer("an event of the watch cannot be read").because(error))
+        .map_err(|error| Error::bad_answer("cannot parse a watch event").because(error))
 }
 
 /// The same error as for a watch that is refused from the start.
 fn compacted(event: &CompactedEvent) -> Error {
     let oldest = event.oldest_revision;
     let detail = format!(
-        "these revisions are compacted; read the keys again, then watch from \
-         their revision (the oldest is {oldest})"
+        "the requested revision has been compacted (the oldest available is {oldest}); read the \
+         keys again and watch from the revision of that read"
     );
     let mut error = Error::local(Code::Compacted, Outcome::NotDone, detail);
     let extensions = [("oldest_revision".to_owned(), oldest.into())];

@@ -56,7 +56,9 @@ impl Services {
                 Some((service, name, instance)) => {
                     services.entry(service).or_default().insert(name, instance);
                 }
-                None => tracing::debug!(key = ?kv.key, "not a registration, ignored"),
+                None => {
+                    tracing::debug!(key = ?kv.key, "ignoring a key that is not a valid service registration")
+                }
             }
         }
         Self { connected: snapshot.connected, revision: snapshot.revision, services }

@@ -41,7 +41,9 @@ impl Documents {
                 continue;
             }
             if self.depth == 0 && byte != b'{' {
-                return Err(Error::bad_answer("the stream is not one of JSON objects"));
+                return Err(Error::bad_answer(
+                    "the response stream contains data that is not a JSON object",
+                ));
             }
             if self.closes(byte) {
                 let document = self.buffer.split_to(self.at);
@@ -50,7 +52,7 @@ impl Documents {
             }
         }
         if DOCUMENT_BYTES_MAX < self.buffer.len() {
-            return Err(Error::bad_answer("a document of the stream is too large"));
+            return Err(Error::bad_answer("a JSON object in the response stream exceeds 64 MiB"));
         }
         Ok(None)
     }

@@ -65,7 +65,10 @@ pub(super) struct GrantReply {
 impl GrantReply {
     pub(super) fn into_lease(self) -> Result<Lease, Error> {
         if self.id.is_none() || self.ttl <= 0 {
-            return Err(Error::bad_answer(format!("no lease was granted: {}", self.error)));
+            return Err(Error::bad_answer(format!(
+                "the coordinator did not grant a lease: {}",
+                self.error
+            )));
         }
         Ok(Lease { id: self.id, ttl: seconds(self.ttl) })
     }

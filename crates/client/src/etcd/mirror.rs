@@ -100,9 +100,9 @@ impl Owner {
         loop {
             let before = self.publish.borrow().revision;
             match self.follow().await {
-                Ok(()) => tracing::debug!("watch ended, starting over"),
+                Ok(()) => tracing::debug!("coordinator watch ended; restarting it"),
                 Err(error) => {
-                    tracing::debug!(%error, "coordinator is away, keeping the last known state");
+                    tracing::debug!(%error, "coordinator is unreachable; keeping the last known state");
                 }
             }
             let last = std::mem::take(&mut self.last);

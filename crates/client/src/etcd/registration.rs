@@ -111,7 +111,9 @@ impl Owner {
         if let Some(lease) = self.lease.take() {
             let revoked = tokio::time::timeout(REVOKE_TIMEOUT, self.etcd.revoke(lease.id)).await;
             if !matches!(revoked, Ok(Ok(()))) {
-                tracing::warn!("not deregistered in time, the lease will run out by itself");
+                tracing::warn!(
+                    "deregistration failed or timed out; the registration will expire with its lease"
+                );
             }
         }
         self.publish.send_replace(RegistrationState::Ended);
@@ -128,7 +130,7 @@ impl Owner {
                     lease.ttl / 3
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "not registered, trying again");
+                    tracing::debug!(%error, "service registration failed; retrying");
                     self.set(RegistrationState::Pending { error: Some(error.to_string()) });
                     failures += 1;
                     BACKOFF.delay(failures, system_random())
@@ -146,7 +148,7 @@ impl Owner {
             }
             // The lease ran out while nobody could be reached, the store was replaced, or someone
             // took the key. What is left of the lease ends by itself.
-            tracing::info!(lease = %lease.id, "registration was lost, registering again");
+            tracing::info!(lease = %lease.id, "service registration was lost; registering again");
             self.lease = None;
         }
         let lease = self.etcd.grant(self.config.ttl).await?;
@@ -162,8 +164,9 @@ impl Owner {
     }
 
     async fn put(&self, lease: LeaseId) -> Result<(), Error> {
-        let value = serde_json::to_vec(&self.config.value)
-            .map_err(|error| Error::invalid("the registration cannot be written").because(error))?;
+        let value = serde_json::to_vec(&self.config.value).map_err(|error| {
+            Error::invalid("cannot serialize the service registration").because(error)
+        })?;
         let request = PutRequest::new(self.config.key(), Bytes::from(value)).lease(lease);
         self.etcd.put(&request).await.map(|_| ())
     }

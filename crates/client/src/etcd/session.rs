@@ -124,8 +124,9 @@ async fn log_in(
         Err(error) if error.etcd_code() == Some(9) => return Ok(Token { login, value: None }),
         Err(error) => Err(error),
     };
-    let mut value = HeaderValue::try_from(reply?.token)
-        .map_err(|_| Error::bad_answer("the coordinator's token cannot be sent in a header"))?;
+    let mut value = HeaderValue::try_from(reply?.token).map_err(|_| {
+        Error::bad_answer("the coordinator returned a token that is not a valid header value")
+    })?;
     value.set_sensitive(true);
     Ok(Token { login, value: Some(value) })
 }
@@ -133,7 +134,7 @@ async fn log_in(
 /// What each of those is told who waited for a login in vain: what they wanted was not even asked.
 fn not_let_in(error: &Error) -> Error {
     let detail = match error.etcd_code() {
-        Some(3) => format!("the coordinator does not let this user in: {}", error.detail),
+        Some(3) => format!("the coordinator rejected the user name or password: {}", error.detail),
         _ => error.detail.to_string(),
     };
     let mut told = Error::invalid(detail);

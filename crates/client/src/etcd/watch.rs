@@ -123,8 +123,9 @@ impl WatchStream {
 }
 
 fn read(document: &[u8]) -> Result<WatchMessage, Error> {
-    let document: Document = serde_json::from_slice(document)
-        .map_err(|error| Error::bad_answer("a watch message cannot be read").because(error))?;
+    let document: Document = serde_json::from_slice(document).map_err(|error| {
+        Error::bad_answer("cannot parse a watch response from the coordinator").because(error)
+    })?;
     match document {
         Document { error: Some(error), .. } => Err(error.into_error()),
         Document { result, .. } => Ok(result.unwrap_or_default()),

@@ -19,8 +19,10 @@ use resilience::retry::{Failed, Failure, retry_after};
 use resilience::{Clock, SystemClock};
 use telemetry::client::Peer;
 use telemetry::trace::InSpan as _;
+use tokio::sync::watch;
 use url::Url;
 
+use super::path::request_url;
 use super::{Call, Client, Dialect, span};
 use crate::{Error, Outcome};
 
@@ -78,7 +80,7 @@ impl Client {
     /// Takes one of the client's bounded number of calls.
     pub(super) async fn admit(&self) -> Result<Slot, Error> {
         self.shared.limit.acquire().await.map_err(|shed| {
-            let detail = "this client has too many calls in flight; try again a little later";
+            let detail = "this client has too many requests in flight; retry shortly";
             Error::local(Code::Overloaded, Outcome::NotDone, detail).because(shed)
         })
     }
@@ -86,7 +88,9 @@ impl Client {
 
 impl Attempt<'_> {
     pub(super) async fn run(self, reading: Reading) -> Result<Answer, AttemptError> {
-        let endpoint = self.call.client.shared.endpoints.pick(self.tried).map_err(not_picked)?;
+        let shared = &self.call.client.shared;
+        let picked = shared.endpoints.pick(self.tried);
+        let endpoint = picked.map_err(|error| not_picked(error, &shared.last_failure))?;
         let span = span::begin(self.call, &endpoint.endpoint.key, self.retries);
         let exchange = self.exchange(endpoint, reading);
         let mut result = match &span {
@@ -97,6 +101,13 @@ impl Attempt<'_> {
             && failed.error.trace_id.is_none()
         {
             failed.error.trace_id = Some(span.context().trace_id.to_string().into());
+        }
+        // Only failures of the endpoint itself: other details describe one caller's request.
+        if let Err(AttemptError { error, .. }) = &result
+            && error.is_transient()
+            && error.status.is_none_or(|it| matches!(report(it, error), Report::Failed { .. }))
+        {
+            shared.last_failure.send_replace(error.detail.clone());
         }
         span::finish(span, &result);
         result
@@ -144,9 +155,7 @@ impl Attempt<'_> {
 
     fn request(&self, base: &Url, reading: Reading) -> Result<Request<Full<Bytes>>, AttemptError> {
         let call = self.call;
-        let mut url = base.clone();
-        url.set_path(&format!("{}{}", base.path().trim_end_matches('/'), call.path.as_str()));
-        url.set_query(call.query.as_str());
+        let url = request_url(base, &call.path, &call.query);
         let mut headers = call.headers.clone();
         // A stream outlives the deadline of its head.
         if reading == Reading::Whole {
@@ -167,8 +176,8 @@ impl Attempt<'_> {
         headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
         let mut request = Request::new(Full::new(call.body.clone()));
         *request.method_mut() = call.method.clone();
-        *request.uri_mut() = Uri::try_from(url.as_str()).map_err(|error| {
-            let detail = format!("the request to {base} cannot be built");
+        *request.uri_mut() = Uri::try_from(url).map_err(|error| {
+            let detail = format!("cannot build a valid request URL for {base}");
             AttemptError::new(Error::invalid(detail).because(error), Failure::Final)
         })?;
         *request.headers_mut() = headers;
@@ -191,8 +200,8 @@ impl Attempt<'_> {
             )
         } else {
             let detail = format!(
-                "{url} took the request, and the connection broke before its \
-                 answer was complete; whether it was carried out is unknown"
+                "the connection to {url} closed before the response was complete; the request \
+                 may or may not have been executed"
             );
             let error = Error::local(Code::Indeterminate, Outcome::Unknown, detail).because(error);
             (Failure::NoResponse, error)
@@ -202,7 +211,7 @@ impl Attempt<'_> {
     }
 
     fn too_late(&self, endpoint: Endpoint) -> AttemptError {
-        let detail = format!("{} did not answer in time", endpoint.endpoint.key);
+        let detail = format!("the request to {} timed out", endpoint.endpoint.key);
         endpoint.report(Report::Failed { retry_after: None });
         let error = Error::local(Code::Indeterminate, Outcome::Unknown, detail);
         AttemptError::new(error, Failure::NoResponse)
@@ -265,12 +274,15 @@ fn is_its_own(error: &Error) -> bool {
 fn not_connected(url: &Url, error: &(dyn StdError + 'static)) -> String {
     use rustls::{CertificateError::UnknownIssuer, Error::InvalidCertificate};
     match tls_error(error) {
-        None => format!("cannot connect to {url}; is it running there?"),
-        Some(InvalidCertificate(UnknownIssuer)) => format!(
-            "{url} shows a certificate whose authority is not trusted here; name the file with that \
-             authority: `--ca-file`, or `ca_file` in the settings of a service"
+        None => format!(
+            "cannot connect to {url}: {}; check that the service is running at this address",
+            root_cause(error)
         ),
-        Some(error) => format!("there is no agreement with {url} on TLS: {error}"),
+        Some(InvalidCertificate(UnknownIssuer)) => format!(
+            "TLS certificate verification failed for {url}: the issuing CA is not trusted; pass \
+             its certificate with `--ca-file`, or set `ca_file` in the service's configuration"
+        ),
+        Some(error) => format!("the TLS handshake with {url} failed: {error}"),
     }
 }
 
@@ -280,15 +292,24 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Erro
     error.downcast_ref().or_else(|| tls_error(made_from?)).or_else(|| tls_error(error.source()?))
 }
 
-fn not_picked(error: PickError) -> AttemptError {
+/// The innermost cause of an error, such as `Connection refused`.
+fn root_cause<'a>(error: &'a (dyn StdError + 'static)) -> &'a (dyn StdError + 'static) {
+    error.source().map_or(error, root_cause)
+}
+
+fn not_picked(error: PickError, last_failure: &watch::Sender<Box<str>>) -> AttemptError {
     match error {
         PickError::Empty => {
-            let detail = "no endpoint is known; is the service registered?";
+            let detail = "no endpoint is available; check that the service is running and registered with the \
+             coordinator";
             let error = Error::local(Code::NoEndpoint, Outcome::NotDone, detail).because(error);
             AttemptError::new(error, Failure::NotSent)
         }
         PickError::AllRejected { retry_after } => {
-            let detail = "every endpoint failed lately; the next try is due in a moment";
+            let detail = match &**last_failure.borrow() {
+                "" => "the circuit breaker of every endpoint is open".to_owned(),
+                cause => format!("the circuit breaker of every endpoint is open after: {cause}"),
+            };
             let mut error =
                 Error::local(Code::BreakerOpen, Outcome::NotDone, detail).because(error);
             error.retry_after = Some(retry_after);
@@ -298,14 +319,16 @@ fn not_picked(error: PickError) -> AttemptError {
 }
 
 fn out_of_time() -> AttemptError {
-    let detail = "the deadline passed before the request was sent";
+    let detail = "the deadline expired before the request was sent";
     let error = Error::local(Code::DeadlineExceeded, Outcome::NotDone, detail);
     AttemptError::new(error, Failure::Final)
 }
 
 fn too_large(endpoint: Endpoint, max_bytes: usize) -> AttemptError {
     let url = &endpoint.endpoint.key;
-    let detail = format!("the answer of {url} is larger than {max_bytes} bytes; ask for less");
+    let detail = format!(
+        "the response from {url} exceeds the limit of {max_bytes} bytes; request a smaller page"
+    );
     endpoint.report(Report::Answered);
     AttemptError::new(Error::bad_answer(detail), Failure::Final)
 }
@@ -347,7 +370,9 @@ pub(super) async fn chunk(incoming: &mut Incoming, idle: Duration) -> Result<Opt
     let broken = |detail: &str| Error::local(Code::BadGateway, Outcome::Unknown, detail);
     match tokio::time::timeout(idle, piece(incoming)).await {
         Ok(Ok(chunk)) => Ok(chunk),
-        Ok(Err(error)) => Err(broken("the stream broke").because(error)),
-        Err(_) => Err(broken("the stream was silent for too long")),
+        Ok(Err(error)) => {
+            Err(broken("the connection closed in the middle of the response stream").because(error))
+        }
+        Err(_) => Err(broken("the response stream exceeded its idle timeout")),
     }
 }

@@ -19,7 +19,7 @@ use super::{Client, Path, Query, Reply, Streaming};
 use crate::{Error, Outcome};
 
 /// A request that has not been sent. Mistakes in its parts surface when it is.
-#[must_use = "nothing happens until it is sent"]
+#[must_use = "a call does nothing until it is sent"]
 #[derive(Clone, Debug)]
 pub struct Call {
     pub(super) client: Client,
@@ -63,11 +63,10 @@ impl Call {
             (Ok(name), Ok(value)) => {
                 self.headers.append(name, value);
             }
-            (Err(_), _) => self.mistake = Some(format!("`{name}` cannot be a header name")),
+            (Err(_), _) => self.mistake = Some(format!("`{name}` is not a valid header name")),
             (_, Err(_)) => {
                 self.mistake = Some(format!(
-                    "the value of `{name}` has characters that no header \
-                     can carry"
+                    "the value of header `{name}` contains characters that HTTP does not allow"
                 ));
             }
         }
@@ -104,7 +103,7 @@ impl Call {
         for name in names {
             for value in headers.get_all(*name) {
                 let name =
-                    HeaderName::try_from(*name).expect("it is a header's name: it was found");
+                    HeaderName::try_from(*name).expect("a name found in a header map is valid");
                 self.headers.append(name, value.clone());
             }
         }
@@ -117,7 +116,7 @@ impl Call {
         match serde_json::to_vec(body) {
             Ok(json) => self.body("application/json", json),
             Err(error) => {
-                let mistake = Some(format!("the body cannot be written as JSON: {error}"));
+                let mistake = Some(format!("cannot serialize the request body as JSON: {error}"));
                 Self { mistake, ..self }
             }
         }
@@ -156,7 +155,7 @@ impl Call {
         let Answer { status, headers, body } = self.run(Reading::Whole).await?;
         match body {
             Body::Whole(body) => Ok(Reply { status, headers, body }),
-            Body::Streaming(_) => unreachable!("it was read whole"),
+            Body::Streaming(_) => unreachable!("the body was requested in full"),
         }
     }
 
@@ -170,7 +169,7 @@ impl Call {
         let Answer { status, headers, body } = self.run(Reading::Head).await?;
         match body {
             Body::Streaming(body) => Ok(Streaming::new(status, headers, body, idle)),
-            Body::Whole(_) => unreachable!("it was not read"),
+            Body::Whole(_) => unreachable!("the body was requested as a stream"),
         }
     }
 

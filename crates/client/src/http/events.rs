@@ -73,7 +73,7 @@ impl EventParser {
         match name {
             "data" => {
                 if super::lines::LINE_BYTES_MAX < self.data.len() + value.len() {
-                    return Err(Error::bad_answer("an event is larger than can be read"));
+                    return Err(Error::bad_answer("an SSE event exceeds 16 MiB"));
                 }
                 if self.has_data {
                     self.data.push('\n');
@@ -183,7 +183,7 @@ impl Events {
                 Ok(Some(chunk)) => self.parser.push(&chunk),
                 Ok(None) => self.body = None,
                 Err(error) => {
-                    tracing::debug!(%error, "event stream broke");
+                    tracing::debug!(%error, "SSE stream disconnected");
                     self.body = None;
                 }
             }
@@ -216,7 +216,7 @@ impl Events {
                 Ok(())
             }
             Err(error) if error.is_transient() && self.failures < self.give_up_after => {
-                tracing::debug!(%error, "event stream is not back yet");
+                tracing::debug!(%error, "SSE reconnection failed; retrying");
                 Ok(())
             }
             Err(error) => Err(error),

@@ -57,7 +57,7 @@ impl<T: DeserializeOwned> Lines<T> {
 
 fn decode<T: DeserializeOwned>(line: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(line).map_err(|error| {
-        Error::bad_answer("a line is not the JSON that was expected").because(error)
+        Error::bad_answer("cannot parse a line of the NDJSON response").because(error)
     })
 }
 
@@ -90,7 +90,7 @@ impl LineBuffer {
         let Some(found) = found else {
             self.searched = self.buffer.len();
             if LINE_BYTES_MAX < self.searched {
-                let detail = format!("a line is longer than {LINE_BYTES_MAX} bytes");
+                let detail = format!("a line of the response exceeds {LINE_BYTES_MAX} bytes");
                 return Err(Error::bad_answer(detail));
             }
             return Ok(None);

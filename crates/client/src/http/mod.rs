@@ -61,6 +61,8 @@ struct Shared {
     source: watch::Receiver<Arc<Vec<Url>>>,
     retrier: Retrier,
     limit: LimitHandle,
+    /// Detail of the latest endpoint failure, reported as the cause while all breakers are open.
+    last_failure: watch::Sender<Box<str>>,
 }
 
 impl Client {
@@ -73,7 +75,9 @@ impl Client {
     pub fn new(config: Config, base: impl IntoIterator<Item = Url>) -> Result<Self, Error> {
         let base: Vec<Url> = base.into_iter().collect();
         if base.is_empty() {
-            return Err(Error::invalid("no URL was given; pass at least one, like http://host:80"));
+            return Err(Error::invalid(
+                "no URL was given; pass at least one, such as http://host:80",
+            ));
         }
         base.iter().try_for_each(check_base)?;
         // The sender may go: what it sent stays readable.
@@ -106,7 +110,9 @@ impl Client {
         let budget = BudgetHandle::new(config.budget, SystemClock);
         let retrier = Retrier::new(config.retry, budget);
         let limit = LimitHandle::new(config.limit);
-        let shared = Shared { http, config, dialect, endpoints, source, retrier, limit };
+        let last_failure = watch::Sender::default();
+        let shared =
+            Shared { http, config, dialect, endpoints, source, retrier, limit, last_failure };
         Ok(Self { shared: Arc::new(shared) })
     }
 
@@ -151,7 +157,7 @@ fn check_base(url: &Url) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::invalid(format!(
-        "`{url}` is not a base URL: write http://host:port or \
-         https://host:port/prefix"
+        "`{url}` is not a valid base URL; use http://host:port or https://host:port/prefix, \
+         without credentials or a query"
     )))
 }

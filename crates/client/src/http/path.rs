@@ -2,6 +2,8 @@
 
 use std::fmt::{Display, Write};
 
+use url::{Position, Url};
+
 use crate::Error;
 
 /// A path below the base URL, percent-encoded.
@@ -21,7 +23,8 @@ impl From<&'static str> for Path {
 }
 
 impl Path {
-    /// A path that is percent-encoded already. It begins with a slash.
+    /// A path that is already percent-encoded and starts with a slash. It is sent as given: `.` and
+    /// `..` segments are not resolved.
     #[must_use]
     pub fn encoded(path: impl Into<String>) -> Self {
         Self { path: path.into(), template: None }
@@ -41,7 +44,9 @@ impl Path {
         let mut rest = pattern;
         for segment in segments {
             if matches!(*segment, "" | "." | "..") {
-                return Err(Error::invalid(format!("`{segment}` cannot be a name in a path")));
+                return Err(Error::invalid(format!(
+                    "invalid name `{segment}`: a name in a URL path cannot be empty, `.` or `..`"
+                )));
             }
             let (before, after) = rest.split_once('{').expect("a placeholder for each segment");
             let (_, after) = after.split_once('}').expect("a placeholder ends");
@@ -64,7 +69,9 @@ impl Path {
     pub fn key(pattern: &'static str, key: &[u8]) -> Result<Self, Error> {
         if matches!(key, b"" | b"." | b"..") {
             let key = String::from_utf8_lossy(key);
-            return Err(Error::invalid(format!("`{key}` cannot be a key in a path")));
+            return Err(Error::invalid(format!(
+                "invalid key `{key}`: a key in a URL path cannot be empty, `.` or `..`"
+            )));
         }
         let dots = key.split(|byte| *byte == b'/').any(|part| matches!(part, b"." | b".."));
         let (before, _) = pattern.split_once('{').expect("a pattern with a placeholder");
@@ -126,16 +133,34 @@ impl Query {
     }
 
     /// Adds a parameter whose value is percent-encoded already, such as the `next` of a page.
+    /// Characters that would end or alter the parameter, such as `&` and `+`, are encoded.
     #[must_use]
     pub fn encoded(mut self, name: &str, value: &str) -> Self {
         let separator = if self.0.is_empty() { "" } else { "&" };
-        let _ = write!(self.0, "{separator}{name}={value}");
+        let _ = write!(self.0, "{separator}{name}=");
+        encode_except(value.as_bytes(), b"%/", &mut self.0);
         self
     }
 
     pub(super) fn as_str(&self) -> Option<&str> {
         (!self.0.is_empty()).then_some(&*self.0)
     }
+}
+
+/// The URL of a request. It is not built with [`Url::set_path`], which resolves `.` and `..`
+/// segments and would address a different key.
+pub(super) fn request_url(base: &Url, path: &Path, query: &Query) -> String {
+    let mut url = base[..Position::AfterPath].trim_end_matches('/').to_owned();
+    if !path.as_str().starts_with('/') {
+        url.push('/');
+    }
+    // The reserved characters that RFC 3986 allows in each component, and existing escapes.
+    encode_except(path.as_str().as_bytes(), b"%/:@!$&'()*+,;=", &mut url);
+    if let Some(query) = query.as_str() {
+        url.push('?');
+        encode_except(query.as_bytes(), b"%/:@!$&'()*+,;=?", &mut url);
+    }
+    url
 }
 
 /// Percent-encodes a key as it stands in its URL, slashes readable.
@@ -154,9 +179,14 @@ enum Slash {
 
 /// RFC 3986: what is not unreserved is encoded.
 fn encode(bytes: &[u8], slash: Slash, out: &mut String) {
+    encode_except(bytes, if slash == Slash::Kept { b"/" } else { b"" }, out);
+}
+
+/// Percent-encodes every byte that is neither unreserved nor in `kept`.
+fn encode_except(bytes: &[u8], kept: &[u8], out: &mut String) {
     for byte in bytes {
         let plain = byte.is_ascii_alphanumeric() || b"-._~".contains(byte);
-        if plain || (*byte == b'/' && slash == Slash::Kept) {
+        if plain || kept.contains(byte) {
             out.push(char::from(*byte));
         } else {
             let _ = write!(out, "%{byte:02X}");
@@ -185,6 +215,30 @@ mod tests {
         assert_eq!(path(&[0xff, b'%']), "/v1/kv/%FF%25");
         assert_eq!(path(b"/a//"), "/v1/kv//a//");
         assert!(Path::key("/v1/kv/{*key}", b"..").is_err());
+    }
+
+    #[test]
+    fn request_url_with_special_characters_addresses_the_literal_key() {
+        let base = "http://host:8080/replica/".parse().unwrap();
+        let url = |path: Path| request_url(&base, &path, &Query::new());
+        for (key, sent) in [
+            ("app/tmp/..", "app%2Ftmp%2F.."),
+            ("./a", ".%2Fa"),
+            ("a//b", "a//b"),
+            ("%2e%2e/50%", "%252e%252e/50%25"),
+            ("a+b?c#d&e\\f", "a%2Bb%3Fc%23d%26e%5Cf"),
+        ] {
+            let path = Path::key("/v1/kv/{*key}", key.as_bytes()).unwrap();
+            assert_eq!(url(path), format!("http://host:8080/replica/v1/kv/{sent}"));
+        }
+        let encoded = url(Path::encoded("/a/../%2e/b\\c d#"));
+        assert_eq!(encoded, "http://host:8080/replica/a/../%2e/b%5Cc%20d%23");
+    }
+
+    #[test]
+    fn encoded_query_value_with_separators_stays_one_parameter() {
+        let query = Query::new().encoded("start", "a%FF/b&limit=1+2#c");
+        assert_eq!(query.as_str(), Some("start=a%FF/b%26limit%3D1%2B2%23c"));
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl Reply {
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
         serde_json::from_slice(&self.body).map_err(|error| {
             let mut unread =
-                Error::bad_answer("the answer is not the JSON that was expected").because(error);
+                Error::bad_answer("the response body is not the expected JSON").because(error);
             unread.status = Some(self.status);
             unread.trace_id = self.trace_id().map(Into::into);
             unread

@@ -246,7 +246,8 @@ impl Value {
         let etag = reply.header(ETAG.as_str()).unwrap_or_default();
         let version = etag.trim_start_matches("W/").trim_matches('"').parse();
         let version = version.map_err(|error| {
-            let mut unread = Error::bad_answer("the answer has no version in its ETag");
+            let mut unread =
+                Error::bad_answer("the response has no valid version in its ETag header");
             unread.outcome = Outcome::NotDone;
             unread.because(error)
         })?;

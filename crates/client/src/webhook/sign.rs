@@ -16,7 +16,9 @@ const BLOCK: usize = 64;
 
 /// The text is no secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a secret is `whsec_` and 24 to 64 bytes in base64; leave it out to have one drawn")]
+#[error(
+    "a secret must be `whsec_` followed by 24 to 64 bytes in base64; omit it to have one generated"
+)]
 pub struct InvalidSecret;
 
 /// A secret as people hand it round.
@@ -53,7 +55,7 @@ pub fn signature<'a>(
     for secret in secrets {
         let signature = BASE64.encode(hmac(secret, [head.as_bytes(), body]));
         let space = if text.is_empty() { "" } else { " " };
-        write!(text, "{space}v1,{signature}").expect("a string takes everything");
+        write!(text, "{space}v1,{signature}").expect("writing to a String cannot fail");
     }
     text
 }

@@ -17,6 +17,7 @@ async fn a_dead_endpoint_is_left_alone_after_a_few_failures() {
         let call = client.call(Method::GET, "/x").timeout(std::time::Duration::from_millis(300));
         let error = call.send().await.unwrap_err();
         assert_eq!(error.outcome, Outcome::NotDone);
+        assert!(error.detail.contains("Connection refused"), "the cause is kept: {error}");
         codes.push(error.code);
     }
     assert_eq!((&*codes[0], &*codes[3]), ("unavailable", "breaker-open"));
@@ -61,6 +62,14 @@ async fn a_new_endpoint_gets_calls_at_once_and_a_removed_one_none() {
     publish.send_replace(Arc::new(vec![new.url()]));
     assert_eq!(client.call(Method::GET, "/x").send().await.unwrap().body, "new");
     assert_eq!(client.endpoints(), [new.url()]);
+}
+
+#[tokio::test]
+async fn path_with_dot_segments_is_sent_unchanged() {
+    let peer = Peer::start([ok("")]).await;
+    let path = client::http::Path::encoded("/v1/kv/app/tmp/..");
+    client(&[&peer]).call(Method::DELETE, path).send().await.unwrap();
+    assert_eq!(peer.seen()[0].line, "DELETE /v1/kv/app/tmp/.. HTTP/1.1");
 }
 
 #[tokio::test]

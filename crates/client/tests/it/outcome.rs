@@ -44,7 +44,7 @@ async fn silence_ends_with_the_deadline() {
     let call = client(&[&peer]).call(Method::POST, "/x").timeout(Duration::from_millis(100));
     let error = call.send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("indeterminate", Outcome::Unknown));
-    assert!(error.to_string().contains("did not answer in time"), "{error}");
+    assert!(error.to_string().contains("timed out"), "{error}");
 }
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn nobody_there_is_certainly_not_done() {
     let client = Client::new(Config::default(), [nowhere().await]).unwrap();
     let error = client.call(Method::POST, "/x").send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("unavailable", Outcome::NotDone));
-    assert!(error.to_string().contains("is it running"), "{error}");
+    assert!(error.to_string().contains("Connection refused"), "{error}");
 }
 
 #[tokio::test]
@@ -61,7 +61,7 @@ async fn an_answer_too_large_to_keep_is_refused() {
     let config = Config { max_reply_bytes: 1000, ..Config::default() };
     let client = Client::new(config, [peer.url()]).unwrap();
     let error = client.call(Method::GET, "/x").send().await.unwrap_err();
-    assert!(error.to_string().contains("larger than 1000 bytes"), "{error}");
+    assert!(error.to_string().contains("limit of 1000 bytes"), "{error}");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The typed clients say on the wire what API.md promises.
+//! The requests that the typed clients send.
 
 use api::broker::PublishLine;
 use api::replica::{AckLevel, Position};

@@ -91,7 +91,7 @@ impl Priority {
 /// The service has as much work as it can do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{in_flight} requests are being worked on, which is as many as make sense; try again a little later"
+    "the adaptive concurrency limit is reached with {in_flight} requests in flight; retry shortly"
 )]
 pub struct Busy {
     pub in_flight: u32,
@@ -209,7 +209,7 @@ impl AdaptiveLimit {
         if count == 0 {
             return;
         }
-        let mut trend = self.trend.lock().expect("nobody panics while holding it");
+        let mut trend = self.trend.lock().expect("the mutex is not poisoned");
         trend.close(&self.config, sum as f64 / count as f64, f64::from(peak));
         self.limit.store(trend.limit as u32, Release);
     }

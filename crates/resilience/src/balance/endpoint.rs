@@ -90,7 +90,7 @@ pub struct Tried(Mutex<Places>);
 
 impl Tried {
     pub(super) fn lock(&self) -> MutexGuard<'_, Places> {
-        self.0.lock().expect("nobody panics while holding it")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 }
 

@@ -41,10 +41,10 @@ pub struct Config {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PickError {
     /// The set is empty.
-    #[error("no endpoint is known")]
+    #[error("no endpoint is available")]
     Empty,
     /// All are known, and all fail.
-    #[error("all endpoints failed lately; ask again in {} ms", retry_after.as_millis())]
+    #[error("all endpoints are unavailable after recent failures; retry in {} ms", retry_after.as_millis())]
     AllRejected {
         /// When the first of them may be asked again.
         retry_after: Duration,

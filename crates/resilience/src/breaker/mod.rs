@@ -94,7 +94,7 @@ pub struct Permit {
 
 /// The call must not be made now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the endpoint failed and is not called for another {} ms", retry_after.as_millis())]
+#[error("the endpoint's circuit breaker is open; retry in {} ms", retry_after.as_millis())]
 pub struct Rejected {
     /// When it makes sense to ask again.
     pub retry_after: Duration,
@@ -281,7 +281,7 @@ impl CircuitBreaker {
     }
 
     fn lock(&self) -> MutexGuard<'_, Recovery> {
-        self.recovery.lock().expect("nobody panics while holding it")
+        self.recovery.lock().expect("the mutex is not poisoned")
     }
 }
 

@@ -6,7 +6,7 @@ use super::Deadline;
 
 /// The deadline passed. What the call did meanwhile is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the deadline passed before an answer came")]
+#[error("the deadline expired before a response arrived")]
 pub struct DeadlineError;
 
 /// Waits for `call`, until `deadline` at the latest; then drops it.

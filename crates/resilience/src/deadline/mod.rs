@@ -73,7 +73,7 @@ impl Deadline {
 
 /// A deadline header that makes no sense: answer 400.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{HEADER}` must be the remaining time in whole milliseconds, like 1500")]
+#[error("`{HEADER}` must be the remaining time in whole milliseconds, such as 1500")]
 pub struct ParseDeadlineError;
 
 /// Reads `x-deadline-ms`. Zero is valid and means: too late already.

@@ -37,7 +37,7 @@ impl LimitHandle {
         let _place = self.waiting.try_enter().ok_or(Shed::QueueFull)?;
         let permit = Arc::clone(&self.running).acquire_owned();
         match tokio::time::timeout(self.config.wait_timeout, permit).await {
-            Ok(permit) => Ok(Slot(permit.expect("nobody closes it"))),
+            Ok(permit) => Ok(Slot(permit.expect("the semaphore is never closed"))),
             Err(_) => Err(Shed::WaitedTooLong),
         }
     }

@@ -35,10 +35,10 @@ impl Default for Config {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Shed {
     /// Too many wait already.
-    #[error("too many requests are waiting; try again a little later")]
+    #[error("the concurrency limit is reached and its wait queue is full; retry shortly")]
     QueueFull,
     /// It waited, and no place came free.
-    #[error("no capacity came free in time; try again a little later")]
+    #[error("timed out waiting under the concurrency limit; retry shortly")]
     WaitedTooLong,
 }
 

@@ -111,7 +111,7 @@ impl<S: BuildHasher> KeyedLimit<S> {
             true => 0,
             false => 1 + self.owes(*word, now),
         };
-        cells.min_by_key(rank).expect("a line has cells")
+        cells.min_by_key(rank).expect("a bucket has at least one cell")
     }
 
     /// How far ahead of `now` a cell is paid for, in steps.

@@ -47,7 +47,7 @@ pub struct Allowed {
 
 /// The quota is used up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the rate limit is reached; ask again in {} ms", retry_after.as_millis())]
+#[error("the rate limit is exceeded; retry in {} ms", retry_after.as_millis())]
 pub struct Limited {
     /// When as much will be there.
     pub retry_after: Duration,

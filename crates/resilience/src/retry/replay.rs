@@ -101,7 +101,7 @@ pub struct ReplayBody<B> {
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError<E> {
     /// A newer attempt reads it.
-    #[error("a newer attempt took the body over")]
+    #[error("a newer attempt has taken over the request body")]
     Superseded,
     /// The caller's own body failed.
     #[error("the request body ended early")]
@@ -196,7 +196,7 @@ impl<B: Body<Data = Bytes>> Shared<B> {
 }
 
 fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().expect("nobody panics while holding it")
+    shared.lock().expect("the mutex is not poisoned")
 }
 
 #[cfg(test)]

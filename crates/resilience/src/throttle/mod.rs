@@ -34,7 +34,7 @@ impl Default for Config {
 
 /// Refused here: the service refuses most of what it is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the service refuses most requests; this one was not sent")]
+#[error("the request was throttled on the client because the service is rejecting most requests")]
 pub struct Throttled;
 
 /// Half a minute.

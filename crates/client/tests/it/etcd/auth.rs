@@ -97,7 +97,7 @@ pub(super) async fn a_user_is_let_in_again_whenever_its_token_is_refused(server:
     let wrong = server.client().acting_for(Credentials::new("app", "guessed"));
     let refused = wrong.get(b"app/2").await.unwrap_err();
     assert_eq!((refused.etcd_code(), refused.outcome), (Some(3), Outcome::NotDone));
-    assert!(refused.to_string().contains("does not let this user in"), "{refused}");
+    assert!(refused.to_string().contains("rejected the user name or password"), "{refused}");
     assert!(!format!("{refused:?} {wrong:?}").contains("guessed"));
 }
 
