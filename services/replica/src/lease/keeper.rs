@@ -71,7 +71,8 @@ impl Keeper {
         view: &watch::Receiver<Arc<View>>,
     ) -> Result<Option<(Self, Lease)>, StartError> {
         let replication = &context.config.replication;
-        if replication.failover != Failover::Lease {
+        // A follower is not a member: it must neither take the lease nor campaign.
+        if replication.failover != Failover::Lease || replication.follows() {
             return Ok(None);
         }
         let coordinator = context.config.lease_coordinator();
@@ -183,7 +184,7 @@ impl Keeper {
                 self.holds(held);
                 return Ok(None);
             }
-            tracing::warn!("the lease was lost; writes wait for a quorum, whatever `ack` says");
+            tracing::warn!("primary lease lost; async and semi writes now wait for a quorum");
             self.forget();
         }
         let seen = self.key.read().await?;
@@ -194,7 +195,7 @@ impl Keeper {
         self.held = self.key.take(&seen).await?;
         match self.held {
             Some(held) => {
-                tracing::info!(key = self.key.name, "this primary has the lease");
+                tracing::info!(key = self.key.name, "acquired the primary lease");
                 self.holds(held);
                 Ok(None)
             }
@@ -283,7 +284,7 @@ impl Keeper {
     /// Takes the lease, then asks for the promises.
     async fn run_for(&mut self, seen: &Seen, is_free: bool) -> Result<(), client::Error> {
         let Some(mut held) = self.key.take(seen).await? else {
-            tracing::debug!("another member was faster");
+            tracing::debug!("another member acquired the primary lease first");
             return Ok(());
         };
         if !is_free {
@@ -293,9 +294,9 @@ impl Keeper {
         self.held = Some(held);
         self.holds(held);
         let former = seen.holder.as_deref();
-        tracing::info!(former, "no primary: this node takes the lease and asks the others");
+        tracing::info!(former, "group has no primary; acquired the lease and starting an election");
         if let Err(error) = self.promotion.succeed(self.clock.now() + ATTEMPT).await {
-            tracing::info!(%error, "not promoted, the lease goes back");
+            tracing::info!(%error, "election failed; releasing the lease");
             self.forget();
             if let Some(held) = self.held.take() {
                 self.key.release(held).await;
@@ -313,7 +314,7 @@ impl Keeper {
             self.behind = 0;
             let asked = self.promotion.step_aside(Some(member), self.clock.now() + ATTEMPT).await;
             if let Err(error) = asked {
-                tracing::info!(member, %error, "the member that has most does not lead");
+                tracing::info!(member, %error, "cannot promote the most up-to-date member");
             }
         }
     }
@@ -340,7 +341,7 @@ impl Keeper {
 
     /// What was certain stays so until its time is over.
     fn not_reached(&self, error: &client::Error) {
-        tracing::debug!(%error, "the coordinator does not answer");
+        tracing::debug!(%error, "lease request to the coordinator failed");
         self.known.send_modify(|known| known.problem = Some(error.to_string().into()));
     }
 

@@ -152,7 +152,7 @@ async fn a_group_outlives_its_coordinator() {
     }
     let ready = send(http().get(cluster.url(old, "/readyz?verbose"))).await;
     assert_eq!(ready.status, StatusCode::OK, "somebody should know, but it serves: {ready:?}");
-    assert!(ready.text().contains("the coordinator does not answer"), "{}", ready.text());
+    assert!(ready.text().contains("cannot reach the primary lease"), "{}", ready.text());
 
     // The second fault: now nobody has a lease to go by.
     cluster.kill(old).await;
@@ -285,4 +285,18 @@ async fn nobody_runs_against_a_member_that_waits_for_their_promises() {
     assert_eq!(promoted.status, StatusCode::OK, "{}", promoted.text());
     until("handed over", async || api.holder() == Some(name(next))).await;
     assert_eq!(primary(&cluster, &api).await, next);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn non_member_follower_takes_no_part_in_lease_failover() {
+    let (mut cluster, api) = start().await;
+    let old = primary(&cluster, &api).await;
+    let follower = cluster.follow(old).await;
+    let status = cluster.status(follower).await;
+    assert!(status["lease"].is_null(), "the follower competes for the lease: {status}");
+
+    cluster.kill(old).await;
+    until("a new lease holder", async || api.holder().is_some_and(|it| it != name(old))).await;
+    assert_ne!(api.holder(), Some(name(follower)));
+    assert_eq!(cluster.status(follower).await["role"], "replica");
 }
