@@ -75,7 +75,7 @@ pub struct Position {
 
 /// Not `<epoch>:<index>`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a position is written <epoch>:<index>, such as 7:18342")]
+#[error("a position must have the form <epoch>:<index>, such as 7:18342")]
 pub struct InvalidPosition;
 
 impl fmt::Display for Position {
@@ -110,6 +110,9 @@ impl FromStr for Position {
 impl utoipa::PartialSchema for Position {
     fn schema() -> RefOr<Schema> {
         let text = ObjectBuilder::new().schema_type(Type::String).examples(["7:18342"]);
+        let text = text.description(Some(
+            "A log position, `<epoch>:<index>`. Also used as a key's version and as a session token.",
+        ));
         text.pattern(Some("^[0-9]+:[0-9]+$")).into()
     }
 }
@@ -129,20 +132,22 @@ impl<'de> Deserialize<'de> for Position {
     }
 }
 
-/// What has to be true before a write is answered.
+/// Acknowledgement level of a write. `async`: on the primary's disk. `semi`: also received by one
+/// replica. `quorum` (default): on the disks of a majority, including the primary. `all`: on every
+/// member's disk.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum AckLevel {
-    /// The primary has it on disk.
+    /// The write is on the primary's disk.
     Async,
-    /// Besides, one replica has received it.
+    /// The write is on the primary's disk, and one replica has received it.
     Semi,
-    /// A majority, the primary included, has it on disk.
+    /// The write is on the disks of a majority, including the primary.
     #[default]
     Quorum,
-    /// Every member has it on disk.
+    /// The write is on every member's disk.
     All,
 }
 
@@ -159,17 +164,19 @@ impl AckLevel {
     }
 }
 
-/// How current a read has to be.
+/// Consistency level of a read. `eventual`: the node's local state. `bounded`: at most `max_lag_ms`
+/// behind the primary. `session`: at least as new as the `x-session` token. `strong`: linearizable,
+/// served by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Consistency {
-    /// Whatever the asked node has on disk.
+    /// The local state of the node that receives the request.
     Eventual,
-    /// At most `max_lag_ms` behind the primary, else the read is refused.
+    /// At most `max_lag_ms` behind the primary; otherwise the read is rejected.
     Bounded,
     /// At least as new as the token in `x-session`.
     Session,
-    /// The newest committed state: nothing that it shows can be lost.
+    /// Linearizable: the latest committed state, served by the primary.
     Strong,
 }
 
@@ -186,11 +193,12 @@ impl Consistency {
     }
 }
 
-/// What a node is in its replication group.
+/// Role of a node in its replication group: the `primary` accepts writes, and a `replica` follows
+/// the primary and serves reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Takes the writes.
+    /// Accepts writes.
     Primary,
     /// Follows the primary and serves reads.
     Replica,
@@ -207,73 +215,76 @@ impl Role {
     }
 }
 
-/// The answer to a put, a delete or a batch.
+/// Result of a put, delete or batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Written {
-    /// Where the write stands in the history: the new version, also in `ETag` and `x-session`.
+    /// Log position of the write, which is the new version of its keys. Also sent as `ETag`.
     pub version: Position,
-    /// How many members confirmed it, the primary included; also in `x-acked-by`.
+    /// Number of members that acknowledged the write, including the primary. Also sent as
+    /// `x-acked-by`.
     pub acked_by: u32,
-    /// The level that was asked for and reached.
+    /// Acknowledgement level that was requested and reached.
     pub ack: AckLevel,
-    /// Whether this repeats the answer to an earlier request with the same `Idempotency-Key`.
+    /// True if this is the stored result of an earlier request with the same `Idempotency-Key`;
+    /// otherwise omitted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replayed: bool,
 }
 
-/// `GET /v1/kv`.
+/// One page of a key listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Page {
-    /// In key order.
+    /// Keys and their values, in byte order of the keys.
     pub items: Vec<Item>,
-    /// Give this as `start` to read on; absent on the last page. A URL holds it as it is, encoded or not.
+    /// Cursor of the next page, to pass as `start`; omitted on the last page. It needs no URL
+    /// encoding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// The state the page was read from: all of it, at one position.
+    /// Log position of the state that the whole page was read from.
     pub position: Position,
 }
 
-/// One key as listed.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Item {
-    /// The key, percent-encoded as in its URL: put it behind `/v1/kv/` to read it.
+    /// The key, percent-encoded. Append it to `/v1/kv/` to get its URL.
     pub key: String,
-    /// The version, also its ETag.
+    /// Version of the key, also used as its `ETag`.
     pub version: Position,
-    /// The value, if it is UTF-8.
+    /// The value, if it is valid UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The value, if it is not.
+    /// The value in base64, if it is not valid UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// The `Content-Type` it was written with.
+    /// The `Content-Type` that the value was written with, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// When it goes, in milliseconds since 1970.
+    /// Expiry time in milliseconds since the Unix epoch; omitted if the key has no TTL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
 }
 
-/// `POST /v1/batch`: if all of `if` holds, all of `operations` happens, as one entry of the log.
-///
-/// Keys are percent-encoded as in their URL.
+/// An atomic batch. If every condition in `if` holds, all `operations` are applied as one log
+/// entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BatchRequest {
-    /// Every one must hold, else 412 and nothing happens.
+    /// Conditions that must all hold. If one fails, the response is 412 and nothing is written.
     #[serde(default, rename = "if", skip_serializing_if = "Vec::is_empty")]
     pub compares: Vec<Compare>,
-    /// In order; of several on one key the last one stays. At most 1,024.
+    /// Puts and deletes, applied in order: 1 to 1,024 operations with at most 4 MiB of keys and
+    /// values.
     pub operations: Vec<Operation>,
 }
 
-/// A condition on one key: it has either `version` or `exists`.
+/// A condition on one key. Set exactly one of `version` and `exists`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(try_from = "GivenCompare")]
 pub struct Compare {
-    /// Percent-encoded.
+    /// The key, percent-encoded as in a URL.
     pub key: String,
-    /// What must be true of it.
+    /// The condition that the key must meet.
     #[serde(flatten)]
     pub is: Condition,
 }
@@ -297,22 +308,23 @@ impl TryFrom<GivenCompare> for Compare {
             (None, Some(exists)) => Condition::Exists(exists),
             (Some(_), Some(_)) => {
                 return Err(
-                    "a condition has either `version`, which says that the key exists, or `exists`",
+                    "a condition must have either `version` or `exists`, not both; `version` \
+                     implies that the key exists",
                 );
             }
-            (None, None) => return Err("a condition needs `version` or `exists`"),
+            (None, None) => return Err("a condition must have `version` or `exists`"),
         };
         Ok(Self { key: given.key, is })
     }
 }
 
-/// What must be true of a key.
+/// The test that a batch condition applies to its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
-    /// It has exactly this version. An ETag will do, with its quotes.
+    /// The key must have exactly this version. An `ETag` with its quotes is also accepted.
     Version(Position),
-    /// It exists (`true`) or does not (`false`).
+    /// The key must exist (`true`) or must not exist (`false`).
     Exists(bool),
 }
 
@@ -324,73 +336,115 @@ fn version_or_etag<'de, D: serde::Deserializer<'de>>(
     version.parse().map(Some).map_err(serde::de::Error::custom)
 }
 
-/// One change of a batch.
+/// One operation of a batch. `op` selects `put` or `delete`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(tag = "op", rename_all = "lowercase", deny_unknown_fields)]
+#[serde(tag = "op", rename_all = "lowercase", deny_unknown_fields, try_from = "FlatOperation")]
 pub enum Operation {
-    /// Sets a key. One of `value` and `value_base64` is given.
+    /// Sets a key. Requires exactly one of `value` and `value_base64`.
     Put {
-        /// Percent-encoded.
+        /// The key, percent-encoded as in a URL.
         key: String,
-        /// The value as text.
+        /// The value as UTF-8 text.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         value: Option<String>,
-        /// The value as base64.
+        /// The value in base64, for binary data.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         value_base64: Option<String>,
-        /// What a read answers as `Content-Type`.
+        /// The `Content-Type` that reads return, at most 255 bytes. Default:
+        /// `application/octet-stream`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         content_type: Option<String>,
-        /// How long it stays; for ever if absent.
+        /// Time to live in seconds, 1 to 316,224,000. Default: the key does not expire.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ttl_seconds: Option<u64>,
     },
-    /// Removes a key. Removing what is not there is no error.
+    /// Deletes a key. Deleting a missing key succeeds.
     Delete {
-        /// Percent-encoded.
+        /// The key, percent-encoded as in a URL.
         key: String,
     },
 }
 
-/// One event of the change stream: one committed entry of the log, `id:` is its position.
+/// Deserialization form of [`Operation`]. Serde buffers an internally tagged enum, which drops the
+/// field name from type errors.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an operation with `op` and `key`")]
+struct FlatOperation {
+    op: OperationKind,
+    key: String,
+    value: Option<String>,
+    value_base64: Option<String>,
+    content_type: Option<String>,
+    ttl_seconds: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(variant_identifier, rename_all = "lowercase", expecting = "`put` or `delete`")]
+enum OperationKind {
+    Put,
+    Delete,
+}
+
+impl TryFrom<FlatOperation> for Operation {
+    type Error = String;
+
+    fn try_from(flat: FlatOperation) -> Result<Self, Self::Error> {
+        let FlatOperation { op, key, value, value_base64, content_type, ttl_seconds } = flat;
+        if matches!(op, OperationKind::Put) {
+            return Ok(Self::Put { key, value, value_base64, content_type, ttl_seconds });
+        }
+        let put_fields = [
+            ("value", value.is_some()),
+            ("value_base64", value_base64.is_some()),
+            ("content_type", content_type.is_some()),
+            ("ttl_seconds", ttl_seconds.is_some()),
+        ];
+        match put_fields.into_iter().find(|(_, is_set)| *is_set) {
+            Some((field, _)) => Err(format!("`{field}` applies only to a put, not to a delete")),
+            None => Ok(Self::Delete { key }),
+        }
+    }
+}
+
+/// The key changes of one log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChangeEvent {
-    /// Where it stands.
+    /// Log position of the entry. The change feed also uses it as the SSE event ID.
     pub position: Position,
-    /// What it changed, all at once.
+    /// The changes, which were applied atomically in this order.
     pub changes: Vec<Change>,
 }
 
-/// What happened to one key.
+/// A change to one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Change {
-    /// `put`, `delete` or `expire`.
+    /// Kind of change: `put`, `delete` or `expire`.
     pub op: ChangeKind,
-    /// Percent-encoded.
+    /// The key, percent-encoded as in a URL.
     pub key: String,
-    /// A put's value, if it is UTF-8.
+    /// The value of a put, if it is valid UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// A put's value, if it is not.
+    /// The value of a put in base64, if it is not valid UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// A put's `Content-Type`.
+    /// The `Content-Type` of a put, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// When it will expire, in milliseconds since 1970.
+    /// Expiry time of a put with a TTL, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
 }
 
-/// The kinds of change.
+/// Kind of change: a key was set (`put`), was deleted (`delete`), or reached its TTL (`expire`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ChangeKind {
     /// A key was set.
     Put,
-    /// A key was removed.
+    /// A key was deleted.
     Delete,
-    /// A key's time was over.
+    /// A key reached its TTL.
     Expire,
 }
 

@@ -130,7 +130,9 @@ pub type Mutation = (Bytes, Option<Record>);
 
 /// A log entry's command that this version cannot read.
 #[derive(Debug, thiserror::Error)]
-#[error("the command at {at} is of format {format}, which this version does not read")]
+#[error(
+    "cannot decode the log entry at {at} (format {format}); it is corrupt or was written by a newer version"
+)]
 pub struct UnknownCommand {
     at: Position,
     format: u8,
@@ -147,9 +149,7 @@ impl Command {
     pub fn encode(&self) -> Bytes {
         let mut encoded = Vec::with_capacity(1 + self.size_hint());
         encoded.push(FORMAT);
-        postcard::to_extend(self, encoded)
-            .expect("a command is plain data, which postcard always encodes")
-            .into()
+        postcard::to_extend(self, encoded).expect("a command is always serializable").into()
     }
 
     /// About as many bytes as it takes encoded, so that its buffer need not grow with every field.

@@ -88,9 +88,10 @@ pub enum Effect {
 pub enum Fault {
     /// The primary's history parts from ours before our commit index.
     #[error(
-        "the primary's history parts from this node's after index {common}, but this node knows \
-         entries up to {commit} to be committed; if the primary is right, remove this node's data \
-         directory"
+        "the primary's log diverges from this node's after index {common}, but this node has \
+         committed entries up to index {commit} and may hold the only copy of acknowledged \
+         writes. Save them with GET /v1/snapshot on this node, then check that the right node is \
+         the primary"
     )]
     WouldLoseCommitted {
         /// The last common index.
@@ -100,8 +101,10 @@ pub enum Fault {
     },
     /// Another history of the same name.
     #[error(
-        "the primary has another history of the same name, as if it had been set up anew; if the \
-         primary is right, remove this node's data directory"
+        "the primary has a different history under the same group name: it was started with an \
+         empty data directory or restored from a backup. This node may hold the only copy of \
+         acknowledged writes. Save them with GET /v1/snapshot on this node, then check that the \
+         right node is the primary"
     )]
     ForeignHistory,
 }

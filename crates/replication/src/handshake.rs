@@ -61,22 +61,22 @@ pub enum Refusal {
     #[error("this node is not the primary")]
     NotPrimary,
     /// Configuration mistake.
-    #[error("this node belongs to the replication group `{group}`")]
+    #[error("the node belongs to replication group `{group}`")]
     OtherGroup {
         /// Ours.
         group: String,
     },
     /// Configuration mistake.
-    #[error("`{member}` is not among the members that this primary is configured with")]
+    #[error("`{member}` is not in the primary's replication.members")]
     UnknownMember {
         /// The asking node.
         member: String,
     },
     /// Its data is not ours.
-    #[error("the replica's data comes from another history of the same name")]
+    #[error("the replica's data comes from a different history under the same group name")]
     ForeignHistory,
     /// The primary is the stale one, and now knows it.
-    #[error("the replica follows epoch {epoch}, which is newer than this primary")]
+    #[error("the replica is in epoch {epoch}, which is newer than the primary's")]
     StalePrimary {
         /// The replica's.
         epoch: Epoch,

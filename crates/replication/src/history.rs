@@ -101,7 +101,7 @@ pub struct Entry {
 
 /// A log record too short to be an entry.
 #[derive(Debug, thiserror::Error)]
-#[error("the log record at index {0} is not an entry of a replicated history")]
+#[error("the log record at index {0} is not a valid replication entry")]
 pub struct InvalidPayload(Index);
 
 const HASH_BYTES: usize = size_of::<u128>();

@@ -35,9 +35,8 @@
 //! **Invariant:** a member that has promised an epoch confirms nothing of an older one. For
 //! one that has lost its disk the caller sees to that, with [`promotion::recall`].
 //!
-//! `docs/uncommitted-tail.md` says why entries reach the engine only once they are committed,
-//! `docs/promotion.md` who may become the primary, `docs/hashing.md` which hash is used and what it
-//! is good for.
+//! The design is described in `docs/design/`: `uncommitted-tail.md` (why only committed entries reach
+//! the engine), `promotion.md` (how a primary is elected) and `hashing.md` (the hash and its uses).
 
 mod ids;
 

@@ -34,13 +34,13 @@ pub struct Recovered {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// A newer primary exists.
-    #[error("epoch {by} has begun elsewhere")]
+    #[error("a newer primary has started epoch {by}")]
     Fenced {
         /// Its epoch.
         by: Epoch,
     },
     /// Too much waits to be confirmed.
-    #[error("too many writes wait to be confirmed")]
+    #[error("too many writes are waiting for acknowledgement")]
     Full,
 }
 
@@ -155,7 +155,10 @@ impl Primary {
     /// If entries were appended and [`Self::take_effects`] was not called since.
     #[must_use]
     pub fn demote(mut self, me: (String, String), birth: Option<Hash>, base: Index) -> Replica {
-        assert!(self.unlogged.is_empty(), "what was appended belongs to the log first");
+        assert!(
+            self.unlogged.is_empty(),
+            "appended entries must be submitted to the log before demotion"
+        );
         self.give_up();
         let Self { epoch, head, durable, commit, epochs, tokens, sessions, effects, .. } = self;
         let recovered = Recovered { epoch, head, commit, epochs, is_filling: false };
@@ -234,7 +237,7 @@ impl Primary {
 
     /// The log refused the last append, for want of space: takes it back. Returns who waited.
     pub fn take_back(&mut self, last: Head) -> Vec<Ticket> {
-        assert!(self.durable <= last.index(), "what is durable cannot be taken back");
+        assert!(self.durable <= last.index(), "durable entries cannot be rolled back");
         self.head = last;
         self.epochs.truncate(last.index());
         self.tokens.take_back(last.index());

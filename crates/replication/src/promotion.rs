@@ -16,7 +16,7 @@
 //! Positions compare by epoch, then by index: a long log of an old primary that was cut off is
 //! worth less than a short one of its successor.
 //!
-//! `docs/promotion.md` has what was considered, and what members with empty disks may say.
+//! `docs/design/promotion.md` covers the alternatives and the rules for members with empty disks.
 
 use std::collections::BTreeMap;
 

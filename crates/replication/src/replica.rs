@@ -122,8 +122,8 @@ impl Replica {
         replicas: impl IntoIterator<Item = MemberId>,
         nonce: u128,
     ) -> Primary {
-        assert!(self.may_lead(mandate), "a newer epoch than {} has begun", mandate.epoch());
-        assert_eq!(self.durable, self.head.index(), "the promise came after all of the log");
+        assert!(self.may_lead(mandate), "an epoch newer than {} has started", mandate.epoch());
+        assert_eq!(self.durable, self.head.index(), "the log is durable before the promise is");
         let Self { epoch, head, commit, epochs, tokens, sessions, filling, .. } = self;
         let is_filling = !filling.is_over();
         let recovered = Recovered { epoch, head, commit, epochs, is_filling };

@@ -137,10 +137,10 @@ impl FromReplica {
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidFrame {
     /// More than [`FRAME_MAX`].
-    #[error("a frame of {0} bytes is longer than any we send")]
+    #[error("a peer frame of {0} bytes exceeds the limit of 32 MiB")]
     TooLong(usize),
     /// Not one of our messages.
-    #[error("a frame that is not a message of this protocol")]
+    #[error("a peer frame is not a valid replication message")]
     Malformed(#[source] postcard::Error),
 }
 
@@ -155,10 +155,10 @@ pub fn encode(message: &impl Serialize) -> Bytes {
 pub fn encode_large(message: &impl Serialize, bytes: usize) -> Bytes {
     let mut frame = Vec::with_capacity(LENGTH_BYTES + bytes);
     frame.resize(LENGTH_BYTES, 0);
-    let body = postcard::to_extend(message, frame)
-        .expect("a message is plain data, which postcard always encodes");
+    let body = postcard::to_extend(message, frame).expect("a peer message is always serializable");
     let mut frame = BytesMut::from(Bytes::from(body));
-    let length = u32::try_from(frame.len() - LENGTH_BYTES).expect("senders bound their batches");
+    let length =
+        u32::try_from(frame.len() - LENGTH_BYTES).expect("senders limit the size of their batches");
     (&mut frame[..LENGTH_BYTES]).put_u32_le(length);
     frame.freeze()
 }

@@ -109,7 +109,7 @@ impl Drop for Apply {
     fn drop(&mut self) {
         self.tasks = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the engine's thread panicked");
+            tracing::error!("apply thread panicked");
         }
     }
 }
@@ -252,7 +252,7 @@ impl Worker {
     fn wait_for_space(&self, error: EngineError) -> bool {
         /// Nobody tells when a disk has room again; and the owner may end.
         const LOOK_AGAIN: Duration = Duration::from_millis(200);
-        tracing::error!(error = %crate::chain(&error), "the engine has run out of space, and waits for some");
+        tracing::error!(error = %crate::chain(&error), "storage engine is out of disk space; waiting for free space");
         self.room.stall(&crate::chain(&error));
         while !self.answers.is_closed() {
             std::thread::park_timeout(LOOK_AGAIN);
@@ -263,11 +263,11 @@ impl Worker {
                 Ok(true) => {
                     self.engine.resume();
                     self.room.resume();
-                    tracing::info!("the engine goes on");
+                    tracing::info!("storage engine resumed");
                     return true;
                 }
                 Ok(false) => (),
-                Err(error) => tracing::warn!(error, "the engine cannot go on yet"),
+                Err(error) => tracing::warn!(error, "storage engine cannot resume yet"),
             }
         }
         false
@@ -294,7 +294,7 @@ impl Worker {
     fn replayed(&self, applied: Index) -> Result<Vec<Arc<Step>>, String> {
         let steps = (self.replay)(applied, self.through).map_err(|error| crate::chain(&*error))?;
         match steps.is_empty() {
-            true => Err(format!("the log has no entry {} any more", applied.next())),
+            true => Err(format!("log entry {} has been compacted", applied.next())),
             false => Ok(steps),
         }
     }

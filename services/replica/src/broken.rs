@@ -11,7 +11,7 @@ fn main() -> ExitCode {
     let bugs = [Mutant::AnswersAlone, Mutant::LeadsAlone];
     match bugs.into_iter().find(|bug| format!("{bug:?}") == name) {
         Some(bug) => plant_everywhere(bug),
-        None => panic!("BUG is one of {bugs:?}"),
+        None => panic!("BUG must be one of {bugs:?}"),
     }
     replica::run()
 }

@@ -3,7 +3,7 @@
 //! The primary logs the digest of its state at intervals, and every node compares it with its own
 //! ([`crate::apply`]). Where two differ, the members' digests at one index say who is wrong
 //! ([`replication::comparison`]). That node serves no reads until it has the state of another member.
-//! `docs/digests.md` says what that means for an operator.
+//! `docs/guides/replica/failover.md` describes this for operators.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -88,7 +88,8 @@ impl Comparison {
         let question = asked.question;
         let (at, count) = match question {
             _ if asked.group != self.members.group => {
-                let detail = format!("this node is of the group `{}`", self.members.group);
+                let detail =
+                    format!("the node belongs to replication group `{}`", self.members.group);
                 return Told::Failed { detail };
             }
             Question::Digest { at, count } => (at, count),
@@ -171,7 +172,9 @@ impl Comparison {
             finding = self.judge(&heard);
         }
         match finding {
-            Finding::Open => tracing::warn!("too few members answer to say whose state is right"),
+            Finding::Open => tracing::warn!(
+                "cannot determine which node has diverged: too few members responded or agree"
+            ),
             Finding::Right => {
                 let of = Arc::clone(&view.engine);
                 self.tell(Input::Found { of, doubt: None }).await;
@@ -240,12 +243,19 @@ impl Comparison {
             match self.rebuild(*source).await {
                 Ok(()) => {
                     past.rebuilt = Some(now);
-                    tracing::info!(from = name, "this node's state is replaced");
+                    tracing::info!(
+                        from = name,
+                        "replaced the local state with a snapshot from another member"
+                    );
                     return;
                 }
                 Err(error) => {
                     let error = chain(&error);
-                    tracing::warn!(from = name, error, "its state could not be taken");
+                    tracing::warn!(
+                        from = name,
+                        error,
+                        "cannot fetch a snapshot to rebuild the local state"
+                    );
                 }
             }
         }
@@ -261,7 +271,9 @@ impl Comparison {
             let name = self.members.name(*member);
             match self.promotion.step_aside(Some(name), until).await {
                 Ok(_) => return,
-                Err(error) => tracing::warn!(to = name, %error, "cannot hand over"),
+                Err(error) => {
+                    tracing::warn!(to = name, %error, "switchover before the rebuild failed")
+                }
             }
         }
     }
@@ -279,7 +291,7 @@ impl Comparison {
             let Installed { name, engine, .. } = installed;
             drop(engine);
             if let Err(error) = self.generations.remove(&name) {
-                tracing::warn!(%error, "an unused state stays until the next start");
+                tracing::warn!(%error, "cannot remove an unused state directory; the next start removes it");
             }
             return Err(error);
         }
@@ -309,7 +321,7 @@ impl Comparison {
                 Ok((Testimony { digest, adds_up }, history))
             }
             Ok(Told::Failed { detail }) => Err(detail),
-            Ok(_) => Err("it answers something else".to_owned()),
+            Ok(_) => Err("the node sent an unexpected reply".to_owned()),
             Err(error) => Err(error.to_string()),
         };
         verified(self.members.name(member), answer)

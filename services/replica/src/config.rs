@@ -55,7 +55,7 @@ pub struct Replication {
     pub follow: String,
     /// With several groups: all of them, this one included, in the same order on every node. Each has some
     /// of the 1,024 hash slots, and so some of the keys; the first begins with all. Empty: this group has
-    /// every key. See `docs/slots.md` of this service.
+    /// every key. See `docs/guides/replica/sharding.md`.
     pub groups: Vec<Group>,
     /// Silence on the log stream is filled with heartbeats; they also carry the clock for `lag`.
     pub heartbeat_ms: u64,
@@ -257,46 +257,56 @@ impl Config {
         coordinator
     }
 
+    /// Builds the lease client as startup does, including the files that it reads.
+    fn validate_lease_client(&self) -> Result<(), String> {
+        if let Some(url) = self.replication.coordinator.iter().find(|url| !is_base_url(url)) {
+            return Err(format!(
+                "replication.coordinator: `{url}` is invalid; use http://host:port or https://host:port"
+            ));
+        }
+        let client = chassis::coordinator(&self.lease_coordinator());
+        client.map(drop).map_err(|error| crate::chain(&error))
+    }
+
     /// What `failover = "lease"` takes.
     fn validate_lease(&self) -> Result<(), String> {
         let Replication { members, lease_ttl_seconds, heartbeat_ms, .. } = &self.replication;
         let endpoints = self.lease_coordinator().endpoints;
         if endpoints.is_empty() {
-            return Err("replication.failover = \"lease\" needs a coordinator; write its URLs, such as \
-                        \"http://127.0.0.1:2379\", into coordinator.endpoints or replication.coordinator"
+            return Err("replication.failover = \"lease\" requires a coordinator; set coordinator.endpoints \
+             or replication.coordinator to its URLs, such as [\"http://127.0.0.1:2379\"]"
                 .to_owned());
         }
-        if let Some(url) = endpoints.iter().find(|url| !is_http(url)) {
-            return Err(format!("replication.coordinator: `{url}` is not like http://host:port"));
-        }
         if members.len() < 3 {
-            return Err("replication.failover = \"lease\" needs three [[replication.members]] or more: of \
-                        fewer, those that are left are no majority. Set it to \"manual\" or \"static\""
+            return Err("replication.failover = \"lease\" requires at least three [[replication.members]] so \
+             that a majority survives a failure; add members, or use \"manual\" or \"static\""
                 .to_owned());
         }
         if !(LEASE_TTL_MIN_SECONDS..=300).contains(lease_ttl_seconds) {
             return Err(format!(
-                "replication.lease_ttl_seconds must be between {LEASE_TTL_MIN_SECONDS}, the shortest that an \
-                 etcd grants, and 300"
+                "replication.lease_ttl_seconds must be between {LEASE_TTL_MIN_SECONDS} and 300"
             ));
         }
         if lease_ttl_seconds * 1000 < 4 * heartbeat_ms {
-            return Err("replication.heartbeat_ms must be at most a quarter of the lease's \
-                        replication.lease_ttl_seconds: a silent primary counts as lost"
+            return Err("replication.heartbeat_ms must be at most a quarter of \
+             replication.lease_ttl_seconds; otherwise replicas treat an idle primary as failed"
                 .to_owned());
         }
         Ok(())
     }
 }
 
-/// Whether this is the URL of a node.
-fn is_http(url: &str) -> bool {
-    let uri = url.parse::<http::Uri>();
-    uri.is_ok_and(|uri| uri.scheme_str() == Some("http") && uri.authority().is_some())
+/// Whether both the HTTP client and the peer connector, which parse URLs differently, accept `url`.
+fn is_base_url(url: &str) -> bool {
+    let client = |url| client::http::Client::new(client::http::Config::default(), [url]);
+    url.parse::<http::Uri>().is_ok_and(|uri| uri.scheme().is_some())
+        && url.parse().is_ok_and(|url| client(url).is_ok())
 }
 
 impl ServiceConfig for Config {
     const SERVICE: &'static str = "replica";
+    const HELP: &'static str =
+        "To create a data directory from a snapshot, see `quartet-replica restore --help`.";
     const RULES: &'static [Rule] = crate::handlers::RULES;
 
     fn base(&self) -> &Base {
@@ -329,19 +339,22 @@ impl ServiceConfig for Config {
     fn validate(&self) -> Result<(), String> {
         let Replication { group, role, members, heartbeat_ms, .. } = &self.replication;
         if group.is_empty() || 64 < group.len() {
-            return Err("replication.group must have 1 to 64 bytes".to_owned());
+            return Err("replication.group must be 1 to 64 bytes long".to_owned());
         }
         if !(10..=10_000).contains(heartbeat_ms) {
             return Err("replication.heartbeat_ms must be between 10 and 10000".to_owned());
         }
         if !(1..=100_000).contains(&self.replication.copy_mib_per_second) {
-            return Err("replication.copy_mib_per_second must be 1 to 100000".to_owned());
+            return Err("replication.copy_mib_per_second must be between 1 and 100000".to_owned());
         }
         if self.replication.wait_timeout_ms == 0 {
-            return Err("replication.wait_timeout_ms must not be 0".to_owned());
+            return Err("replication.wait_timeout_ms must be at least 1".to_owned());
         }
         if self.store.max_tail_bytes < 8 * 1024 * 1024 {
-            return Err("store.max_tail_bytes must be at least 8388608, one large batch".to_owned());
+            return Err(
+                "store.max_tail_bytes must be at least 8388608 so that the largest batch fits"
+                    .to_owned(),
+            );
         }
         self.replication.validate_groups()?;
         let node = &self.base.node;
@@ -350,21 +363,22 @@ impl ServiceConfig for Config {
         }
         if *role == Role::Replica && members.is_empty() {
             return Err(
-                "a replica needs [[replication.members]]: at least itself and the primary, \
-                        each with name, url and peer_url"
+                "replication.role = \"replica\" requires [[replication.members]] with at least \
+                 this node and the primary, each with name, url and peer_url"
                     .to_owned(),
             );
         }
         if !members.is_empty() && !members.iter().any(|member| member.name == *node) {
             return Err(format!(
-                "replication.members does not list this node; add one with name = \"{node}\", or \
-                 set node to one of their names"
+                "replication.members does not list this node; add a member with name = \
+                 \"{node}\", or set `node` to the name of a listed member"
             ));
         }
         if self.replication.failover == Failover::Lease {
             self.validate_lease()?;
+            self.validate_lease_client()?;
         }
-        validate_members(members)
+        validate_members("replication.members", members)
     }
 }
 
@@ -376,8 +390,8 @@ impl Replication {
         let Self { group, groups, .. } = self;
         if !groups.is_empty() && !groups.iter().any(|it| it.name == *group) {
             return Err(format!(
-                "replication.groups does not list this node's own group; add one with name = \"{group}\", at \
-                 the same place on every node"
+                "replication.groups does not list this node's group; add an entry with name = \
+                 \"{group}\", in the same order on every node"
             ));
         }
         if GROUPS_MAX < groups.len() {
@@ -387,14 +401,16 @@ impl Replication {
             let name = &it.name;
             if groups[..i].iter().any(|other| Mark::of(&other.name) == Mark::of(name)) {
                 return Err(format!(
-                    "replication.groups: `{name}` is there twice, or its versions look like those of \
-                     another group; choose another name"
+                    "replication.groups: `{name}` is listed twice, or its name has the same hash \
+                     as another group's; choose another name"
                 ));
             }
             if it.members.is_empty() && name != group {
-                return Err(format!("replication.groups: `{name}` needs members"));
+                return Err(format!(
+                    "replication.groups: group `{name}` needs members; list them in its `members`"
+                ));
             }
-            validate_members(&it.members)?;
+            validate_members(&format!("replication.groups: group `{name}`"), &it.members)?;
         }
         Ok(())
     }
@@ -405,7 +421,7 @@ impl Config {
         let Replication { follow, role, members, .. } = &self.replication;
         let listed = |name: &str| members.iter().any(|member| member.name == name);
         if *role != Role::Replica {
-            return Err("replication.follow needs role = \"replica\"".to_owned());
+            return Err("replication.follow requires replication.role = \"replica\"".to_owned());
         }
         if !listed(follow) {
             return Err(format!(
@@ -414,31 +430,29 @@ impl Config {
         }
         if listed(&self.base.node) {
             return Err(format!(
-                "`{}` is one of [[replication.members]]; a node with replication.follow is none: remove it \
-                 there, on every node, or remove `follow`",
+                "a node with replication.follow cannot be a member, but `{}` is in \
+                 [[replication.members]]; remove it from the list on every node, or unset \
+                 replication.follow",
                 self.base.node
             ));
         }
-        validate_members(members)
+        validate_members("replication.members", members)
     }
 }
 
-fn validate_members(members: &[Member]) -> Result<(), String> {
-    for (i, member) in members.iter().enumerate() {
-        let unique = members[..i].iter().all(|other| other.name != member.name);
-        if member.name.is_empty() || !unique {
-            return Err(format!("replication.members: `{}` is not a unique name", member.name));
+/// Checks a member list. `setting` names it in errors.
+fn validate_members(setting: &str, members: &[Member]) -> Result<(), String> {
+    for (i, Member { name, url, peer_url }) in members.iter().enumerate() {
+        if name.is_empty() || members[..i].iter().any(|other| other.name == *name) {
+            return Err(format!(
+                "{setting}: `{name}` is not a unique name; every member needs its own non-empty name"
+            ));
         }
-        for url in [&member.url, &member.peer_url] {
-            let http = url
-                .parse::<http::Uri>()
-                .ok()
-                .filter(|url| matches!(url.scheme_str(), Some("http" | "https")))
-                .filter(|url| url.authority().is_some());
-            if http.is_none() {
+        for (field, url) in [("url", url), ("peer_url", peer_url)] {
+            if !is_base_url(url) {
                 return Err(format!(
-                    "replication.members: `{url}` of `{}` is not like http://host:port",
-                    member.name
+                    "{setting}: {field} = \"{url}\" of member `{name}` is invalid; use \
+                     http://host:port or https://host:port"
                 ));
             }
         }
@@ -510,6 +524,33 @@ mod tests {
         let mut config = Config::default();
         config.replication.role = Role::Replica;
         says(config, "[[replication.members]]");
+    }
+
+    #[test]
+    fn member_url_that_startup_rejects_fails_validation() {
+        for url in
+            ["http://host:99999", "http://user@host:6301", "http://host:6301?x=1", "ftp://host"]
+        {
+            let mut config = with(&["replica-1", "replica-2"]);
+            config.replication.members[1].peer_url = url.to_owned();
+            let error = config.validate().unwrap_err();
+            assert!(
+                error.contains(&format!("peer_url = \"{url}\" of member `replica-2`")),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn lease_coordinator_is_validated_like_at_startup() {
+        let mut config = with(&["replica-1", "replica-2", "replica-3"]);
+        config.replication.failover = Failover::Lease;
+        config.replication.coordinator = vec!["https://127.0.0.1:2379".to_owned()];
+        assert_eq!(config.validate(), Ok(()));
+
+        let dir = tempfile::tempdir().unwrap();
+        config.base.coordinator.ca_file = dir.path().join("missing.pem").display().to_string();
+        assert!(config.validate().unwrap_err().contains("missing.pem"));
     }
 
     #[test]

@@ -16,11 +16,13 @@ use crate::replica::ReplicaHandle;
 pub(crate) enum DigestError {
     #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("the state at {0} is not committed here yet; repeat with more time")]
+    #[error(
+        "position {0} has not been committed and applied on this node yet; retry with a longer deadline"
+    )]
     Late(Position),
-    #[error("the entry at index {} is {there}", asked.index)]
+    #[error("the log entry at index {} has position {there}; check the epoch in `at`", asked.index)]
     Another { asked: Position, there: Position },
-    #[error("only the digests of the newest states are kept; leave out `at`")]
+    #[error("the digest at this position is no longer kept; omit `at` to get the latest digest")]
     Forgotten,
 }
 
@@ -29,7 +31,7 @@ impl ReplicaHandle {
     pub(crate) async fn newest_digest(&self, until: Instant) -> (Head, Sum) {
         // The engine may be an instant behind what is committed.
         let _ = self.carried_out(self.view().commit, until).await;
-        self.shared.digests.last().expect("there is a state before the first entry")
+        self.shared.digests.last().expect("the initial state has a digest")
     }
 
     /// The digest of the state after the entry at `at`, once this node has come that far.
@@ -62,7 +64,7 @@ pub(crate) fn is_whole(engine: &dyn Engine) -> Result<bool, EngineError> {
     match count(engine) {
         // What cannot be read is not what was written.
         Err(error) if error.is_damage() => {
-            tracing::error!(error = crate::chain(&error), "the state cannot be read");
+            tracing::error!(error = crate::chain(&error), "stored state is unreadable");
             Ok(false)
         }
         counted => counted,

@@ -66,7 +66,8 @@ impl Discarded {
         self.count.fetch_add(kept.len() as u64, Ordering::Relaxed);
         tracing::warn!(
             entries = kept.len(),
-            "writes that the new primary does not have were kept; see /v1/replication/discarded"
+            "saved writes that the new primary does not have; list them with GET \
+             /v1/replication/discarded"
         );
         Ok(())
     }

@@ -67,7 +67,7 @@ impl Forward {
         let mut clients = BTreeMap::new();
         for member in members {
             let failed = |error: String| {
-                StartError::new(format!("replication.members: `{}`: {error}", member.url))
+                StartError::new(format!("invalid member URL `{}`: {error}", member.url))
             };
             let url: Url = member.url.parse().map_err(|error| failed(format!("{error}")))?;
             let client =
@@ -110,7 +110,9 @@ impl Forward {
 
     fn call(&self, primary: &str, passing: Passing, left: Duration) -> Result<Call, client::Error> {
         let Some(client) = self.members.get(primary) else {
-            let detail = format!("the primary `{primary}` is not a member of this node's group");
+            let detail = format!(
+                "the primary `{primary}` is not in this node's member list; use the same list on every node"
+            );
             let code = api::problem::Code::NoLeader;
             return Err(client::Error::local(code, Outcome::NotDone, detail));
         };

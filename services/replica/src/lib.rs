@@ -11,8 +11,8 @@
 //! **Invariant:** the engine holds only committed entries; the rest is in the [`overlay`].
 //! **Invariant:** readers and slow replicas never wait for, or hold up, the owner task.
 //!
-//! `docs/promises.md` lists how other stores have lost writes, and which test shows that this one does not;
-//! `docs/engine.md` says why the records are in fjall.
+//! `docs/design/replica-testing.md` maps known failures of replicated stores to the tests that cover them;
+//! `docs/design/engine.md` says why the records are in fjall.
 
 mod config;
 mod metrics;
@@ -45,6 +45,7 @@ mod repeats;
 mod time;
 mod view;
 
+mod ndjson;
 mod open;
 mod peer;
 mod ready;

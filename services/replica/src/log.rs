@@ -10,13 +10,13 @@ pub(crate) const GROUP: consensus::GroupId = consensus::GroupId(1);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogError {
     /// The log's own error.
-    #[error("the log cannot be read")]
+    #[error("cannot read the WAL")]
     Read(#[from] storage::ReadError),
     /// An entry that is none of ours.
-    #[error("the log holds something else than a history")]
+    #[error("the WAL contains a record that is not a replication entry")]
     Payload(#[from] replication::history::InvalidPayload),
     /// Its hash is not the one that follows from the entries before it.
-    #[error("the entry at index {0} does not continue the history before it")]
+    #[error("the hash chain is broken at index {0}")]
     Chain(Index),
 }
 

@@ -21,7 +21,8 @@ pub(crate) struct Reads {
 impl Reads {
     fn new(registry: &Registry) -> Self {
         let labels = &["consistency", "outcome"];
-        let all = registry.counters("replica_reads", "Reads by consistency and outcome", labels);
+        let all =
+            registry.counters("replica_reads", "Reads by consistency level and outcome", labels);
         let levels = [
             Consistency::Eventual,
             Consistency::Bounded,
@@ -51,11 +52,14 @@ pub(crate) struct Writes {
 
 impl Writes {
     fn new(registry: &Registry) -> Self {
-        let all =
-            registry.counters("replica_writes", "Writes by level and outcome", &["ack", "outcome"]);
+        let all = registry.counters(
+            "replica_writes",
+            "Writes by acknowledgement level and outcome",
+            &["ack", "outcome"],
+        );
         let seconds = registry.histograms(
             "replica_write_duration_seconds",
-            "Time until a write was answered",
+            "Write latency on the primary by acknowledgement level",
             &["ack"],
             SECONDS,
         );
@@ -101,42 +105,43 @@ impl Metrics {
         Self {
             writes: Writes::new(registry),
             reads: Reads::new(registry),
-            promotions: registry
-                .counter("replica_promotions", "How often the members made this node the primary"),
+            promotions: registry.counter("replica_promotions", "Elections that this node has won"),
             lease_seconds: registry.gauge(
                 "replica_lease_certain_seconds",
-                "How long this node's lease as the primary certainly lasts, 0 without one",
+                "Time for which this node's primary lease is guaranteed to remain valid, or 0 \
+                 without a lease",
             ),
             resyncs: registry.counters(
                 "replica_resyncs",
-                "How this node was brought up to date by its primary",
+                "Resynchronizations of this node by method (log, truncate, snapshot or rebuild)",
                 &["how"],
             ),
             lag_ms: registry.gauges(
                 "replica_lag_milliseconds",
-                "How far a node is behind, NaN while unknown",
+                "Replication lag of a node in milliseconds, or NaN if unknown",
                 &["node"],
             ),
             lag_entries: registry.gauges(
                 "replica_lag_entries",
-                "How far a node's disk is behind, NaN while unknown",
+                "Log entries that are not yet durable on a replica, or NaN if unknown",
                 &["node"],
             ),
             index: registry.gauges(
                 "replica_index",
-                "Indexes of this node's log: last, durable, commit, applied",
+                "Last, durable, commit and applied index of this node's log",
                 &["of"],
             ),
-            epoch: registry.gauge("replica_epoch", "The epoch this node is in"),
+            epoch: registry.gauge("replica_epoch", "Current epoch of this node"),
             tail_bytes: registry.gauge(
                 "replica_unapplied_entries",
-                "Entries that are durable and not yet in the engine",
+                "Log entries that are durable but not yet applied to the storage engine",
             ),
-            fsyncs: registry.counter("replica_log_fsyncs", "Syncs of the log to disk"),
-            log_bytes: registry.gauge("replica_log_disk_bytes", "Bytes the log takes on disk"),
+            fsyncs: registry.counter("replica_log_fsyncs", "Number of fsync calls on the WAL"),
+            log_bytes: registry.gauge("replica_log_disk_bytes", "Size of the WAL on disk"),
             discarded: registry.gauge(
                 "replica_discarded_entries",
-                "Entries of this node as a primary that its successor did not have",
+                "Log entries that this node discarded and saved because a newer primary did not \
+                 have them",
             ),
         }
     }

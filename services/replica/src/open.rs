@@ -52,14 +52,14 @@ pub(crate) fn open(config: Arc<Config>, node: String, clock: Clock) -> Result<Pa
     };
     let tail = begin(tail, &core);
     let slots = Slots::open(&config.replication, &engine, &tail)
-        .map_err(|error| StartError::with_source("cannot read the table of slots", error))?;
+        .map_err(|error| StartError::with_source("cannot read the slot table", error))?;
     let engine: Arc<dyn Engine> = Arc::new(engine);
     let digests = Digests::default();
     let marks = Marks::new(core.head().index(), log.wal().stats().live_bytes);
     let room = Room::new(config.base.data_dir.clone(), config.store.min_free_bytes);
     let replay = Box::new(again(log.clone()));
     let (apply, done) = Apply::start(Arc::clone(&engine), digests.clone(), room.clone(), replay)
-        .map_err(|error| StartError::with_source("cannot start the engine's thread", error))?;
+        .map_err(|error| StartError::with_source("cannot start the apply thread", error))?;
     let recent = Recent::default();
     let (to_writes, writes) = mpsc::channel(INBOX_MAX);
     let discarded = Discarded::open(&config.base.data_dir)
@@ -67,7 +67,7 @@ pub(crate) fn open(config: Arc<Config>, node: String, clock: Clock) -> Result<Pa
     let led = state.hard_state.voted_for.is_some();
     let distrusted = generations
         .is_distrusted()
-        .map_err(|error| StartError::with_source("cannot open the store", error))?;
+        .map_err(|error| StartError::with_source("cannot open the storage engine", error))?;
     Ok(Parts {
         led,
         doubt: distrusted.then_some(Doubt::Wrong(applied.head.index())),
@@ -116,9 +116,9 @@ fn begin(mut tail: Tail, core: &Core) -> Tail {
     tail
 }
 
-const DAMAGED: &str = "the store is damaged, and the log no longer has all that was in it. Restore a backup into \
-     a new data directory; or start another member as the primary, and this one with an empty data directory \
-     as its replica";
+const DAMAGED: &str = "the stored state is corrupt, and the log has been compacted too far to rebuild it. Keep this \
+ data directory. Restore a backup into a new directory, or make another member the primary and \
+ start this node as its replica with a new directory";
 
 type Store = crate::engine::fjall::Store;
 
@@ -127,10 +127,10 @@ fn open_stores(config: &Config, may_copy: bool) -> Result<(Log, Generations, Sto
     let dir = &config.base.data_dir;
     let (wal, recovery) = open_log(&dir.join("log"))?;
     if let Some(torn) = recovery.torn {
-        tracing::info!(%torn, "the last write to the log was cut short; nobody was told of it");
+        tracing::info!(%torn, "truncated a torn WAL tail; no acknowledged write was lost");
     }
     for damage in recovery.damage {
-        tracing::error!(%damage, "the log is damaged");
+        tracing::error!(%damage, "WAL is corrupt");
     }
     let group = &config.replication.group;
     let cache_bytes = config.store.cache_bytes;
@@ -138,14 +138,17 @@ fn open_stores(config: &Config, may_copy: bool) -> Result<(Log, Generations, Sto
     let (generations, store) = match Generations::open(dir.join("state"), group, cache_bytes) {
         Err(error) if error.is_damage() && (has_all || may_copy) => {
             let error = crate::chain(&error);
-            tracing::error!(error, "the store is damaged: this node begins with an empty one");
+            tracing::error!(
+                error,
+                "stored state is corrupt; rebuilding it from the log or from the primary"
+            );
             Generations::open_anew(dir.join("state"), group, cache_bytes)
         }
         opened => opened,
     }
     .map_err(|error| match error.is_damage() {
         true => StartError::with_source(DAMAGED, error),
-        false => StartError::with_source("cannot open the store", error),
+        false => StartError::with_source("cannot open the storage engine", error),
     })?;
     Ok((Log::new(wal, group), generations, store))
 }
@@ -161,25 +164,28 @@ fn reconcile(log: &Log, applied: &Applied, role: Role) -> Result<GroupState, Sta
     let head = applied.head;
     let state = log.wal().group(GROUP).unwrap_or_else(empty);
     let problem = match &state.faulty {
-        Some(fault) => Some(format!("the log is damaged: {fault}")),
-        None if state.last < head.index() => {
-            Some(format!("the log ends at {}, the store is at {}", state.last, head.index()))
-        }
-        None if !agrees(log, &state, head)? => {
-            Some(format!("the log has another entry at {} than the store", head.index()))
-        }
+        Some(fault) => Some(format!("the WAL is corrupt: {fault}")),
+        None if state.last < head.index() => Some(format!(
+            "the WAL ends at index {} but the storage engine has applied index {}",
+            state.last,
+            head.index()
+        )),
+        None if !agrees(log, &state, head)? => Some(format!(
+            "the WAL and the storage engine disagree on the entry at index {}",
+            head.index()
+        )),
         None => None,
     };
     let Some(problem) = problem else { return mark_empty(log, state, role) };
     if role == Role::Primary {
         return Err(StartError::new(format!(
-            "{problem}; this node cannot be the primary. Start another member as the primary and this one \
-             as its replica, or restore the data directory from a backup"
+            "{problem}; this node cannot be the primary. Make another member the primary and \
+             start this node as its replica, or restore a backup into a new data directory"
         )));
     }
     tracing::warn!(
         problem,
-        "the log begins anew after the store's state; the primary has the rest"
+        "resetting the WAL to the applied index; later entries will be fetched from the primary"
     );
     let epoch = consensus::Term(head.position.epoch.0);
     reset(log, head.index(), epoch)?;
@@ -199,7 +205,7 @@ fn mark_empty(log: &Log, state: GroupState, role: Role) -> Result<GroupState, St
 /// The log goes on behind `last`, and lacks what this member may have confirmed.
 fn reset(log: &Log, last: Index, epoch: consensus::Term) -> Result<(), StartError> {
     let reset = log::begin_after(last, epoch, true);
-    let failed = |error| StartError::with_source("cannot reset the log", error);
+    let failed = |error| StartError::with_source("cannot reset the WAL", error);
     log.wal().submit(vec![reset]).map_err(failed)?;
     Ok(())
 }
@@ -239,16 +245,15 @@ fn replay(
         let entries = log.read(head.index().next(), READ_BYTES).map_err(unreadable)?;
         if entries.is_empty() {
             return Err(StartError::new(format!(
-                "the log has no entry {} although it goes on to {}",
+                "the WAL is missing entry {} although it ends at index {}",
                 head.index().next(),
                 state.last
             )));
         }
         for entry in entries.iter().take_while(|entry| entry.position.index <= state.last) {
             check(entry, &head)?;
-            let step = decode(entry).map_err(|error| {
-                StartError::with_source("an entry of the log cannot be read", error)
-            })?;
+            let step = decode(entry)
+                .map_err(|error| StartError::with_source("cannot read a log entry", error))?;
             tail.push(step, entry.command.len());
             epochs.push(entry.position);
             head = entry.head();
@@ -265,14 +270,15 @@ fn check(entry: &Entry, head: &Head) -> Result<(), StartError> {
         return Ok(());
     }
     Err(StartError::with_source(
-        "the log's entries do not chain up; restore the data directory from a backup, or remove it on a \
-         replica",
+        "the WAL is corrupt. Keep this data directory, which may hold the only copy of \
+         acknowledged writes. Start the node with a new directory to resync from a healthy \
+         primary, or restore a backup into a new directory",
         log::LogError::Chain(entry.position.index),
     ))
 }
 
 fn unreadable(error: log::LogError) -> StartError {
-    StartError::with_source("the log cannot be read", error)
+    StartError::with_source("cannot replay the log", error)
 }
 
 /// Names a new history.

@@ -36,35 +36,39 @@ const ATTEMPTS: u32 = 8;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PromotionError {
     #[error(
-        "the primary of this group is named in its configuration; set replication.failover on every \
-         member to \"manual\" or \"lease\" and restart them, then it can be changed here"
+        "the primary is fixed by replication.failover = \"static\", or this node is a non-member \
+         follower; set replication.failover to \"manual\" or \"lease\" on every member, restart \
+         them, and send the request to a member"
     )]
     Configured,
     #[error(
-        "`{member}` has newer writes, up to {position}, which may have been acknowledged; promote it instead"
+        "member `{member}` has newer writes, up to {position}, that may have been acknowledged; \
+         promote it instead"
     )]
     Behind { member: String, position: Position },
     #[error(
-        "only {answered} of {members} members answered; a majority has to say that no acknowledged write \
-         would be lost (all, while the group is empty or a member gets its data anew). Start the others, then repeat"
+        "only {answered} of {members} members responded; a promotion requires a majority, or all \
+         members while the group is new or a member is recovering from a lost disk. Start the \
+         other members and retry"
     )]
     NoMajority { answered: usize, members: usize },
     #[error(
-        "this node's data is new or was damaged, and all members have to tell it which primary is the last; \
-         it waits for `{unheard}`. Start them, with an empty data directory if theirs is lost"
+        "this node's log is new or was corrupt, so it must learn the latest epoch from every \
+         other member; it is waiting for `{unheard}`. Start the missing members (one that has \
+         lost its disk can start with a new data directory)"
     )]
     Forgotten { unheard: String },
-    #[error("the primary did not hand over in time: {0}; repeat when this node is caught up")]
+    #[error("the switchover did not complete: {0}; retry when this node has caught up")]
     NotHandedOver(String),
-    #[error("other members are being promoted at the same time; see /v1/replication, then repeat")]
+    #[error("another election is in progress; check GET /v1/replication and retry")]
     Contested,
-    #[error("`{0}` is not a member of this node's group; see replication.members")]
+    #[error("`{0}` is not a member of this replication group; see replication.members")]
     UnknownMember(String),
-    #[error("`{0}` is the primary already; name another member, or none")]
+    #[error("`{0}` is already the primary; name another member, or omit `to`")]
     Leads(String),
     #[error("no other member could take over: {0}")]
     NoSuccessor(String),
-    #[error("the node is shutting down; repeat at another node")]
+    #[error("the node is shutting down; retry on another node")]
     Stopped,
 }
 
@@ -181,7 +185,7 @@ impl Promotion {
         let mut standings = self.look().await;
         standings.sort_by_key(|standing| std::cmp::Reverse(standing.last));
         standings.retain(|standing| to.is_none_or(|to| self.members.name(standing.member) == to));
-        let mut why = "none is reached".to_owned();
+        let mut why = "no candidate responded".to_owned();
         for standing in standings {
             match self.let_lead(standing.member, until).await {
                 Ok(()) => return Ok(self.members.name(standing.member).to_owned()),
@@ -197,7 +201,9 @@ impl Promotion {
         match self.members.ask(member, question, left).await {
             Ok(Told::Done) => Ok(()),
             Ok(Told::Failed { detail }) => Err(detail),
-            Ok(told) => Err(format!("`{}` answered {told:?}", self.members.name(member))),
+            Ok(told) => {
+                Err(format!("`{}` sent an unexpected reply: {told:?}", self.members.name(member)))
+            }
             Err(error) => Err(error.to_string()),
         }
     }
@@ -239,7 +245,9 @@ impl Promotion {
         match self.members.ask(primary, question, left).await {
             Ok(Told::Done) => Ok(()),
             Ok(Told::Failed { detail }) => Err(PromotionError::NotHandedOver(detail)),
-            Ok(told) => Err(PromotionError::NotHandedOver(format!("it answered {told:?}"))),
+            Ok(told) => Err(PromotionError::NotHandedOver(format!(
+                "the primary sent an unexpected reply: {told:?}"
+            ))),
             Err(error) => Err(PromotionError::NotHandedOver(error.to_string())),
         }
     }
@@ -373,7 +381,8 @@ impl Promotion {
         let failed = |detail: String| Told::Failed { detail };
         if asked.group != self.members.group || !self.elects() {
             return failed(format!(
-                "`{}` is of the group `{}`; its members choose their primary: {}",
+                "node `{}` belongs to group `{}` (elections enabled: {}); use the same \
+                 replication.group and replication.failover on every member",
                 self.members.node,
                 self.members.group,
                 self.elects()
@@ -402,7 +411,9 @@ impl Promotion {
                 let hand_over = HandOver { to: asked.from, until: until(wait_ms), reply };
                 match self.change(RoleChange::HandOver(hand_over)).await {
                     Ok(()) if done.await.is_ok() => Told::Done,
-                    Ok(()) => failed("it has not confirmed every write".to_owned()),
+                    Ok(()) => {
+                        failed("the candidate did not catch up with the primary in time".to_owned())
+                    }
                     Err(error) => failed(error.to_string()),
                 }
             }
@@ -415,7 +426,7 @@ impl Promotion {
                 Told::Done
             }
             Question::Digest { .. } | Question::Compare => {
-                failed("this is not about who leads".to_owned())
+                failed("the request is not an election request".to_owned())
             }
         }
     }

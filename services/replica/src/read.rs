@@ -41,36 +41,38 @@ impl Freshness {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error(
-        "this node is {} behind its primary, more than the {max_lag_ms} ms asked for; ask another node, \
-         or the primary",
+        "this node is {} behind the primary, which does not satisfy max_lag_ms={max_lag_ms}; \
+         read from another replica or from the primary",
         lag_ms.map_or("an unknown time".to_owned(), |lag| format!("{lag} ms"))
     )]
     TooStale { lag_ms: Option<u64>, max_lag_ms: u64, position: Position },
     #[error(
-        "this node has not reached {token} in time, it is at {position}; ask another node or repeat with more \
-         time"
+        "this node did not reach position {token} in time and is at {position}; use another node \
+         or retry with a longer deadline"
     )]
     Behind { token: Position, position: Position },
     #[error(
-        "the history that {token} belongs to was given up when another primary took over; nothing up to \
-         {common} is lost"
+        "position {token} was discarded when another primary took over; all writes up to \
+         {common} are intact"
     )]
     HistoryLost { token: Position, position: Position, common: Position },
     #[error(
-        "the newest state is not confirmed by a quorum in time; check the replicas, or read with less consistency"
+        "a quorum did not confirm the latest state in time; check the replicas with GET \
+         /v1/replication, or use a weaker consistency level"
     )]
     Unconfirmed { position: Position, commit: Index },
-    #[error("a newer primary with epoch {by} has taken over; ask another node")]
+    #[error("a newer primary has taken over in epoch {by}; retry on another node")]
     Fenced { by: Epoch },
-    #[error("this node is not the primary, and the primary is not known yet; repeat shortly")]
+    #[error("this node is not the primary and does not know the current primary; retry shortly")]
     NoPrimary,
-    #[error("{0}; ask another node")]
+    #[error("{0}; retry on another node")]
     Doubtful(Doubt),
     #[error(
-        "what this node has stored here is damaged; ask another node, or restore a backup if there is none"
+        "the requested data is corrupt on this node; retry on another node, or restore a backup \
+         into a new data directory if there is none"
     )]
     Damaged,
-    #[error("the slot of this key is changing hands, or has; repeat shortly")]
+    #[error("the key's hash slot is moving to another group; retry shortly")]
     SlotMoving,
     #[error(transparent)]
     Engine(#[from] EngineError),
@@ -140,7 +142,7 @@ impl ReplicaHandle {
         if !error.is_damage() {
             return error.into();
         }
-        tracing::error!(error = crate::chain(&error), "part of the state cannot be read");
+        tracing::error!(error = crate::chain(&error), "part of the stored state is unreadable");
         // If there is no room, whoever reads it next says so again.
         let _ = self.shared.inbox.try_send(Input::Damaged { of: Arc::clone(of) });
         ReadError::Damaged

@@ -10,7 +10,7 @@ use crate::view::Side;
 pub(crate) fn checks(health: &Health, replica: &ReplicaHandle) {
     let disk = replica.clone();
     health.probe("disk", move || match disk.shared.log.wal().stats().disk_full {
-        true => Err("the disk is full: writes are refused, reads go on".to_owned()),
+        true => Err("the disk is full: writes are rejected, reads are still served".to_owned()),
         false => disk.shared.room.check(),
     });
     if replica.shared.lease.is_some() {
@@ -30,13 +30,13 @@ fn leased(replica: &ReplicaHandle) -> Result<(), String> {
     let Some(lease) = &replica.shared.lease else { return Ok(()) };
     if let Some(problem) = lease.known().problem {
         return Err(format!(
-            "the coordinator does not answer, so another primary would be chosen later than usual: {problem}"
+            "cannot reach the primary lease in the coordinator, so a failover would take longer \
+             than usual: {problem}"
         ));
     }
     match replica.view().role {
         Role::Primary if !replica.may_answer_alone() => {
-            Err("this primary does not have the lease \
-             (yet): a quorum confirms every write, whatever its `ack` says"
+            Err("this primary does not hold the lease, so async and semi writes wait for a quorum"
                 .to_owned())
         }
         Role::Primary | Role::Replica => Ok(()),
@@ -62,20 +62,20 @@ fn replicating(replica: &ReplicaHandle) -> Result<(), String> {
     replica.shared.promotion.remembers().map_err(|error| error.to_string())?;
     match &view.side {
         Side::Primary { fenced_by: Some(by), .. } => {
-            Err(format!("fenced: a newer primary with epoch {by} has taken over"))
+            Err(format!("fenced: a newer primary has taken over in epoch {by}"))
         }
-        Side::Primary { open: false, .. } => Err("the epoch is just beginning".to_owned()),
+        Side::Primary { open: false, .. } => Err("the primary is starting its epoch".to_owned()),
         Side::Primary { .. } => Ok(()),
         Side::Replica { connected: false, primary: None, .. } => {
-            Err("no member has answered as the primary yet".to_owned())
+            Err("no primary has been found among the members yet".to_owned())
         }
         Side::Replica { .. } => {
             let max = replica.shared.config.replication.ready_max_lag_ms;
             match view.lag_ms(replica.local_ms()) {
-                None => Err("it is not known how far this node is behind its primary".to_owned()),
-                Some(lag) if max < lag => {
-                    Err(format!("{lag} ms behind the primary, the limit is {max}"))
-                }
+                None => Err("the replication lag is not known yet".to_owned()),
+                Some(lag) if max < lag => Err(format!(
+                    "this node is {lag} ms behind the primary; replication.ready_max_lag_ms is {max}"
+                )),
                 Some(_) => Ok(()),
             }
         }

@@ -49,7 +49,7 @@ pub(crate) fn refused(fingerprint: u128, slot: Option<Slot>, refusal: Refusal) -
     let mut value = Vec::with_capacity(2 * REFUSED_BYTES);
     value.extend((!fingerprint).to_le_bytes());
     value.extend(slot.map_or(NO_SLOT, Slot::number).to_le_bytes());
-    postcard::to_extend(&refusal, value).expect("numbers always encode").into()
+    postcard::to_extend(&refusal, value).expect("a failed condition is always serializable").into()
 }
 
 #[cfg(test)]

@@ -15,12 +15,13 @@ use api::replica::Item;
 use bytes::Bytes;
 use chassis::StartError;
 use chassis::clock::Clock;
+use chassis::extract::strip_bom;
 use clap::Parser;
 use replication::command::{Record, Space};
 use replication::slots::Mark;
 use replication::{Epoch, Epochs, Hash, Head, Position};
 use serde::Deserialize;
-use serde_json::error::Category;
+use serde::de::IgnoredAny;
 use storage::{RealFileSystem, Wal};
 
 use crate::engine::fjall::Store;
@@ -28,6 +29,7 @@ use crate::engine::generations::Generations;
 use crate::engine::{Applied, Engine as _, EngineError};
 use crate::handlers::decode;
 use crate::log::GROUP;
+use crate::ndjson::{decode_line, is_blank};
 use crate::open::nonce;
 use crate::status::from_wire;
 
@@ -36,16 +38,17 @@ const USAGE: u8 = 2;
 /// Records stored at once.
 const CHUNK: usize = 1000;
 
-/// Make a new data directory from a snapshot that GET /v1/snapshot gave.
+/// Create a data directory from a snapshot
 ///
-/// Start the node with it as the primary of a group whose other members have empty data directories.
+/// Start the restored node as the primary, and the other members with new data directories. Keys keep
+/// their versions and expiry times.
 #[derive(Debug, Parser)]
 #[command(name = "restore", bin_name = "quartet-replica restore", version = chassis::VERSION)]
 struct Options {
-    /// The snapshot.
+    /// Snapshot file, as written by `quartet replica snapshot` or GET /v1/snapshot
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
-    /// Where the node shall keep its data. Must be empty or not there.
+    /// Data directory to create; it must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
 }
@@ -54,18 +57,18 @@ struct Options {
 enum RestoreError {
     #[error("cannot {action} {}", path.display())]
     Io { action: &'static str, path: PathBuf, source: std::io::Error },
-    #[error("{} is not empty; name a directory that is, or remove what is in it", dir.display())]
+    #[error("{} is not empty; pass a new or empty directory as --data-dir", dir.display())]
     NotEmpty { dir: PathBuf },
-    #[error("line {line} is not one of a snapshot that GET /v1/snapshot gave")]
-    Malformed { line: u64, source: Option<serde_json::Error> },
+    #[error("invalid snapshot: {0}")]
+    Malformed(String),
     #[error(
-        "the snapshot is cut short or damaged ({0}); load it again and keep the file only if curl ends \
-         without an error"
+        "the snapshot is truncated or corrupt ({0}); download it again and check that the \
+         download succeeds"
     )]
     Incomplete(&'static str),
-    #[error("the new store cannot be written")]
+    #[error("cannot write the restored keys")]
     Engine(#[from] EngineError),
-    #[error("the new log cannot be written")]
+    #[error("cannot create the WAL")]
     Log(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
@@ -76,16 +79,34 @@ struct First {
     position: api::replica::Position,
 }
 
-/// Any other.
+/// The final line of a snapshot.
 #[derive(Debug, Deserialize)]
-#[serde(untagged)]
+struct Last {
+    count: u64,
+    /// The digest of the listed records.
+    records: Option<String>,
+}
+
+/// Any line after the first.
 enum Line {
     Item(Box<Item>),
-    Last {
-        count: u64,
-        /// The digest of the records that are listed.
-        records: Option<String>,
-    },
+    Last(Last),
+}
+
+impl Line {
+    fn parse(text: &[u8], number: u64) -> Result<Self, RestoreError> {
+        let error = match decode_line(text, number) {
+            Ok(item) => return Ok(Self::Item(item)),
+            Err(error) => error,
+        };
+        if let Ok(last) = decode_line(text, number) {
+            return Ok(Self::Last(last));
+        }
+        match serde_json::from_slice::<IgnoredAny>(strip_bom(text)) {
+            Err(syntax) if syntax.is_eof() => Err(RestoreError::Incomplete("a line is incomplete")),
+            _ => Err(RestoreError::Malformed(error)),
+        }
+    }
 }
 
 /// What was brought back.
@@ -105,9 +126,15 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
     };
     match restore(&options.from, &options.data_dir) {
         Ok(Restored { group, count, from }) => {
+            let is_default = group == crate::Replication::default().group;
+            let setting = if is_default {
+                String::new()
+            } else {
+                format!(" --set replication.group={group}")
+            };
             telemetry::note!(
-                "restored {count} keys of the group `{group}` as of {from}\nstart it with: quartet-replica \
-                 --data-dir {}",
+                "restored {count} keys of group `{group}` at position {from}\nstart the node with: \
+                 quartet-replica --data-dir {}{setting}",
                 options.data_dir.display()
             );
             ExitCode::SUCCESS
@@ -120,6 +147,8 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
 }
 
 fn restore(from: &Path, data_dir: &Path) -> Result<Restored, RestoreError> {
+    // Without a trailing slash, which would put the staging directory inside the target.
+    let data_dir = data_dir.components().as_path();
     check_empty(data_dir)?;
     // Beside it, and in its place only when it is whole.
     let mut beside = data_dir.as_os_str().to_owned();
@@ -145,47 +174,51 @@ fn restore(from: &Path, data_dir: &Path) -> Result<Restored, RestoreError> {
 
 fn fill(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
     let file = File::open(from).map_err(failed("read", from))?;
-    let mut lines = BufReader::new(file).lines().zip(1..);
+    let lines = BufReader::new(file).split(b'\n').zip(1..);
+    let mut lines = lines.filter(|(text, _)| !text.as_ref().is_ok_and(|text| is_blank(text)));
     let unreadable = failed("read", from);
-    let Some((first, _)) = lines.next() else {
-        return Err(RestoreError::Incomplete("it is empty"));
+    let Some((first, number)) = lines.next() else {
+        return Err(RestoreError::Incomplete("the file is empty"));
     };
-    let first = first.map_err(&unreadable)?;
-    let First { group, position } = serde_json::from_str(&first)
-        .map_err(|source| RestoreError::Malformed { line: 1, source: Some(source) })?;
+    let First { group, position } =
+        decode_line(&first.map_err(&unreadable)?, number).map_err(RestoreError::Malformed)?;
     let (position, home) = (from_wire(position), Mark::of(&group));
     let cache_bytes = crate::config::Store::default().cache_bytes;
     let (_, store) = Generations::open(dir.join("state"), &group, cache_bytes)?;
     let (mut chunk, mut count) = (Vec::with_capacity(CHUNK), 0);
-    for (text, line) in lines {
-        let text = text.map_err(&unreadable)?;
-        let malformed = |source| RestoreError::Malformed { line, source };
-        let parsed = serde_json::from_str(&text).map_err(|source| match source.classify() {
-            Category::Eof => RestoreError::Incomplete("it ends within a line"),
-            _ => malformed(Some(source)),
-        });
-        match parsed? {
+    while let Some((text, number)) = lines.next() {
+        let malformed = |cause| RestoreError::Malformed(format!("line {number}: {cause}"));
+        match Line::parse(&text.map_err(&unreadable)?, number)? {
             Line::Item(item) => {
-                chunk.push(record(*item, home).ok_or_else(|| malformed(None))?);
+                chunk.push(record(*item, home).map_err(malformed)?);
                 count += 1;
                 if chunk.len() == CHUNK {
                     store.load(std::mem::take(&mut chunk))?;
                 }
             }
-            Line::Last { count: all, records } => {
+            Line::Last(_) if lines.next().is_some() => {
+                return Err(malformed(
+                    "data follows the final line; restore one snapshot at a time",
+                ));
+            }
+            Line::Last(Last { count: all, records }) => {
                 store.load(chunk)?;
                 if all != count {
-                    return Err(RestoreError::Incomplete("keys are missing"));
+                    return Err(RestoreError::Incomplete(
+                        "the number of keys does not match the final line",
+                    ));
                 }
                 if records.is_some_and(|digest| digest != store.root().to_string()) {
-                    return Err(RestoreError::Incomplete("its digest is not that of its keys"));
+                    return Err(RestoreError::Incomplete(
+                        "the keys do not match the digest in the final line",
+                    ));
                 }
                 begin_history(&store, dir, position)?;
                 return Ok(Restored { group, count, from: position });
             }
         }
     }
-    Err(RestoreError::Incomplete("its last line is missing"))
+    Err(RestoreError::Incomplete("the final line is missing"))
 }
 
 /// Makes what is in the store the state after the first entry of a history, which nobody else has.
@@ -224,14 +257,15 @@ fn new_epoch(former: Epoch) -> Epoch {
 }
 
 /// A key with its record, from its line.
-fn record(item: Item, home: Mark) -> Option<(Bytes, Record)> {
+fn record(item: Item, home: Mark) -> Result<(Bytes, Record), &'static str> {
     use base64::Engine as _;
     let value = match (item.value, item.value_base64) {
         (Some(text), None) => Bytes::from(text),
         (None, Some(encoded)) => {
-            base64::engine::general_purpose::STANDARD.decode(encoded).ok()?.into()
+            let decoded = base64::engine::general_purpose::STANDARD.decode(encoded);
+            decoded.map_err(|_| "`value_base64` is not valid base64")?.into()
         }
-        _ => return None,
+        _ => return Err("a key must have exactly one of `value` and `value_base64`"),
     };
     let record = Record {
         version: home.take(from_wire(item.version)),
@@ -239,7 +273,8 @@ fn record(item: Item, home: Mark) -> Option<(Bytes, Record)> {
         content_type: item.content_type,
         value,
     };
-    Some((Space::User.key(&decode(&item.key)?), record))
+    let key = decode(&item.key).ok_or("`key` is not correctly percent-encoded")?;
+    Ok((Space::User.key(&key), record))
 }
 
 /// What is there may be somebody's only copy.

@@ -46,8 +46,8 @@ impl Room {
         let low = free < self.shared.min_free_bytes || self.stalled().is_some();
         if self.shared.low.swap(low, Relaxed) != low {
             match low {
-                true => tracing::warn!(free, "the disk is full: only deletes are taken"),
-                false => tracing::info!(free, "the disk has room again"),
+                true => tracing::warn!(free, "disk is full; accepting only deletes"),
+                false => tracing::info!(free, "disk has free space again; accepting all writes"),
             }
         }
     }
@@ -84,13 +84,15 @@ impl Room {
     pub(crate) fn check(&self) -> Result<(), String> {
         if let Some(reason) = self.stalled() {
             return Err(format!(
-                "the disk is full, the engine waits for space ({reason}): only deletes are taken"
+                "the disk is full and the storage engine is waiting for space ({reason}); only \
+                 deletes are accepted"
             ));
         }
         let (free, min) = (self.shared.free.load(Relaxed), self.shared.min_free_bytes);
         match self.is_low() {
             true => Err(format!(
-                "{free} bytes are free, less than store.min_free_bytes = {min}: only deletes are taken"
+                "{free} bytes are free, less than store.min_free_bytes = {min}; only deletes are \
+                 accepted"
             )),
             false => Ok(()),
         }

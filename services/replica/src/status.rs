@@ -118,7 +118,7 @@ fn fault(view: &View) -> Option<String> {
     }
     match view.side {
         Side::Primary { fenced_by: Some(by), .. } => {
-            Some(format!("fenced: a newer primary with epoch {by} has taken over"))
+            Some(format!("fenced: a newer primary has taken over in epoch {by}"))
         }
         Side::Primary { .. } | Side::Replica { .. } => None,
     }

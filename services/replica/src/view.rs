@@ -59,16 +59,17 @@ impl fmt::Display for Doubt {
         match self {
             Self::Differs(at) => write!(
                 f,
-                "the state of this node may be wrong: at index {at} it differed from the primary's; it is \
-                 being compared with that of the other members, and serves no reads meanwhile"
+                "this node is quarantined: its state digest differed from the primary's at index \
+                 {at}, and it serves no reads while it compares its state with the other members"
             ),
             Self::Wrong(at) => write!(
                 f,
-                "the state of this node is wrong: at index {at} it was not what most members have, or not what was written; it serves no \
-                 reads until it has been rebuilt from one of them"
+                "this node is quarantined: its state at index {at} is corrupt or differs from \
+                 the majority's, and it serves no reads until it has been rebuilt from another \
+                 member"
             ),
             Self::Unfinished => {
-                write!(f, "the state of this node was wrong, and its new one is not complete yet")
+                write!(f, "this node is quarantined: its state is being rebuilt")
             }
         }
     }

@@ -120,52 +120,59 @@ pub(crate) enum Refusal {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WriteError {
     /// Somebody else is.
-    #[error("this node is not the primary, and the primary is not known yet; repeat shortly")]
+    #[error("this node is not the primary and does not know the current primary; retry shortly")]
     NoPrimary,
     /// The node is starting.
-    #[error("the primary is just starting; repeat shortly")]
+    #[error("the primary is starting; retry shortly")]
     NotOpen,
     /// Nothing happened, and the next primary is about to begin.
-    #[error("this node is handing over to another primary; repeat shortly")]
+    #[error("a switchover to another primary is in progress; retry shortly")]
     HandingOver,
     /// Nothing happened: conditions and repeats are judged by what is stored.
     #[error(
-        "the state of this primary is wrong, and is being rebuilt; repeat shortly, and see /v1/replication"
+        "the primary is quarantined while its state is rebuilt; retry shortly, and see GET \
+         /v1/replication"
     )]
     Doubtful,
     /// There is no other member, and the log does not go back to the beginning.
     #[error(
-        "part of what this node has stored is damaged, and no other node has it. Save the keys that can still \
-         be read, and restore a backup into a new data directory"
+        "part of this node's stored state is corrupt, and no other node has a copy. Keep the \
+         data directory, save the keys that are still readable, and restore a backup into a new \
+         directory"
     )]
     Damaged,
-    #[error("a newer primary with epoch {by} has taken over; send the write to another node")]
+    #[error("a newer primary has taken over in epoch {by}; retry on another node")]
     Fenced { by: Epoch },
-    #[error("too many writes wait on this node; slow down and repeat")]
+    #[error("too many writes are queued on this node; reduce the request rate and retry")]
     Overloaded,
     #[error(
-        "{bytes} bytes of writes wait to be confirmed by a quorum, which is the limit; check the replicas \
-         with /v1/replication"
+        "{bytes} bytes of writes are waiting for a quorum or the storage engine, which reaches \
+         store.max_tail_bytes; check the replicas with GET /v1/replication"
     )]
     TailFull { bytes: usize },
-    #[error("the disk is full; free space or delete keys, then repeat")]
+    #[error("the disk is full; free space or delete keys, then retry")]
     DiskFull,
-    #[error("a precondition does not hold; read the key again and decide anew")]
+    #[error(
+        "the condition on key `{}` failed; read the key again and retry with its current version",
+        String::from_utf8_lossy(key.get(1..).unwrap_or_default())
+    )]
     Precondition { key: Bytes, version: Option<Position> },
-    #[error("this Idempotency-Key was used for another request; choose a new key for each request")]
+    #[error(
+        "this Idempotency-Key was already used for a different request; use a new key for each request"
+    )]
     IdempotencyMismatch,
     #[error(
-        "the write is on the primary's disk or on its way there, but not confirmed as `ack` asks; it may still \
-         take effect: repeat it with the same Idempotency-Key, or read the key"
+        "the write did not reach the requested ack level in time and may still take effect; \
+         retry it with the same Idempotency-Key, or read the key"
     )]
     Indeterminate { position: Option<Position>, applied: bool, acked: u32 },
-    #[error("the slot of this key is changing hands; repeat shortly")]
+    #[error("the key's hash slot is moving to another group; retry shortly")]
     SlotMoving,
     #[error(transparent)]
     Slots(#[from] slots::Refused),
     #[error(transparent)]
     Engine(#[from] crate::engine::EngineError),
-    #[error("the node is shutting down; repeat at another node")]
+    #[error("the node is shutting down; retry on another node")]
     Stopped,
 }
 

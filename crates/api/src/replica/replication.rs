@@ -5,196 +5,200 @@ use utoipa::ToSchema;
 
 use super::{ChangeEvent, Position, Role};
 
-/// `GET /v1/replication`. What is not known is null, never 0.
+/// Replication status of one node. An unknown value is null, never 0.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ReplicationStatus {
-    /// The name of the replication group.
+    /// Name of the replication group.
     pub group: String,
-    /// The answering node.
+    /// Name of the node that served the request.
     pub node: String,
-    /// What it is.
+    /// Current role of the node.
     pub role: Role,
-    /// The epoch it is in.
+    /// Highest epoch that the node has seen. Every new primary starts a new epoch.
     pub epoch: u64,
-    /// The last entry of its log.
+    /// Position of the last entry in the node's log.
     pub last: Position,
-    /// The oldest index its log still holds.
+    /// Index of the oldest entry that the log retains.
     pub first_index: u64,
-    /// Up to here the log is on this node's disk.
+    /// Highest index that is durable on this node's disk.
     pub durable_index: u64,
-    /// Up to here a quorum has it. On a replica: as far as its primary told.
+    /// Highest index that this node knows to be durable on a quorum.
     pub commit_index: u64,
-    /// Up to here the engine has it.
+    /// Highest index that has been applied to the storage engine.
     pub applied_index: u64,
-    /// The digest of the state at `applied_index`.
+    /// State digest at `applied_index`, as 32 hex digits.
     pub digest: String,
-    /// Why this node takes no writes or serves no reads, if so.
+    /// Reason why the node has stopped replicating, accepting writes or serving reads; omitted if
+    /// there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
-    /// On a replica: what it knows of its primary.
+    /// On a replica, the state of its connection to the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub primary: Option<PrimaryStatus>,
-    /// On a primary: each replica that is configured, connected or not.
+    /// On the primary, the progress of every configured replica, connected or not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replicas: Vec<ReplicaStatus>,
-    /// With `replication.failover = "lease"`: what the coordinator said last about who leads.
+    /// With `replication.failover = "lease"`, the last known state of the primary lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseStatus>,
-    /// Nodes that take the log from the one that answers without being members.
+    /// Non-member nodes that stream the log from this node (`replication.follow`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followers: Vec<FollowerStatus>,
-    /// Counters of how replicas were brought up to date.
+    /// Resynchronizations of this node since its process started, by method.
     pub resyncs: Resyncs,
 }
 
-/// The lease that the primary holds in the coordinator.
+/// State of the primary lease in the coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseStatus {
-    /// Who has it; null if nobody has.
+    /// Name of the node that holds the lease; null if the lease is free.
     pub holder: Option<String>,
-    /// On the primary: for how long nobody else can have it. Null while that is not certain: then a
-    /// quorum confirms every write, whatever its `ack` says.
+    /// On the primary, the time in milliseconds for which the lease is guaranteed to remain valid.
+    /// While it is null, `async` and `semi` writes also wait for a quorum.
     pub certain_ms: Option<u64>,
-    /// Why the coordinator could not be asked, if so.
+    /// Error of the last request to the coordinator, if it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 
-/// A replica's view of its primary.
+/// State of a replica's connection to its primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PrimaryStatus {
-    /// Its name, null before the first contact.
+    /// Name of the primary; null before the first contact.
     pub node: Option<String>,
-    /// Whether the log streams now.
+    /// True while the replication stream is connected.
     pub connected: bool,
-    /// How far behind this node is; null when unknown.
+    /// Replication lag of this node in milliseconds; null if unknown.
     pub lag_ms: Option<u64>,
-    /// The same in entries.
+    /// Replication lag of this node in log entries; null if unknown.
     pub lag_entries: Option<u64>,
-    /// The node that this one takes the log from, if it is configured to `follow` one.
+    /// Name of the member that this node streams the log from, if `replication.follow` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follow: Option<String>,
 }
 
-/// A node that follows the one that answers. It counts for no acknowledgement.
+/// A non-member follower. It does not count toward any acknowledgement level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FollowerStatus {
-    /// Its name.
+    /// Name of the follower.
     pub node: String,
-    /// Up to here it has the log on its disk.
+    /// Highest index that is durable on the follower's disk.
     pub durable_index: u64,
 }
 
-/// One replica, as its primary sees it.
+/// Progress of one replica, as reported to the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReplicaStatus {
-    /// Its name.
+    /// Name of the replica.
     pub node: String,
-    /// Whether it streams now.
+    /// True while the replication stream is connected.
     pub connected: bool,
-    /// The epoch its log is in, null before it said so.
+    /// Epoch in which the replica reported its progress; null before its first report.
     pub epoch: Option<u64>,
-    /// The last index it has received, has on disk, has applied; null while it is not known to
-    /// be on the primary's history.
+    /// Highest index that the replica has received; null before its first report.
     pub received_index: Option<u64>,
-    /// See `received_index`.
+    /// Highest index that is durable on the replica's disk; null before its first report.
     pub durable_index: Option<u64>,
-    /// See `received_index`.
+    /// Highest index that the replica has applied to its storage engine; null before its first
+    /// report.
     pub applied_index: Option<u64>,
-    /// How far its disk is behind, in entries; null across epochs.
+    /// Number of log entries that are not yet durable on the replica; null if unknown.
     pub lag_entries: Option<u64>,
-    /// The same in bytes of the log.
+    /// Size of those entries in bytes; null if unknown.
     pub lag_bytes: Option<u64>,
-    /// The age of the oldest entry it has not confirmed.
+    /// Age in milliseconds of the oldest entry that the replica has not acknowledged; null if
+    /// unknown.
     pub lag_ms: Option<u64>,
 }
 
-/// How often replicas resumed, on the node that answers.
+/// Number of times that a node has resynchronized, by method.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Resyncs {
-    /// From the log.
+    /// Resumed from the primary's log.
     pub log: u64,
-    /// From the log after dropping entries that are not on the primary's history.
+    /// Resumed from the log after truncating entries that the primary does not have.
     pub truncate: u64,
-    /// By a whole snapshot.
+    /// Full resync from a snapshot.
     pub snapshot: u64,
-    /// By the state of another member in place of the own one, which was found to be wrong.
+    /// Replaced a diverged or corrupt state with a snapshot of another member.
     #[serde(default)]
     pub rebuild: u64,
 }
 
-/// `GET /v1/replication/verify`.
+/// Result of comparing the state of all members at one position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Verification {
-    /// The state that is compared: the newest that the asked node knew to be committed.
+    /// Position of the comparison: the latest that the serving node knew to be committed.
     pub at: Position,
-    /// Every member has answered, and all have the same history and state.
+    /// True if every member responded with the same history and state digest, and no recount
+    /// failed.
     pub equal: bool,
-    /// The members, and the asked node if it is none.
+    /// Result for each member, and for the serving node if it is a non-member follower.
     pub nodes: Vec<VerifiedNode>,
 }
 
-/// What one node says of its state.
+/// Verification result of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VerifiedNode {
-    /// Its name.
+    /// Name of the node.
     pub node: String,
-    /// The digest of its state; null if it has not told.
+    /// State digest as 32 hex digits; null if the node did not report one.
     pub digest: Option<String>,
-    /// A hash over the whole history that led to it.
+    /// Chained hash of the log up to the compared position; null if the node did not report one.
     pub history: Option<String>,
-    /// Whether its records add up to the digest; null unless all were to be read.
+    /// With `count=true`, whether the digest recomputed from all stored records matches `digest`;
+    /// otherwise null.
     pub adds_up: Option<bool>,
-    /// Why it has not told.
+    /// Reason why the node did not report a digest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 
-/// `POST /v1/replication/promote`.
+/// Request to promote a member to primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PromoteRequest {
-    /// Who is to be the primary; the node that is asked if absent.
+    /// Name of the member to promote. Default: the node that receives the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }
 
-/// `POST /v1/replication/demote`.
+/// Request for a switchover from the current primary to another member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct DemoteRequest {
-    /// Who takes over; the replica that has most if absent.
+    /// Name of the member that takes over. Default: the most up-to-date replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
 }
 
-/// Who is the primary now.
+/// Result of a promotion or switchover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Promoted {
-    /// Its name.
+    /// Name of the new primary.
     pub node: String,
 }
 
-/// `GET /v1/replication/discarded`: entries that this node had logged as a primary and its
-/// successor did not have. No quorum had acknowledged them.
+/// One page of writes that this node removed from its log because a newer primary did not have
+/// them. No quorum had acknowledged them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DiscardedWrites {
-    /// Oldest first, deletes included.
+    /// Discarded log entries, oldest first, including deletes. At most 1,000 per page.
     pub items: Vec<ChangeEvent>,
-    /// Give this as `after` to read on; absent on the last page.
+    /// Cursor of the next page, to pass as `after`; omitted on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Position>,
 }
 
-/// `GET /v1/digest`: equal on every node at the same position.
+/// State digest of a node. Healthy nodes have equal digests at the same position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DigestResponse {
-    /// The state this is the digest of.
+    /// Log position of the state.
     pub at: Position,
-    /// 32 hex digits: the sum over all records.
+    /// Sum of the hashes of all records, as 32 hex digits.
     pub digest: String,
-    /// How it is computed; compare only equal versions.
+    /// Version of the digest algorithm. Digests are comparable only within one version.
     pub algorithm: u32,
-    /// The chained hash of the log up to `at`, 32 hex digits.
+    /// Chained hash of the log up to `at`, as 32 hex digits.
     pub history: String,
 }

@@ -8,99 +8,103 @@ pub const SLOTS: &str = "/v1/slots";
 /// Moves slots to another group.
 pub const MOVE_SLOTS: &str = "/v1/slots/move";
 
-/// `GET /v1/slots`.
+/// Assignment of hash slots to replication groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SlotTable {
-    /// How many slots there are: 1,024.
+    /// Total number of slots; always 1,024.
     pub slots: u16,
-    /// Every group that is configured.
+    /// All configured groups.
     pub groups: Vec<SlotGroup>,
-    /// Who has what, in order. Slots that are just changing hands are left out.
+    /// Slot ranges and their owners, in slot order. Slots that currently have no owner are omitted.
     pub ranges: Vec<SlotRange>,
-    /// Moves that are under way or wait for their turn.
+    /// Slot moves that are running or queued.
     pub moves: Vec<SlotMove>,
-    /// With `?key=`: the slot of that key.
+    /// With `?key=`, the slot of that key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u16>,
-    /// With `?key=`: the group that has it.
+    /// With `?key=`, the group that owns that key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
 }
 
-/// One group and its share.
+/// A replication group and its share of the slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SlotGroup {
-    /// Its name.
+    /// Name of the group.
     pub name: String,
-    /// How many slots it has.
+    /// Number of slots that the group owns.
     pub count: u32,
-    /// Its primary, as far as the node that answers has heard.
+    /// Name of the group's primary; null if the serving node does not know it.
     pub primary: Option<String>,
-    /// Slots that others have by now and whose records it still has to remove.
+    /// Number of slots that the group does not own but whose records it has yet to delete.
     #[serde(default)]
     pub clearing: u32,
-    /// What keeps it from going on with its moves, if anything.
+    /// Error that is blocking the group's slot moves, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 
-/// Consecutive slots of one group.
+/// A range of consecutive slots with the same owner.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SlotRange {
-    /// The first of them.
+    /// First slot of the range.
     pub first: u16,
-    /// The last of them.
+    /// Last slot of the range, inclusive.
     pub last: u16,
-    /// Who has them.
+    /// Name of the group that owns the range.
     pub group: String,
-    /// How often they have changed hands, the first group's included.
+    /// Ownership epoch, incremented each time that the slots are assigned. It is 0 in an unsharded
+    /// store.
     pub epoch: u64,
 }
 
-/// Slots on their way to another group.
+/// A move of slots between two groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SlotMove {
-    /// Who has them.
+    /// Name of the source group.
     pub from: String,
-    /// Who will have them.
+    /// Name of the destination group.
     pub to: String,
-    /// Which, written `0-511,700`.
+    /// The slots, as numbers and ranges such as `0-511,700`.
     pub slots: String,
-    /// How many.
+    /// Number of slots.
     pub count: u32,
-    /// Records copied so far; null while it waits for other moves to the same group.
+    /// Number of records copied so far; omitted until the move starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records: Option<u64>,
 }
 
-/// `POST /v1/slots/move`: either `slots` and `to`, or `rebalance`, `cancel` or `adopt`.
+/// Request to change the slot assignment. Set `slots` and `to`, or exactly one of `rebalance`,
+/// `cancel` and `adopt`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct MoveSlots {
-    /// Which, written `0-511,700`. Those that `to` has already stay there.
+    /// Slots to move, as numbers and ranges from 0 to 1023, such as `0-511,700`. Slots that the
+    /// destination already owns are skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slots: Option<String>,
-    /// The group that is to have them.
+    /// Name of the destination group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Give every group its share, with as few slots moved as possible.
+    /// Distribute the slots evenly over all groups, moving as few as possible.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub rebalance: bool,
-    /// Leave where they are all slots that are on their way.
+    /// Cancel all running and queued moves. Slots that have already been transferred stay with
+    /// their new owner.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cancel: bool,
-    /// A group has lost its data for good: the first group begins anew, without keys, with the slots that no
-    /// group has any more.
+    /// Assign all ownerless slots, without keys, to the first group. Use it after a group has
+    /// permanently lost its data.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub adopt: bool,
 }
 
-/// What was begun.
+/// The slot moves that a request started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MovingSlots {
-    /// The new moves; none if everything is where it should be.
+    /// The new moves; empty if no slot has to move.
     pub moves: Vec<SlotMove>,
-    /// With `adopt`: the slots that the first group has begun anew with.
+    /// With `adopt`, the slots that were assigned to the first group; omitted if there were none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub adopted: String,
 }

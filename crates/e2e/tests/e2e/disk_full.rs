@@ -87,7 +87,7 @@ async fn a_full_primary_still_reads_and_deletes_and_goes_on_when_there_is_space(
     kept.check(&primary).await;
     // Each delete is an entry that the engine has to store: at some time it cannot.
     let mut deleted = 0;
-    while !readiness(&primary).await.contains("waits for space") {
+    while !readiness(&primary).await.contains("waiting for space") {
         assert!(deleted < 1_000, "the engine never runs out of space");
         kept.delete(&primary, deleted..deleted + 50).await;
         deleted += 50;
@@ -126,7 +126,7 @@ async fn a_full_replica_catches_up_when_there_is_space() {
 
     disk.fill();
     let mut next = 200;
-    while !readiness(&replica).await.contains("waits for space") {
+    while !readiness(&replica).await.contains("waiting for space") {
         assert!(next < 20_000, "the engine never runs out of space");
         kept.put(&primary, next..next + 100).await;
         next += 100;

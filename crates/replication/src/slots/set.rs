@@ -16,7 +16,9 @@ pub struct SlotSet([u64; WORDS]);
 
 /// Not a list of slots.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("slots are written as numbers from 0 to 1023 and ranges of them, such as 0-511,700")]
+#[error(
+    "slots must be a comma-separated list of numbers and ranges from 0 to 1023, such as 0-511,700"
+)]
 pub struct InvalidSlots;
 
 impl SlotSet {

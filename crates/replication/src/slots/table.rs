@@ -57,25 +57,25 @@ pub enum Fate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// By now, or always.
-    #[error("the slots are not this group's")]
+    #[error("the group does not own these slots")]
     NotMine,
     /// It has them, or expects them.
-    #[error("the group has these slots, or they are on their way to it")]
+    #[error("the group already owns these slots or is already importing them")]
     Mine,
     /// The fence is down, or was never up.
-    #[error("writes of these slots do not wait any more")]
+    #[error("the write fence on these slots has expired")]
     NotFenced,
     /// Another move has to end first.
-    #[error("other moves have to end first")]
+    #[error("other slot moves must finish first")]
     Busy,
     /// It has ended.
-    #[error("there is no such move")]
+    #[error("the slot move does not exist or has ended")]
     NoMove,
 }
 
 /// A table that this version cannot read.
 #[derive(Debug, thiserror::Error)]
-#[error("the table of slots is not of a format that this version reads")]
+#[error("cannot decode the slot table; it is corrupt or was written by a newer version")]
 pub struct InvalidTable(#[source] Option<postcard::Error>);
 
 impl Default for Table {
@@ -96,8 +96,7 @@ impl Table {
     /// For the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![FORMAT])
-            .expect("a table is plain data, which postcard always encodes")
+        postcard::to_extend(self, vec![FORMAT]).expect("a slot table is always serializable")
     }
 
     /// From the log.

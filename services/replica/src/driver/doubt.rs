@@ -17,7 +17,7 @@ use crate::write::WriteError;
 impl Driver {
     /// Nobody reads this node's state from now on, also after a restart.
     pub(super) fn begin_to_doubt(&mut self, doubt: Doubt) {
-        tracing::error!(%doubt, "no reads for now");
+        tracing::error!(%doubt, "node quarantined; rejecting reads");
         self.generations.distrust(true);
         self.doubt = Some(doubt);
     }
@@ -35,7 +35,7 @@ impl Driver {
     /// It is right by now.
     pub(super) fn end_doubt(&mut self) {
         if self.doubt.take().is_some() {
-            tracing::info!("this node's state is that of the others: it serves reads again");
+            tracing::info!("quarantine lifted; serving reads again");
             self.generations.distrust(false);
         }
     }

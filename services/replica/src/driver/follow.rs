@@ -131,7 +131,7 @@ impl Driver {
         }
         if let FromPrimary::Welcome { plan, epoch, .. } = &message {
             let member = self.following.connection.as_ref().map(|it| Arc::clone(&it.member));
-            tracing::info!(member = ?member, %epoch, ?plan, "joined");
+            tracing::info!(member = member.as_deref(), %epoch, ?plan, "connected to the log source");
             if !relayed {
                 self.following.primary = member;
             }

@@ -429,7 +429,10 @@ impl Driver {
         if plausible {
             stream.needs = stream.needs.max(confirmed.received);
         } else {
-            tracing::warn!(%confirmed.durable, "a replica reports more than there is");
+            tracing::warn!(
+                %confirmed.durable,
+                "disconnecting a replica that acknowledged entries beyond the end of the log"
+            );
             stream.end.cancel();
         }
     }

@@ -61,17 +61,17 @@ const FEED_PAUSE: Duration = Duration::from_millis(10);
 /// Why the process must end. A restart recovers everything acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    #[error("the log failed")]
+    #[error("cannot write to the WAL")]
     Log(#[source] Arc<LogWriteError>),
-    #[error("the log did not take an entry")]
+    #[error("the WAL rejected an entry")]
     Submit(#[from] SubmitError),
     #[error("the storage engine failed")]
     Engine(#[from] EngineError),
-    #[error("an entry of the log cannot be carried out")]
+    #[error("cannot apply a log entry")]
     Command(#[from] UnknownCommand),
-    #[error("the engine's thread has ended")]
+    #[error("the apply thread has stopped")]
     EngineGone,
-    #[error("writes that the new primary does not have cannot be kept")]
+    #[error("cannot save the writes that the new primary does not have")]
     Discarded(#[source] std::io::Error),
 }
 
@@ -375,9 +375,7 @@ impl Driver {
             }
             Effect::Promised { epoch, word } => self.roles.promised(epoch, word),
             Effect::Filled => {
-                tracing::info!(
-                    "this member has everything again, and counts when the next primary is chosen"
-                );
+                tracing::info!("member has caught up and counts toward election majorities");
                 let filled = storage::Write::Filled { group: GROUP };
                 self.submit_patiently(vec![filled], stop).await?;
             }
@@ -390,7 +388,7 @@ impl Driver {
     }
 
     fn on_halt(&mut self, fault: &replication::Fault) {
-        tracing::error!(%fault, "this replica has stopped following");
+        tracing::error!(%fault, "replication halted; operator action required");
         self.fault = Some(fault.to_string().into());
         self.following.leave();
     }
@@ -458,7 +456,10 @@ impl Driver {
             Done::Persisted { through } => self.upkeep.persisted = through,
             Done::Expired(keys) => self.expire(keys),
             Done::Damaged { of, error } => {
-                tracing::error!(error = crate::chain(&error), "part of the state cannot be read");
+                tracing::error!(
+                    error = crate::chain(&error),
+                    "part of the stored state is unreadable"
+                );
                 if !self.replace_damaged(&of)? {
                     self.get_stuck();
                 }

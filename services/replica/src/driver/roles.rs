@@ -103,7 +103,7 @@ impl Driver {
         };
         match promised {
             Ok(()) => {
-                tracing::info!(%epoch, "promised to follow no older epoch");
+                tracing::info!(%epoch, "promised a new epoch to a candidate");
                 self.following.forget();
                 self.roles.promises.push((epoch, reply));
             }
@@ -129,7 +129,7 @@ impl Driver {
         }
         self.roles.handing_over = None;
         self.recent.clear();
-        tracing::info!(epoch = %self.core.epoch(), "this node is no longer the primary");
+        tracing::info!(epoch = %self.core.epoch(), "stepped down as primary");
     }
 
     fn lead(&mut self, mandate: &Mandate) -> bool {
@@ -147,14 +147,14 @@ impl Driver {
         // The epoch's first entry changes nothing, but has to be passed on its way to the engine.
         let step = Step { head: self.core.head(), mutations: Vec::new(), check: None };
         self.tail.push(step, 0);
-        tracing::info!(epoch = %mandate.epoch(), "this node is the primary now");
+        tracing::info!(epoch = %mandate.epoch(), "promoted to primary");
         true
     }
 
     fn begin_hand_over(&mut self, HandOver { to, until, reply }: HandOver) {
         let member = self.leading.replicas.iter().position(|name| **name == *to);
         if let Some(member) = member.filter(|_| self.core.is_primary()) {
-            tracing::info!(to, "writes wait for the next primary");
+            tracing::info!(to, "switchover started; pausing writes");
             self.roles.handing_over = Some((MemberId(member as u32), until, Some(reply)));
         }
     }
@@ -162,7 +162,7 @@ impl Driver {
     fn go_on_handing_over(&mut self) {
         let Some((member, until, reply)) = &mut self.roles.handing_over else { return };
         if *until <= self.clock.now() {
-            tracing::warn!("no other primary has begun; this one takes writes again");
+            tracing::warn!("switchover timed out; resuming writes");
             self.roles.handing_over = None;
             return;
         }
@@ -188,7 +188,11 @@ impl Driver {
             let entries = match self.log.read(next, READ_BYTES) {
                 Ok(entries) => entries,
                 Err(error) => {
-                    tracing::error!(%error, "writes that the new primary does not have are lost");
+                    tracing::error!(
+                        error = crate::chain(&error),
+                        "cannot read the writes that the new primary does not have; they are dropped \
+                     without being saved"
+                    );
                     return Ok(());
                 }
             };

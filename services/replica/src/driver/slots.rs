@@ -102,7 +102,7 @@ impl Slots {
     }
 
     fn newest(&self) -> &Arc<Table> {
-        &self.tables.back().expect("there is always one").1
+        &self.tables.back().expect("there is always a slot table").1
     }
 
     /// What readers may know. Older tables than that of the commit index are forgotten.
@@ -111,7 +111,7 @@ impl Slots {
             self.tables.pop_front();
         }
         let known = self.tables.iter().rev().find(|(index, _)| *index <= visible);
-        Arc::clone(&known.or(self.tables.front()).expect("there is always one").1)
+        Arc::clone(&known.or(self.tables.front()).expect("there is always a slot table").1)
     }
 }
 
@@ -120,7 +120,7 @@ fn read(bytes: &[u8]) -> Arc<Table> {
     match Table::decode(bytes) {
         Ok(table) => Arc::new(table),
         Err(error) => {
-            tracing::error!(%error, "this node serves no keys until it is upgraded");
+            tracing::error!(%error, "unreadable slot table; this node serves no keys until it is upgraded");
             Arc::default()
         }
     }
@@ -143,7 +143,9 @@ impl Driver {
         if let Some(slots) = &mut self.slots
             && slots.fences.expire(epoch, now_ms)
         {
-            tracing::warn!("slots were not taken in time; this group keeps them for now");
+            tracing::warn!(
+                "slot write fence expired before the transfer; this group keeps the slots"
+            );
         }
     }
 

@@ -87,7 +87,7 @@ impl Upkeep {
     pub(super) fn discard(&self, generations: &Generations, name: &str, engine: Arc<dyn Engine>) {
         drop(engine);
         if let Err(error) = generations.remove(name) {
-            tracing::warn!(%error, "an unused state stays until the next start");
+            tracing::warn!(%error, "cannot remove an unused state directory; the next start removes it");
         }
     }
 
@@ -97,7 +97,7 @@ impl Upkeep {
                 return true;
             }
             if let Err(error) = generations.remove(name) {
-                tracing::warn!(%error, "a replaced state stays until the next start");
+                tracing::warn!(%error, "cannot remove a replaced state directory; the next start removes it");
             }
             false
         });

@@ -111,9 +111,9 @@ impl Opened {
         };
         let database = match open() {
             Err(fjall::Error::JournalRecovery(error)) => {
-                tracing::warn!(%error, "the engine's journal was not written to its end; the log has the rest");
+                tracing::warn!(%error, "truncating a torn tail of the engine journal; the WAL has the missing entries");
                 let failed = |source| EngineError::Io {
-                    action: "cut the journal in",
+                    action: "truncate the engine journal in",
                     path: dir.to_owned(),
                     source,
                 };
@@ -431,11 +431,11 @@ fn encode_record(record: &Record) -> Vec<u8> {
     /// Version, expiry, type and lengths of most records: then the buffer need not grow.
     const REST: usize = 48;
     postcard::to_extend(record, Vec::with_capacity(REST + record.value.len()))
-        .expect("records are plain data, which postcard always encodes")
+        .expect("a record is always serializable")
 }
 
 fn encode(value: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("records are plain data, which postcard always encodes")
+    postcard::to_stdvec(value).expect("engine metadata is always serializable")
 }
 
 /// The time in the key of an expiry.

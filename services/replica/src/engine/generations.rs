@@ -78,7 +78,8 @@ impl Generations {
     /// An empty state next to the current one.
     pub(crate) fn create(&self, group: &str) -> Result<(String, Store), EngineError> {
         let used = |number| self.dir.join(name(number)).exists();
-        let number = (1..).find(|number| !used(*number)).expect("numbers do not run out");
+        let number =
+            (1..).find(|number| !used(*number)).expect("an unused generation number exists");
         let store = Store::with_cache(&self.dir.join(name(number)), group, self.cache_bytes)?;
         Ok((name(number), store))
     }
@@ -109,7 +110,11 @@ impl Generations {
             false => Ok(()),
         };
         if let Err(error) = done {
-            tracing::warn!(error = %crate::chain(&error), distrusted, "a restart will not know it");
+            tracing::warn!(
+                error = crate::chain(&error),
+                distrusted,
+                "cannot update the quarantine marker; a restart will not see the change"
+            );
         }
     }
 

@@ -73,13 +73,13 @@ pub(crate) enum EngineError {
     #[error("the storage engine failed")]
     Fjall(#[from] ::fjall::Error),
     /// What it holds is not what was written.
-    #[error("the storage engine holds a malformed record")]
+    #[error("the storage engine contains a malformed record")]
     Malformed(#[from] postcard::Error),
     /// It ran out of space, has some again and is just catching up.
-    #[error("the store is being opened again after the disk was full; repeat shortly")]
+    #[error("the storage engine is reopening after the disk was full; retry shortly")]
     Reopening,
     /// Entries that it lacks could not be read back.
-    #[error("the store cannot be brought up to date: {0}")]
+    #[error("cannot replay the log into the storage engine: {0}")]
     Replay(String),
     /// Around the engine: its directories.
     #[error("cannot {action} {}", path.display())]

@@ -22,6 +22,7 @@ use replication::command::{Change, Space};
 use super::described::{WriteProblems, WrittenAnswer};
 use super::input::{self, Key, WriteQuery};
 use super::kv;
+use crate::ndjson;
 use crate::replica::ReplicaHandle;
 use crate::status::from_wire;
 use crate::write::{Condition, Write};
@@ -30,20 +31,41 @@ pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new().route(BATCH, post(batch))
 }
 
-/// Carries out puts and deletes as one entry of the log, if every condition holds.
+/// Apply an atomic batch
 ///
-/// Without conditions the operations may come as lines: one JSON object each.
+/// Applies puts and deletes as one log entry if every condition holds. A batch without conditions
+/// can also be sent as NDJSON, one operation per line. In a sharded store, all keys must be in the
+/// same hash slot.
 #[utoipa::path(
     post, path = "/v1/batch", tag = "kv",
-    request_body(content((BatchRequest = "application/json"), (Operation = "application/x-ndjson"))),
+    request_body(
+        description = "A JSON batch, or NDJSON with one operation per line.",
+        content(
+            (BatchRequest = "application/json", example = json!({
+                "operations": [
+                    {"op": "put", "key": "{user7}/name", "value": "Ada"},
+                    {"op": "delete", "key": "{user7}/draft"}
+                ]
+            })),
+            (Operation = "application/x-ndjson",
+                example = "{\"op\":\"put\",\"key\":\"color\",\"value\":\"blue\"}\n")
+        )
+    ),
     params(
-        ("ack" = Option<api::replica::AckLevel>, Query, description = "as for PUT"),
-        ("idempotency-key" = Option<String>, Header, description = "a repeat answers the first result")
+        ("ack" = Option<api::replica::AckLevel>, Query,
+            description = "Acknowledgement level. Default: `quorum`."),
+        ("idempotency-key" = Option<String>, Header,
+            description = "Unique request ID of 1 to 255 bytes. A retry with the same ID returns \
+                           the first result.")
     ),
     responses(
         WrittenAnswer, WriteProblems,
-        (status = 400, body = ProblemDetails, description = "cross-slot, with several groups: keys that belong together need the same {tag}"),
-        (status = 412, body = ProblemDetails, description = "a condition does not hold: nothing happened")
+        (status = 400, body = ProblemDetails,
+            description = "The request is invalid, or its keys are in different hash slots \
+                           (`cross-slot`)."),
+        (status = 412, body = ProblemDetails,
+            description = "A condition failed and nothing was written. `key` and `version` \
+                           identify the key and its current version.")
     )
 )]
 pub(super) async fn batch(
@@ -53,18 +75,19 @@ pub(super) async fn batch(
     Batch(batch): Batch,
 ) -> Result<Response, Problem> {
     if query.ttl_seconds.is_some() {
-        return Err(input::invalid("in a batch, ttl_seconds belongs to each put"));
+        return Err(input::invalid(
+            "ttl_seconds is not a query parameter of a batch; set it in each put operation",
+        ));
     }
     if [header::IF_MATCH, header::IF_NONE_MATCH].iter().any(|it| parts.headers.contains_key(it)) {
-        let detail = "a batch has several keys: write its conditions into `if`, such as \
-                      \"if\": [{\"key\": \"a\", \"version\": \"7:18342\"}], and leave out If-Match and If-None-Match";
+        let detail = "a batch does not support If-Match or If-None-Match; put the conditions in `if`, such as \
+         \"if\": [{\"key\": \"a\", \"version\": \"7:18342\"}]";
         return Err(input::invalid(detail));
     }
     // What is passed on, and what makes a repeat equal, is what was understood. Most batches are
     // neither, and this costs as much as reading them.
-    let body = || -> Bytes {
-        serde_json::to_vec(&batch).expect("a batch was JSON before it was a batch").into()
-    };
+    let body =
+        || -> Bytes { serde_json::to_vec(&batch).expect("a batch is always serializable").into() };
     if is_lines(&parts.headers) {
         parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
@@ -95,7 +118,7 @@ impl<S: Send + Sync> FromRequest<S> for Batch {
         }
         let Body(body) = Body::from_request(request, state).await?;
         let lines = body.split(|byte| *byte == b'\n').zip(1..);
-        let lines = lines.filter(|(line, _)| !line.trim_ascii().is_empty());
+        let lines = lines.filter(|(line, _)| !ndjson::is_blank(line));
         let operations = lines.map(|(line, number)| operation(line, number));
         // One more than there may be says that there are too many.
         let operations = operations.take(MAX_BATCH_OPERATIONS + 1).collect::<Result<_, _>>()?;
@@ -109,13 +132,8 @@ fn is_lines(headers: &HeaderMap) -> bool {
     essence.trim_ascii().eq_ignore_ascii_case(headers::NDJSON.as_bytes())
 }
 
-fn operation(line: &[u8], number: usize) -> Result<Operation, Problem> {
-    serde_json::from_slice(line).map_err(|error| {
-        // Serde quotes what it met. What it met may be long.
-        let cause: String = error.to_string().chars().take(200).collect();
-        let detail = format!("line {number} is no operation such as a batch has: {cause}");
-        Problem::new(Code::InvalidJson, detail)
-    })
+fn operation(line: &[u8], number: u64) -> Result<Operation, Problem> {
+    ndjson::decode_line(line, number).map_err(|detail| Problem::new(Code::InvalidJson, detail))
 }
 
 /// Fails unless the caller may read what decides, and write what changes.
@@ -151,7 +169,9 @@ fn changes(operations: &[Operation], now_ms: u64) -> Result<Vec<Change>, Problem
     let changes: Vec<_> =
         operations.iter().map(|it| change(it, now_ms)).collect::<Result<_, _>>()?;
     if MAX_BATCH_BYTES < changes.iter().map(Change::size).sum() {
-        let detail = format!("keys and values exceed {MAX_BATCH_BYTES} bytes; split the batch");
+        let detail = format!(
+            "the keys and values of the batch exceed {MAX_BATCH_BYTES} bytes; split the batch"
+        );
         return Err(Problem::new(Code::TooLarge, detail).with("max_bytes", MAX_BATCH_BYTES));
     }
     Ok(changes)
@@ -162,16 +182,22 @@ fn change(operation: &Operation, now_ms: u64) -> Result<Change, Problem> {
     match operation {
         Operation::Delete { key } => Ok(Change::Delete { key: full(key)? }),
         Operation::Put { key, value, value_base64, content_type, ttl_seconds } => {
+            let invalid =
+                |cause| input::invalid(&format!("invalid put of key `{key:.200}`: {cause}"));
             let value = match (value, value_base64) {
                 (Some(text), None) => Bytes::copy_from_slice(text.as_bytes()),
-                (None, Some(encoded)) => decode(encoded)?,
-                _ => return Err(input::invalid("a put has either `value` or `value_base64`")),
+                (None, Some(encoded)) => {
+                    decode(encoded).ok_or_else(|| invalid("`value_base64` is not valid base64"))?
+                }
+                _ => return Err(invalid("it must have exactly one of `value` and `value_base64`")),
             };
             input::check_value(&value)?;
             let is_header =
                 |text: &String| text.len() <= MAX_NAME_BYTES && HeaderValue::from_str(text).is_ok();
             if content_type.as_ref().is_some_and(|text| !is_header(text)) {
-                return Err(input::invalid("`content_type` cannot be a header's value"));
+                return Err(invalid(
+                    "`content_type` must be a valid header value of at most 255 bytes",
+                ));
             }
             let expires_at_ms = input::expires_at_ms(*ttl_seconds, now_ms)?;
             let content_type = content_type.clone();
@@ -180,8 +206,8 @@ fn change(operation: &Operation, now_ms: u64) -> Result<Change, Problem> {
     }
 }
 
-fn decode(encoded: &str) -> Result<Bytes, Problem> {
+fn decode(encoded: &str) -> Option<Bytes> {
     use base64::Engine as _;
     let decoded = base64::engine::general_purpose::STANDARD.decode(encoded);
-    decoded.map(Bytes::from).map_err(|_| input::invalid("`value_base64` is not base64"))
+    decoded.ok().map(Bytes::from)
 }

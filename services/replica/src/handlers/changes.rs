@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::described::GroupParameter;
 use super::kv::{give_up_at, parameter, text_or_base64};
 use super::problem::not_read;
 use super::{groups, input};
@@ -52,25 +53,40 @@ pub(super) fn router() -> Router<(ReplicaHandle, CancellationToken)> {
 #[serde(default, deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ChangesQuery {
-    /// Changes behind this position; `0:0` is the beginning. Default: from now on.
+    /// Stream the changes after this position; `0:0` is the start of the log. Default: only new
+    /// changes.
     from: Option<WirePosition>,
-    /// Only of keys that begin like this, percent-encoded.
+    /// Stream only changes to keys with this prefix. Default: all keys.
     prefix: String,
 }
 
-/// Streams committed changes in order. `Last-Event-ID` resumes, on any node and across failovers.
+/// Stream changes
 ///
-/// An event's id is its position. An `id:` without data says where the stream begins. While nothing happens
-/// under `prefix`, another comes now and then, so that the place to resume does not grow old. After 410 load
-/// the `snapshot` that it names and go on from the `position` of its first line: the log is kept for that.
+/// Streams committed changes in log order as server-sent events. An event's ID is its log position,
+/// so `Last-Event-ID` resumes the stream on any node, also after a failover. An `id:` line without
+/// data is a checkpoint: the stream starts with one, and sends more while only keys outside
+/// `prefix` change.
+///
+/// After a 409 or 410, load the snapshot named in the error's `snapshot` field and resume from the
+/// `position` in its first line.
 #[utoipa::path(
     get, path = "/v1/changes", tag = "replication",
-    params(ChangesQuery, ("group" = Option<String>, Query, description = "with several groups: whose; that of the node that is asked if absent"), ("last-event-id" = Option<String>, Header, description = "Wins over `from`")),
+    params(
+        ChangesQuery, GroupParameter,
+        ("last-event-id" = Option<String>, Header,
+            description = "Position of the last event received. Takes precedence over `from`.")
+    ),
     responses(
-        (status = 200, content_type = "text/event-stream", description = "`data` of each event: ChangeEvent"),
-        (status = 409, body = ProblemDetails, description = "the position is of a lost history; `last_common` is not"),
-        (status = 410, body = ProblemDetails, description = "compacted: begin with the `snapshot`"),
-        (status = 503, body = ProblemDetails, description = "this node is not there yet")
+        (status = 200, content_type = "text/event-stream",
+            description = "An SSE stream of `change` events. The `data` of each is a ChangeEvent."),
+        (status = 409, body = ProblemDetails,
+            description = "`history-lost`: the position was discarded in a failover. \
+                           `last_common` is the last position that survived."),
+        (status = 410, body = ProblemDetails,
+            description = "`compacted`: the log does not reach back to this position. Start from \
+                           the `snapshot`."),
+        (status = 503, body = ProblemDetails,
+            description = "This node did not reach the position before the deadline.")
     )
 )]
 pub(super) async fn changes(
@@ -79,7 +95,7 @@ pub(super) async fn changes(
     parts: Parts,
 ) -> Result<Response, Problem> {
     let last = sse::last_event_id(&parts.headers).map(WirePosition::from_str).transpose();
-    let last = last.map_err(|error| input::invalid(&format!("Last-Event-ID: {error}")))?;
+    let last = last.map_err(|error| input::invalid(&format!("invalid Last-Event-ID: {error}")))?;
     let prefix = parameter(parts.uri.query().unwrap_or_default(), "prefix")?;
     let from = last.or(query.from).map(|from| groups::place(&replica, from)).transpose()?;
     let until = give_up_at(&replica, &parts);
@@ -119,7 +135,7 @@ async fn begin(
         Err(error @ ReadError::HistoryLost { .. }) => {
             return Err(snapshot(not_read(
                 error,
-                "Begin with the snapshot, and go on from its position",
+                "Load the snapshot and resume from its position",
             )));
         }
         Err(error) => return Err(error.into()),
@@ -128,7 +144,8 @@ async fn begin(
         return Ok(());
     }
     let detail = format!(
-        "the log no longer has what follows {from}, it begins with index {}; begin with a snapshot",
+        "the changes after {from} have been compacted and the log starts at index {}; load the \
+         snapshot and resume from its position",
         view.first
     );
     let problem = Problem::new(Code::Compacted, detail).with("first_index", view.first.0);

@@ -1,21 +1,54 @@
-//! Headers, for the description of the API only: the code reads and writes them by name.
+//! Parameters and responses, for the description of the API only: the code reads and writes them by name.
 #![expect(dead_code, reason = "nobody makes these; their description is derived")]
 
 use api::problem::ProblemDetails;
 use api::replica::{Page, Written};
+use utoipa::openapi::{OpenApi, RefOr, Required, Schema};
+
+/// Adds what the derive macros cannot express.
+pub(super) fn complete(document: &mut OpenApi) {
+    // `Option<T>` would describe a body that may be `null`, not one that may be omitted.
+    for path in [api::replica::PROMOTE, api::replica::DEMOTE] {
+        let post = document.paths.paths.get_mut(path).and_then(|item| item.post.as_mut());
+        if let Some(RefOr::T(body)) = post.and_then(|post| post.request_body.as_mut()) {
+            body.required = Some(Required::False);
+        }
+    }
+    // The tag of an enum has no doc comment.
+    let operation = document.components.as_mut().and_then(|all| all.schemas.get_mut("Operation"));
+    let Some(RefOr::T(Schema::OneOf(operation))) = operation else { return };
+    for variant in &mut operation.items {
+        if let RefOr::T(Schema::Object(variant)) = variant
+            && let Some(RefOr::T(Schema::Object(tag))) = variant.properties.get_mut("op")
+        {
+            tag.description = Some("Kind of operation.".to_owned());
+        }
+    }
+}
+
+/// The `group` parameter, which a middleware removes before the handler runs.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct GroupParameter {
+    /// Replication group to address in a sharded store. Default: the group of the node that
+    /// receives the request.
+    group: Option<String>,
+}
 
 /// What a write may say.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(super) struct WriteHeaders {
-    /// Only if the key has this version or one of these, as `ETag` gave them; `*`: only if it exists.
+    /// Write only if the key has one of these versions (`ETag` values, separated by commas). `*`:
+    /// only if the key exists.
     #[param(rename = "if-match")]
     if_match: Option<String>,
-    /// Only if the key has none of these versions; `*`: only if it does not exist.
+    /// Write only if the key has none of these versions. `*`: only if the key does not exist.
     #[param(rename = "if-none-match")]
     if_none_match: Option<String>,
-    /// A repeat with the same key answers the first result, at any node, also after a failover or a
-    /// restart: a success or 412. After any other answer the request is tried anew.
+    /// Unique request ID of 1 to 255 bytes. A retry with the same ID returns the first result (a
+    /// success or 412) on any node, also after a failover or restart. After any other response, the
+    /// retry is executed.
     #[param(rename = "idempotency-key")]
     idempotency_key: Option<String>,
 }
@@ -24,45 +57,49 @@ pub(super) struct WriteHeaders {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(super) struct ReadHeaders {
-    /// At least as new as this token of an earlier answer, `<epoch>:<index>`, on whichever node.
+    /// Session token from an earlier response. The read waits until the node is at least as up to
+    /// date as the token.
     #[param(rename = "x-session")]
     session: Option<String>,
 }
 
-/// It reached the level that was asked for.
+/// The write reached the requested acknowledgement level.
 #[derive(utoipa::IntoResponses)]
 #[response(status = 200, headers(
-    ("etag" = String, description = "the new version, for If-Match"),
-    ("x-session" = String, description = "send it with reads that have to see this write"),
-    ("x-acked-by" = u32, description = "how many members confirmed it"),
-    ("x-served-by" = String, description = "the primary"),
-    ("x-role" = String, description = "primary")
+    ("etag" = String, description = "The new version, for use in `If-Match`."),
+    ("x-session" = String,
+        description = "Session token. Send it with reads that must see this write."),
+    ("x-acked-by" = u32, description = "Number of members that acknowledged the write."),
+    ("x-served-by" = String, description = "Name of the primary."),
+    ("x-role" = String, description = "Always `primary`.")
 ))]
 pub(super) struct WrittenAnswer(Written);
 
 /// What every write may be answered besides.
 #[derive(utoipa::IntoResponses)]
 pub(super) enum WriteProblems {
-    /// A parameter, header or field is not valid; the detail says which.
+    /// A parameter, header or field is invalid; `detail` names it.
     #[response(status = 400)]
     Invalid(ProblemDetails),
-    /// `fenced`: a newer primary has taken over; nothing was written.
+    /// `fenced`: a newer primary has taken over. Nothing was written.
     #[response(status = 409)]
     Fenced(ProblemDetails),
-    /// The value or the batch is larger than 4 MiB, or the body than `limits.max_body_bytes`: `max_bytes`.
+    /// The value or batch exceeds 4 MiB, or the body exceeds `limits.max_body_bytes`. `max_bytes`
+    /// is the limit.
     #[response(status = 413)]
     TooLarge(ProblemDetails),
-    /// The Idempotency-Key belongs to another request.
+    /// The `Idempotency-Key` was already used for a different request.
     #[response(status = 422)]
     Mismatch(ProblemDetails),
-    /// Nothing was written: there is no primary, or it has too much to do. `Retry-After` says when to repeat.
+    /// There is no primary, or it is overloaded. Nothing was written; retry after `Retry-After`.
     #[response(status = 503)]
     NotNow(ProblemDetails),
-    /// `indeterminate`: not confirmed in time as `ack` asks. It may still take effect: `applied` says whether
-    /// the primary has it on disk, `acked` how many members do. Repeat it with the same Idempotency-Key.
+    /// `indeterminate`: the acknowledgement level was not reached in time, and the write may still
+    /// take effect. `applied` is true if it is on the primary's disk, and `acked` counts the
+    /// members that have it. Retry with the same `Idempotency-Key`.
     #[response(status = 504)]
     Indeterminate(ProblemDetails),
-    /// The disk is full. Deletes are taken.
+    /// The disk is full. Deletes are still accepted.
     #[response(status = 507)]
     DiskFull(ProblemDetails),
 }
@@ -70,24 +107,31 @@ pub(super) enum WriteProblems {
 /// What every read may be answered besides.
 #[derive(utoipa::IntoResponses)]
 pub(super) enum ReadProblems {
-    /// A parameter or header is not valid; the detail says which.
+    /// A parameter or header is invalid; `detail` names it.
     #[response(status = 400)]
     Invalid(ProblemDetails),
-    /// `history-lost`: what the session has seen was given up with a former primary, behind `last_common`.
+    /// `history-lost`: the session has seen writes that a failover discarded. `last_common` is the
+    /// last position that survived.
     #[response(status = 409)]
     Lost(ProblemDetails),
-    /// This node cannot be as current as asked, or not in time: `lag_ms`, `position`.
+    /// The node cannot meet the requested consistency level in time. `lag_ms` and `position`
+    /// describe its state.
     #[response(status = 503)]
     TooStale(ProblemDetails),
 }
 
-/// One page.
+/// One page of keys.
 #[derive(utoipa::IntoResponses)]
 #[response(status = 200, headers(
-    ("x-session" = String, description = "send it with the next page: no node then shows an older state"),
-    ("x-lag-ms" = u64, description = "how far the node was behind its primary; absent if unknown"),
-    ("x-committed" = bool, description = "false: some of it may still be lost"),
-    ("x-served-by" = String, description = "the node"),
-    ("x-role" = String, description = "primary or replica")
+    ("x-session" = String,
+        description = "Session token. Send it when requesting the next page so that no node \
+                       serves an older state."),
+    ("x-lag-ms" = u64,
+        description = "Replication lag of the node in milliseconds; omitted if unknown."),
+    ("x-committed" = bool,
+        description = "`false` if the page includes writes that no quorum has acknowledged yet; \
+                       otherwise omitted."),
+    ("x-served-by" = String, description = "Name of the node that served the read."),
+    ("x-role" = String, description = "Role of that node: `primary` or `replica`.")
 ))]
 pub(super) struct PageAnswer(Page);

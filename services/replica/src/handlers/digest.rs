@@ -12,6 +12,7 @@ use replication::Head;
 use replication::digest::{ALGORITHM, Sum};
 use serde::Deserialize;
 
+use super::described::GroupParameter;
 use super::groups;
 use crate::replica::ReplicaHandle;
 use crate::status::position;
@@ -24,19 +25,26 @@ pub(super) fn router() -> Router<ReplicaHandle> {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct DigestQuery {
-    /// Wait until this state is reached and tell its digest. Default: the newest.
+    /// Wait until this position is applied and return its digest. Default: the latest committed
+    /// position.
     at: Option<WirePosition>,
 }
 
-/// The digest of the committed state: equal on every node at the same position.
+/// Get the state digest
+///
+/// Returns the digest of the committed state. Healthy nodes of a group have equal digests at the
+/// same position.
 #[utoipa::path(
     get, path = "/v1/digest", tag = "replication",
-    params(DigestQuery, ("group" = Option<String>, Query, description = "with several groups: whose; that of the node that is asked if absent")),
+    params(DigestQuery, GroupParameter),
     responses(
-        (status = 200, body = DigestResponse),
-        (status = 409, body = ProblemDetails, description = "the position is of a lost history"),
-        (status = 410, body = ProblemDetails, description = "too old: only the newest states are kept"),
-        (status = 503, body = ProblemDetails, description = "not reached in time")
+        (status = 200, body = DigestResponse, description = "The digest."),
+        (status = 409, body = ProblemDetails,
+            description = "`history-lost`: the position was discarded in a failover."),
+        (status = 410, body = ProblemDetails,
+            description = "`compacted`: digests are kept only for the latest 16,384 log entries."),
+        (status = 503, body = ProblemDetails,
+            description = "This node did not reach the position before the deadline.")
     )
 )]
 pub(super) async fn digest(

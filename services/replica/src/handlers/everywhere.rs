@@ -56,7 +56,8 @@ pub(super) async fn list(
 }
 
 fn nobody() -> Problem {
-    let detail = "some keys are just changing hands between groups; repeat shortly";
+    let detail = "some hash slots have no owner because they are moving between groups; retry shortly, and \
+     check GET /v1/slots if this persists";
     Problem::new(Code::SlotMoving, detail)
 }
 
@@ -112,7 +113,7 @@ async fn part(
         false => groups.known(&group.name).and_then(|known| known.primary),
     };
     let node = primary.as_deref().or_else(|| group.forward.any());
-    let unknown = || Problem::new(Code::NoLeader, "a group is not known yet; repeat shortly");
+    let unknown = || Problem::from(crate::slots::AskError::NoPrimary(group.name.clone()));
     let node = node.ok_or_else(unknown)?;
     let reply = ask(replica, (&group.forward, node), (parts, Bytes::new()), until).await;
     let reply = reply.inspect_err(|_| groups.forget_primary(&group.name))?;

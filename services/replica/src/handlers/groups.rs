@@ -55,9 +55,9 @@ fn cross_slot(first: &[u8], other: &[u8]) -> Problem {
     let (ours, others) = (Slot::of(first).number(), Slot::of(other).number());
     let (one, another) = (String::from_utf8_lossy(first), String::from_utf8_lossy(other));
     let detail = format!(
-        "`{one}` is in hash slot {ours} and `{another}` in {others}, which may be in different groups: a batch \
-         has one slot. Give keys that belong together the same part in braces, which alone then decides, \
-         such as `{{user7}}/name` and `{{user7}}/mail`"
+        "all keys of a batch must be in one hash slot, but `{one}` is in slot {ours} and \
+         `{another}` is in slot {others}; give related keys the same hash tag, such as \
+         `{{user7}}/name` and `{{user7}}/mail`"
     );
     let slots = serde_json::json!({ encode(first): ours, encode(other): others });
     Problem::new(Code::CrossSlot, detail).with("slots", slots)
@@ -77,7 +77,9 @@ pub(super) fn place(replica: &ReplicaHandle, at: WirePosition) -> Result<Positio
     let Some(mark) = replica.mark() else { return Ok(from_wire(at)) };
     let place = mark.take(from_wire(at));
     if is_foreign(place) {
-        let detail = format!("{at} is of another group of this store; name that one with ?group=");
+        let detail = format!(
+            "position {at} belongs to another replication group; select that group with ?group="
+        );
         return Err(input::invalid(&detail));
     }
     Ok(place)
@@ -145,14 +147,12 @@ pub(super) async fn elsewhere(
     };
     if Forward::is_passed_on(&parts.headers) {
         let (number, me) = (slot.number(), groups.me());
-        return moving(format!(
-            "the group `{me}` does not have slot {number}, or not yet; repeat shortly"
-        ));
+        return moving(format!("group `{me}` does not currently own slot {number}; retry shortly"));
     }
     let Some(holder) = groups.holder(slot, &table) else {
         let number = slot.number();
         return moving(format!(
-            "no group has said that it has slot {number}; see /v1/slots, then repeat"
+            "no group is known to own slot {number}; check GET /v1/slots and retry"
         ));
     };
     // Of this one: the primary knows more than this node.

@@ -32,14 +32,15 @@ impl Key {
     pub(super) fn parse(encoded: &str) -> Result<Self, Problem> {
         let key = decode(encoded).ok_or_else(|| {
             invalid(
-                "a `%` in a key must be followed by two hex digits; write %25 for the sign itself",
+                "a `%` in a key must be followed by two hex digits; write %25 for a literal percent sign",
             )
         })?;
         if key.is_empty() {
-            return Err(invalid("the key is empty; write it behind /v1/kv/"));
+            return Err(invalid("the key is empty; put it in the path, as in /v1/kv/my-key"));
         }
         if MAX_KEY_BYTES < key.len() {
-            let detail = format!("the key has {} bytes, the limit is {MAX_KEY_BYTES}", key.len());
+            let detail =
+                format!("the key is {} bytes long; the limit is {MAX_KEY_BYTES}", key.len());
             return Err(invalid(&detail).with("max_bytes", MAX_KEY_BYTES));
         }
         Ok(Self(key.into()))
@@ -114,11 +115,11 @@ pub(super) fn cursor(key: &[u8]) -> String {
 pub(super) fn from_cursor(cursor: &[u8]) -> Result<Vec<u8>, Problem> {
     let key = unescape(cursor, CURSOR_ESCAPE as u8).ok_or_else(|| {
         invalid(
-            "a `~` in `start` must be followed by two hex digits; write ~7E for the sign itself",
+            "a `~` in `start` must be followed by two hex digits; write ~7E for a literal tilde",
         )
     })?;
     if MAX_KEY_BYTES < key.len() {
-        return Err(invalid("`start` is longer than any key"));
+        return Err(invalid("`start` exceeds the key limit of 1024 bytes"));
     }
     Ok(key)
 }
@@ -139,10 +140,10 @@ fn escape(bytes: &[u8], sign: char, plain: &[u8]) -> String {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct WriteQuery {
-    /// What has to be true before the answer. Default: quorum.
+    /// Acknowledgement level. Default: `quorum`.
     #[serde(default)]
     pub(super) ack: WireAck,
-    /// How long the key stays, in seconds.
+    /// Time to live in seconds, 1 to 316,224,000. Default: the key does not expire.
     pub(super) ttl_seconds: Option<u64>,
 }
 
@@ -165,9 +166,10 @@ impl<S: Send + Sync> FromRequestParts<S> for WriteQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ReadQuery {
-    /// How current the answer has to be. Default: session if `x-session` is sent, else eventual.
+    /// Consistency level. Default: `bounded` if `max_lag_ms` is set, `session` if `x-session` is
+    /// sent, otherwise `eventual`.
     pub(super) consistency: Option<Consistency>,
-    /// How far behind its primary the node may be. Makes the read `bounded`.
+    /// Maximum replication lag in milliseconds. Implies `consistency=bounded`.
     pub(super) max_lag_ms: Option<u64>,
 }
 
@@ -187,13 +189,14 @@ impl ReadQuery {
             }
             (Some(Consistency::Session) | None, None, Some(token)) => Ok(Freshness::Session(token)),
             (Some(Consistency::Bounded), None, _) => {
-                Err(invalid("consistency=bounded needs max_lag_ms, such as max_lag_ms=500"))
+                Err(invalid("consistency=bounded requires max_lag_ms, such as max_lag_ms=500"))
             }
             (Some(Consistency::Session), None, None) => Err(invalid(
-                "consistency=session needs the header x-session with the token of an earlier answer",
+                "consistency=session requires the x-session header with the token from an \
+                 earlier response",
             )),
             (Some(other), Some(_), _) => Err(invalid(&format!(
-                "max_lag_ms belongs to consistency=bounded, not to {}",
+                "max_lag_ms applies only to consistency=bounded, not to consistency={}",
                 other.as_str()
             ))),
         }
@@ -227,7 +230,7 @@ pub(super) fn tokens(headers: &HeaderMap) -> Result<Vec<Position>, Problem> {
 }
 
 fn not_a_session() -> Problem {
-    invalid("x-session must be <epoch>:<index> as an earlier answer gave it, such as 7:18342")
+    invalid("x-session must be the unmodified token from an earlier response, such as 7:18342")
 }
 
 /// Conditions of a write from `If-Match` and `If-None-Match`.
@@ -272,7 +275,9 @@ pub(super) fn tags(
 }
 
 fn not_a_tag(name: &header::HeaderName) -> Problem {
-    invalid(&format!("{name} must be `*` or the ETag of an earlier answer, such as \"7:18342\""))
+    invalid(&format!(
+        "{name} must be `*` or the ETag from an earlier response, such as \"7:18342\""
+    ))
 }
 
 /// The `Idempotency-Key`, if one is sent.
@@ -280,7 +285,7 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, Prob
     let Some(value) = field(headers, headers::IDEMPOTENCY_KEY) else { return Ok(None) };
     let key = value.as_bytes();
     if key.is_empty() || MAX_NAME_BYTES < key.len() {
-        let detail = format!("Idempotency-Key must have 1 to {MAX_NAME_BYTES} bytes");
+        let detail = format!("Idempotency-Key must be 1 to {MAX_NAME_BYTES} bytes long");
         return Err(invalid(&detail));
     }
     Ok(Some(Bytes::copy_from_slice(key)))
@@ -291,7 +296,7 @@ pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Proble
     let Some(value) = headers.get(header::CONTENT_TYPE) else { return Ok(None) };
     let text = value.to_str().ok().filter(|text| text.len() <= MAX_NAME_BYTES);
     let text = text.ok_or_else(|| {
-        invalid(&format!("content-type must be text of at most {MAX_NAME_BYTES} bytes"))
+        invalid(&format!("Content-Type must be ASCII text of at most {MAX_NAME_BYTES} bytes"))
     })?;
     // What `curl -d` says about everything says nothing.
     Ok((text != "application/x-www-form-urlencoded").then(|| text.to_owned()))
@@ -303,7 +308,8 @@ pub(super) fn expires_at_ms(ttl: Option<u64>, now_ms: u64) -> Result<Option<u64>
         None => Ok(None),
         Some(ttl @ 1..=MAX_TTL_SECONDS) => Ok(Some(now_ms + ttl * 1000)),
         Some(ttl) => Err(invalid(&format!(
-            "ttl_seconds is {ttl}, it must be between 1 and {MAX_TTL_SECONDS}; leave it out to keep the key"
+            "ttl_seconds must be between 1 and {MAX_TTL_SECONDS}, not {ttl}; omit it for a key \
+             that does not expire"
         ))),
     }
 }
@@ -314,7 +320,7 @@ pub(super) fn check_value(value: &[u8]) -> Result<(), Problem> {
         return Ok(());
     }
     let detail = format!(
-        "the value has {} bytes, the limit is {MAX_VALUE_BYTES}; split it over several keys",
+        "the value is {} bytes long and the limit is {MAX_VALUE_BYTES}; split it over several keys",
         value.len()
     );
     Err(Problem::new(Code::TooLarge, detail).with("max_bytes", MAX_VALUE_BYTES))

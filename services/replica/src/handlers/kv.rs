@@ -29,6 +29,7 @@ use super::described::{
 use super::input::{self, Head, Key, ReadQuery, WriteQuery};
 use super::passing::{is_elsewhere, is_worth_waiting, pass_on, pause};
 use super::{everywhere, groups};
+use crate::config::Role;
 use crate::forward::Forward;
 use crate::read::{Found, Freshness};
 use crate::replica::ReplicaHandle;
@@ -57,19 +58,30 @@ pub(super) fn router() -> Router<ReplicaHandle> {
 }
 
 async fn no_key() -> Problem {
-    input::invalid("the key is empty; write it behind /v1/kv/")
+    input::invalid("the key is empty; put it in the path, as in /v1/kv/my-key")
 }
 
-/// Sets a key to the body, of at most 4 MiB.
+/// Put a key
+///
+/// Stores the request body as the value, together with its `Content-Type`. Any node accepts the
+/// request and forwards it to the primary.
 #[utoipa::path(
-    put, path = "/v1/kv/{key}", tag = "kv", request_body = Vec<u8>,
+    put, path = "/v1/kv/{key}", tag = "kv",
+    request_body(
+        content((String = "text/plain", example = "blue"), (Vec<u8> = "application/octet-stream")),
+        description = "The value: up to 4 MiB of any content type, stored byte for byte."
+    ),
     params(
-        ("key" = String, Path, description = "up to 1,024 bytes, percent-encoded; slashes may stay"),
+        ("key" = String, Path,
+            description = "The key: 1 to 1,024 bytes, percent-encoded. Slashes need no encoding.",
+            example = "color"),
         WriteQuery, WriteHeaders
     ),
     responses(
         WrittenAnswer, WriteProblems,
-        (status = 412, body = ProblemDetails, description = "If-Match or If-None-Match does not hold")
+        (status = 412, body = ProblemDetails,
+            description = "The `If-Match` or `If-None-Match` condition failed. `version` is the \
+                           key's current version.")
     )
 )]
 pub(super) async fn put(
@@ -92,16 +104,24 @@ pub(super) async fn put(
     answer(&replica, write, query, (&parts, &|| value.clone()), until).await
 }
 
-/// Removes a key. Removing what is not there is no error.
+/// Delete a key
+///
+/// Deleting a key that does not exist succeeds.
 #[utoipa::path(
     delete, path = "/v1/kv/{key}", tag = "kv",
     params(
-        ("key" = String, Path, description = "up to 1,024 bytes, percent-encoded; slashes may stay"),
-        ("ack" = Option<api::replica::AckLevel>, Query, description = "as for PUT"), WriteHeaders
+        ("key" = String, Path,
+            description = "The key: 1 to 1,024 bytes, percent-encoded. Slashes need no encoding.",
+            example = "color"),
+        ("ack" = Option<api::replica::AckLevel>, Query,
+            description = "Acknowledgement level. Default: `quorum`."),
+        WriteHeaders
     ),
     responses(
         WrittenAnswer, WriteProblems,
-        (status = 412, body = ProblemDetails, description = "If-Match or If-None-Match does not hold")
+        (status = 412, body = ProblemDetails,
+            description = "The `If-Match` or `If-None-Match` condition failed. `version` is the \
+                           key's current version.")
     )
 )]
 pub(super) async fn delete(
@@ -112,7 +132,7 @@ pub(super) async fn delete(
 ) -> Result<Response, Problem> {
     if query.ttl_seconds.is_some() {
         return Err(input::invalid(
-            "ttl_seconds belongs to PUT; a deleted key has no time to live",
+            "ttl_seconds applies only to PUT; remove it from the DELETE request",
         ));
     }
     let until = give_up_at(&replica, &parts);
@@ -228,7 +248,8 @@ fn accepted(
         ack: query.ack,
         replayed: written.replayed,
     };
-    let mut response = roomy(serde_json::to_vec(&body).expect("numbers and names always encode"));
+    let mut response =
+        roomy(serde_json::to_vec(&body).expect("a write result is always serializable"));
     let version = version.text();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -263,26 +284,40 @@ pub(super) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl TryInto
     }
 }
 
-/// Reads a key: its value is the body.
+/// Get a key
+///
+/// Returns the value as the response body and its version as the `ETag`.
 #[utoipa::path(
     get, path = "/v1/kv/{key}", tag = "kv",
     params(
-        ("key" = String, Path, description = "up to 1,024 bytes, percent-encoded; slashes may stay"),
+        ("key" = String, Path,
+            description = "The key: 1 to 1,024 bytes, percent-encoded. Slashes need no encoding.",
+            example = "color"),
         ReadQuery, ReadHeaders,
-        ("if-none-match" = Option<String>, Header, description = "304 if the key still has this version")
+        ("if-none-match" = Option<String>, Header,
+            description = "Respond with 304 if the key still has one of these versions.")
     ),
     responses(
-        (status = 200, body = Vec<u8>, description = "the value, with the content type it was written with",
+        (status = 200, body = String, content_type = "*/*",
+            description = "The value, with the content type that it was written with.",
          headers(
-            ("etag" = String, description = "its version"),
-            ("x-session" = String, description = "what this read has seen; send it to see no less"),
-            ("x-lag-ms" = u64, description = "how far the node was behind its primary; absent if unknown, also on a primary that may have a successor"),
-            ("x-committed" = bool, description = "false: no quorum has it yet, it may still be lost"),
-            ("x-served-by" = String, description = "the node"),
-            ("x-role" = String, description = "primary or replica")
+            ("etag" = String, description = "Version of the key."),
+            ("x-session" = String,
+                description = "Session token. Send it with later reads so that they never see an \
+                               older state."),
+            ("x-lag-ms" = u64,
+                description = "Replication lag of the node in milliseconds. Omitted if unknown, \
+                               including on a primary that may have been replaced."),
+            ("x-committed" = bool,
+                description = "`false` if no quorum has acknowledged this version yet; otherwise \
+                               omitted."),
+            ("x-served-by" = String, description = "Name of the node that served the read."),
+            ("x-role" = String, description = "Role of that node: `primary` or `replica`.")
         )),
-        (status = 304, description = "the caller has this version"),
-        (status = 404, body = ProblemDetails, description = "no such key here; its headers are those of 200"),
+        (status = 304, description = "The key still has the version in `If-None-Match`."),
+        (status = 404, body = ProblemDetails,
+            description = "The key does not exist on the serving node. The session and lag \
+                           headers are set as for 200."),
         ReadProblems
     )
 )]
@@ -328,7 +363,13 @@ async fn get_here(
         .inspect_err(|problem| span.fail(problem.code().as_str()))?;
     let mut response = match &found.value {
         None => {
-            let detail = "the key does not exist on this node; a replica may not have it yet";
+            let name = input::encode(&key.0);
+            let detail = match found.role {
+                Role::Primary => format!("key `{name}` does not exist"),
+                Role::Replica => {
+                    format!("key `{name}` does not exist on this replica, which may lag")
+                }
+            };
             Problem::new(Code::KeyNotFound, detail).into_response()
         }
         Some(record) if is_known(known.as_ref(), record) => {
@@ -400,22 +441,25 @@ pub(super) fn describe<T>(
 #[serde(default, deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ListQuery {
-    /// Only keys that begin like this, percent-encoded.
+    /// List only keys with this prefix. Default: all keys.
     prefix: String,
-    /// The `next` of the page before; or any key to begin after, in which `~` is written `~7E`.
+    /// The `next` cursor of the previous page, or any key to start after (write `~` as `~7E`).
     start: Option<String>,
-    /// At most 1,000; 100 if absent. A page of more than 4 MiB ends earlier.
+    /// Maximum number of keys, 1 to 1,000. Default: 100. A page also ends at 4 MiB of keys and
+    /// values.
     limit: Option<usize>,
-    /// See the read of one key.
+    /// Consistency level. Default: `bounded` if `max_lag_ms` is set, `session` if `x-session` is
+    /// sent, otherwise `eventual`.
     consistency: Option<Consistency>,
-    /// See the read of one key.
+    /// Maximum replication lag in milliseconds. Implies `consistency=bounded`.
     max_lag_ms: Option<u64>,
 }
 
-/// Lists keys with their values, in order.
+/// List keys
 ///
-/// Each page is of one position. Over all pages, a key that was there from the first to the last comes
-/// exactly once, whatever others write meanwhile.
+/// Lists keys with their values in byte order. Each page is a consistent view of one log position.
+/// A key that exists throughout a paginated listing appears exactly once, regardless of concurrent
+/// writes.
 #[utoipa::path(
     get,
     path = "/v1/kv",
@@ -506,7 +550,7 @@ fn range(query: &ListQuery, raw: &str) -> Result<Range, Problem> {
 pub(super) fn parameter(raw: &str, name: &str) -> Result<Option<Vec<u8>>, Problem> {
     let value = raw_parameter(raw, name)?;
     if value.as_ref().is_some_and(|value| api::replica::MAX_KEY_BYTES < value.len()) {
-        return Err(input::invalid(&format!("`{name}` is longer than any key")));
+        return Err(input::invalid(&format!("`{name}` exceeds the key limit of 1024 bytes")));
     }
     Ok(value)
 }

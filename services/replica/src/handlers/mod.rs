@@ -93,14 +93,27 @@ pub(crate) fn groups(replica: ReplicaHandle, tasks: tokio_util::task::TaskTracke
 
 /// Describes the public API.
 pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
-    Document::openapi()
+    let mut document = Document::openapi();
+    described::complete(&mut document);
+    document
 }
 
 #[derive(OpenApi)]
 #[openapi(
     info(
         title = "Quartet replica",
-        description = "Primary-replica key-value store. Every error is application/problem+json."
+        description = "A key-value store with primary-replica replication. Each write chooses its \
+                       durability (`ack`), and each read its consistency (`consistency`). Any \
+                       node accepts any request. Errors are `application/problem+json` documents \
+                       (RFC 9457)."
+    ),
+    tags(
+        (name = "kv", description = "Read and write keys, one at a time or in atomic batches."),
+        (name = "replication",
+            description = "Change feed, snapshots, replication status, failover and consistency \
+                           checks of one replication group."),
+        (name = "slots",
+            description = "Sharding: the assignment of hash slots to replication groups.")
     ),
     paths(
         kv::put,

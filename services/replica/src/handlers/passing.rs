@@ -87,10 +87,12 @@ pub(super) async fn pass_on(
 
 fn without_primary(replica: &ReplicaHandle) -> String {
     match &replica.view().fault {
-        Some(fault) => format!("this node follows no primary: {fault}; ask another node"),
+        Some(fault) => format!(
+            "this node has stopped replicating; send the request to another node. Cause: {fault}"
+        ),
         None => {
             let advice = advice(replica);
-            format!("this node is not the primary and does not know it yet; {advice}")
+            format!("this node is a replica and does not know the current primary; {advice}")
         }
     }
 }
@@ -99,9 +101,9 @@ fn without_primary(replica: &ReplicaHandle) -> String {
 pub(super) fn advice(replica: &ReplicaHandle) -> &'static str {
     match replica.shared.config.replication.failover {
         Failover::Manual => {
-            "repeat shortly, or make a member that runs the primary with POST /v1/replication/promote"
+            "retry shortly, or promote a running member with POST /v1/replication/promote"
         }
-        Failover::Static | Failover::Lease => "repeat shortly",
+        Failover::Static | Failover::Lease => "retry shortly",
     }
 }
 

@@ -52,7 +52,8 @@ impl From<WriteError> for Problem {
 
 impl From<ReadError> for Problem {
     fn from(error: ReadError) -> Self {
-        let advice = "Drop the session token, read again, and check what became of your writes";
+        let advice =
+            "Discard the session token, read again, and check which of your writes survived";
         not_read(error, advice)
     }
 }
@@ -94,7 +95,7 @@ impl From<DigestError> for Problem {
     fn from(error: DigestError) -> Self {
         let code = match error {
             DigestError::Read(error) => {
-                return not_read(error, "Leave out `at` for the digest of the newest state");
+                return not_read(error, "Omit `at` to get the digest of the latest state");
             }
             DigestError::Late(_) => Code::TooStale,
             DigestError::Another { .. } => Code::HistoryLost,
@@ -108,8 +109,8 @@ impl From<AskError> for Problem {
     fn from(error: AskError) -> Self {
         let code = match &error {
             AskError::NoGroup(_) => Code::InvalidRequest,
-            AskError::NoPrimary(_) => Code::NoLeader,
-            AskError::Failed { .. } => Code::Conflict,
+            AskError::NoPrimary(_) | AskError::Unreachable { .. } => Code::NoLeader,
+            AskError::Failed { .. } | AskError::StillMoving => Code::Conflict,
         };
         Self::from_error(code, &error)
     }
@@ -151,9 +152,12 @@ pub(super) fn passed_on(error: client::Error, advice: &str) -> Problem {
     let detail = match error.status {
         Some(_) => error.detail.to_string(),
         None if error.outcome == client::Outcome::NotDone => {
-            format!("this node cannot reach the primary: {}; {advice}", error.detail)
+            format!("cannot forward the request to the primary: {}; {advice}", error.detail)
         }
-        None => format!("this node cannot reach the primary: {}", error.detail),
+        None => format!(
+            "the request was forwarded to the primary and its outcome is unknown: {}",
+            error.detail
+        ),
     };
     let mut details = ProblemDetails::new(code, detail);
     details.trace_id = error.trace_id.map(String::from);

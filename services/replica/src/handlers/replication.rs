@@ -17,6 +17,7 @@ use http::{HeaderValue, header};
 use serde::Deserialize;
 
 use super::changes::change_event;
+use super::described::GroupParameter;
 use super::kv::give_up_at;
 use super::passing::{is_elsewhere, is_worth_waiting, pass_on, pause};
 use crate::replica::ReplicaHandle;
@@ -33,29 +34,40 @@ pub(super) fn router() -> Router<ReplicaHandle> {
         .route(DISCARDED, get(discarded))
 }
 
-/// Role, position and lag of the node that answers. What is not known is null.
+/// Get replication status
+///
+/// Returns the role, log positions and lag of the node. An unknown value is null.
 #[utoipa::path(
     get, path = "/v1/replication", tag = "replication",
-    params(("group" = Option<String>, Query, description = "with several groups: whose; that of the node that is asked if absent")),
-    responses((status = 200, body = ReplicationStatus))
+    params(GroupParameter),
+    responses((status = 200, body = ReplicationStatus, description = "The status of the node."))
 )]
 pub(super) async fn replication(State(replica): State<ReplicaHandle>) -> Json<ReplicationStatus> {
     Json(replica.status())
 }
 
-/// Makes this node, or the one that is named, the primary.
+/// Promote a member to primary
 ///
-/// A primary that is well hands over first: writes wait meanwhile. Without one, a majority of the
-/// members has to answer, and none of that majority may have newer writes. Needs
-/// `replication.failover` to be `manual` or `lease` on every member.
+/// Promotes the named member, or the node that receives the request. If the current primary is
+/// healthy, this is a switchover: writes wait and none fails. Otherwise a majority of the members
+/// must respond, and none of that majority may have newer writes. Requires `replication.failover`
+/// to be `manual` or `lease` on every member. With `group`, set `node` in the body.
 #[utoipa::path(
-    post, path = "/v1/replication/promote", tag = "replication", request_body = PromoteRequest,
-    params(("group" = Option<String>, Query, description = "with several groups: whose, and then name the `node`; that of the node that is asked if absent")),
+    post, path = "/v1/replication/promote", tag = "replication",
+    request_body(
+        content = PromoteRequest,
+        description = "The member to promote. The body may be omitted.",
+        example = json!({"node": "replica-2"})
+    ),
+    params(GroupParameter),
     responses(
-        (status = 200, body = Promoted),
-        (status = 404, body = ProblemDetails, description = "no member has this name"),
-        (status = 409, body = ProblemDetails, description = "another member has newer writes (`ahead`), or there is no promotion here"),
-        (status = 503, body = ProblemDetails, description = "no majority answers")
+        (status = 200, body = Promoted, description = "The member is now the primary."),
+        (status = 404, body = ProblemDetails,
+            description = "The group has no member with this name."),
+        (status = 409, body = ProblemDetails,
+            description = "Another member has newer writes (`ahead` names it), or \
+                           `replication.failover` is `static`."),
+        (status = 503, body = ProblemDetails, description = "No majority of the members responded.")
     )
 )]
 pub(super) async fn promote(
@@ -69,15 +81,25 @@ pub(super) async fn promote(
     Ok(Json(Promoted { node }))
 }
 
-/// Has the primary hand over to another node.
+/// Demote the primary
+///
+/// Performs a switchover to the named member, or to the most up-to-date replica. Requires
+/// `replication.failover` to be `manual` or `lease` on every member.
 #[utoipa::path(
-    post, path = "/v1/replication/demote", tag = "replication", request_body = DemoteRequest,
-    params(("group" = Option<String>, Query, description = "with several groups: whose; that of the node that is asked if absent")),
+    post, path = "/v1/replication/demote", tag = "replication",
+    request_body(
+        content = DemoteRequest,
+        description = "The member that takes over. The body may be omitted.",
+        example = json!({"to": "replica-2"})
+    ),
+    params(GroupParameter),
     responses(
-        (status = 200, body = Promoted, description = "the new primary"),
-        (status = 404, body = ProblemDetails, description = "no member has this name"),
-        (status = 503, body = ProblemDetails, description = "there is no primary just now"),
-        (status = 409, body = ProblemDetails, description = "nobody can take over, or there is no promotion here")
+        (status = 200, body = Promoted, description = "The switchover is complete."),
+        (status = 404, body = ProblemDetails,
+            description = "The group has no member with this name."),
+        (status = 503, body = ProblemDetails, description = "The group currently has no primary."),
+        (status = 409, body = ProblemDetails,
+            description = "No replica can take over, or `replication.failover` is `static`.")
     )
 )]
 pub(super) async fn demote(
@@ -105,17 +127,22 @@ pub(super) async fn demote(
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct DiscardedQuery {
-    /// Only those behind this position: the `next` of the page before.
+    /// The `next` cursor of the previous page. Default: start with the oldest entry.
     after: Option<WirePosition>,
 }
 
-/// Writes that this node had as a primary and its successor did not, deletes included.
+/// List discarded writes
 ///
-/// No quorum had acknowledged them. They are kept in `discarded/` of the data directory; remove that
-/// to forget them.
+/// Lists the writes, including deletes, that this node removed from its log because a newer primary
+/// did not have them. No quorum had acknowledged them, but clients may have been acknowledged at
+/// the `async` or `semi` level. The `discarded/` folder of the data directory may be their only
+/// copy.
 #[utoipa::path(
-    get, path = "/v1/replication/discarded", tag = "replication", params(DiscardedQuery),
-    responses((status = 200, body = DiscardedWrites), (status = 400, body = ProblemDetails))
+    get, path = "/v1/replication/discarded", tag = "replication", params(DiscardedQuery, GroupParameter),
+    responses(
+        (status = 200, body = DiscardedWrites, description = "One page of discarded writes."),
+        (status = 400, body = ProblemDetails, description = "`after` is not a valid position.")
+    )
 )]
 pub(super) async fn discarded(
     State(replica): State<ReplicaHandle>,

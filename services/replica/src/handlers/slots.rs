@@ -37,17 +37,18 @@ pub(super) fn router() -> Router<ReplicaHandle> {
 #[serde(default, deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct SlotsQuery {
-    /// Also tell the slot of this key, percent-encoded, and who has it.
+    /// Also return the slot of this key and the group that owns it.
     key: Option<String>,
 }
 
-/// Which replication group has which hash slots, and what is on the move.
+/// Get the slot table
 ///
-/// Any node takes any request and passes it on to the group that has the key. The slot of a key is its
-/// CRC-16 (XMODEM) modulo 1,024; of a key with `{...}` in it, only what is in the first braces counts.
+/// Returns the owner of each hash slot and the moves in progress. The slot of a key is its CRC-16
+/// (XMODEM) modulo 1,024. If the key contains a hash tag (`{...}`), only the tag is hashed. Any
+/// node forwards a request to the group that owns the key.
 #[utoipa::path(
     get, path = "/v1/slots", tag = "slots", params(SlotsQuery),
-    responses((status = 200, body = SlotTable))
+    responses((status = 200, body = SlotTable, description = "The slot table."))
 )]
 pub(super) async fn slots(
     State(replica): State<ReplicaHandle>,
@@ -145,17 +146,25 @@ fn planned(arrival: &Arrival, to: &str) -> SlotMove {
     }
 }
 
-/// Moves slots to another group while their keys are used.
+/// Move slots
 ///
-/// The answer comes when the moves are planned and certain to go on, whatever fails; `GET /v1/slots` tells how
-/// far they are. Writes of a slot wait for a moment when it changes hands; none fails.
+/// Moves slots between groups while their keys are in use. The response is sent once the moves are
+/// durably scheduled; they then continue through failures. `GET /v1/slots` reports their progress.
+/// Writes to a slot pause briefly while its ownership is transferred, but do not fail.
 #[utoipa::path(
-    post, path = "/v1/slots/move", tag = "slots", request_body = MoveSlots,
+    post, path = "/v1/slots/move", tag = "slots",
+    request_body(
+        content = MoveSlots,
+        description = "The slots to move and their destination, or one of the other actions.",
+        example = json!({"rebalance": true})
+    ),
     responses(
-        (status = 200, body = MovingSlots),
-        (status = 400, body = ProblemDetails, description = "no such slots, or no such group"),
-        (status = 409, body = ProblemDetails, description = "they are on their way already, or there is only one group"),
-        (status = 503, body = ProblemDetails, description = "a group has no primary")
+        (status = 200, body = MovingSlots, description = "The moves are scheduled."),
+        (status = 400, body = ProblemDetails,
+            description = "The slot list or the group name is invalid."),
+        (status = 409, body = ProblemDetails,
+            description = "The slots are already moving, or the store is not sharded."),
+        (status = 503, body = ProblemDetails, description = "A group has no primary.")
     )
 )]
 pub(super) async fn move_slots(
@@ -163,7 +172,8 @@ pub(super) async fn move_slots(
     Json(request): Json<MoveSlots>,
 ) -> Result<Json<MovingSlots>, Problem> {
     let Some(groups) = &replica.shared.groups else {
-        let detail = "there is only one group; list all in replication.groups, on every node";
+        let detail = "this store has only one replication group; to shard it, list all groups in \
+         replication.groups on every node";
         return Err(Problem::new(Code::Conflict, detail));
     };
     groups.look().await;
@@ -195,8 +205,8 @@ pub(super) async fn move_slots(
         }
         _ => {
             return Err(input::invalid(
-                "give `slots` and `to`, such as {\"slots\":\"0-99\",\"to\":\"b\"}; or {\"rebalance\":true}, \
-                 {\"cancel\":true} or {\"adopt\":true}",
+                "set `slots` and `to`, such as {\"slots\":\"0-99\",\"to\":\"b\"}, or send \
+                 exactly one of {\"rebalance\":true}, {\"cancel\":true} and {\"adopt\":true}",
             ));
         }
     };
@@ -272,7 +282,10 @@ async fn records(
     let (frames, body) = mpsc::channel(OUTBOUND_MAX);
     tasks.spawn(async move {
         if let Err(error) = export(replica, wanted, frames).await {
-            tracing::info!(%error, "records of slots were not handed out to the end");
+            tracing::info!(
+                error = crate::chain(&error),
+                "slot export to another group was interrupted"
+            );
         }
     });
     let body = Body::from_stream(ReceiverStream::new(body).map(Ok::<Bytes, Infallible>));

@@ -23,6 +23,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::described::GroupParameter;
 use super::kv::item;
 use crate::driver::table_key;
 use crate::engine::{EngineError, Snapshot};
@@ -40,18 +41,24 @@ pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new().route(SNAPSHOT, get(snapshot))
 }
 
-/// The whole state as NDJSON: a line with position and digest, a line for each key, a last line
-/// with their count and digest. Without that last line it is not complete.
+/// Download a snapshot
 ///
-/// `quartet-replica restore` makes a data directory of it. `/v1/changes?from=` with the position of the
-/// first line follows from there without a gap: the log is kept for that while the snapshot is loaded
-/// and for a minute after.
+/// Streams the committed state as NDJSON: a header line with the position and digest, one line per
+/// key, and a final line with the key count and checksum. A download without the final line is
+/// incomplete.
+///
+/// `quartet-replica restore` creates a data directory from the file. `GET /v1/changes?from=` with
+/// the header's position continues without a gap: the node retains the log during the download and
+/// for one minute afterwards.
 #[utoipa::path(
     get, path = "/v1/snapshot", tag = "replication",
-    params(("group" = Option<String>, Query, description = "with several groups: whose; that of the node that is asked if absent")),
+    params(GroupParameter),
     responses(
-        (status = 200, content_type = "application/x-ndjson", body = String),
-        (status = 503, body = ProblemDetails, description = "the store is still catching up with its log")
+        (status = 200, content_type = "application/x-ndjson", body = String,
+            description = "The snapshot, one JSON object per line."),
+        (status = 503, body = ProblemDetails,
+            description = "The storage engine is still applying the log, or the node is \
+                           quarantined.")
     )
 )]
 pub(super) async fn snapshot(State(replica): State<ReplicaHandle>) -> Result<Response, Problem> {
@@ -60,7 +67,7 @@ pub(super) async fn snapshot(State(replica): State<ReplicaHandle>) -> Result<Res
     }
     let commit = replica.view().commit;
     if !replica.carried_out(commit, replica.until(None)).await {
-        let detail = "the store is still catching up with its log; repeat shortly";
+        let detail = "the storage engine is still applying the log; retry shortly";
         return Err(Problem::new(Code::TooStale, detail));
     }
     // Who loads it goes on with the changes behind it.
@@ -75,7 +82,7 @@ pub(super) async fn snapshot(State(replica): State<ReplicaHandle>) -> Result<Res
     tokio::task::spawn_blocking(move || {
         if let Err(error) = write(&*pinned, (&group, mark), &chunks) {
             let error = replica.unread(&engine, error);
-            tracing::error!(%error, "a snapshot was cut short");
+            tracing::error!(%error, "snapshot download aborted by a read error");
         }
     });
     let body = ReceiverStream::new(body).map(move |chunk| {
@@ -137,7 +144,7 @@ fn slots(snapshot: &dyn Snapshot, mark: Option<Mark>) -> Result<SlotSet, EngineE
 }
 
 fn line(value: &impl serde::Serialize) -> Vec<u8> {
-    let mut line = serde_json::to_vec(value).expect("strings and numbers always encode");
+    let mut line = serde_json::to_vec(value).expect("a snapshot line is always serializable");
     line.push(b'\n');
     line
 }

@@ -8,6 +8,7 @@ use chassis::deadline::Deadline;
 use chassis::extract::{Json, Query};
 use serde::Deserialize;
 
+use super::described::GroupParameter;
 use crate::comparison::Comparison;
 
 pub(super) fn router() -> Router<Comparison> {
@@ -18,17 +19,18 @@ pub(super) fn router() -> Router<Comparison> {
 #[serde(default, deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct VerifyQuery {
-    /// Each node also reads all its records, and says whether they add up to its digest. One that takes
-    /// longer than two minutes says nothing.
+    /// If true, each node also reads all its records and checks them against its digest. A node
+    /// that needs more than two minutes reports a timeout. Default: false.
     count: bool,
 }
 
-/// Compares the states of all members at one position.
+/// Verify that all members have the same state
 ///
-/// A node that does not answer in time, or has not come that far, says so in `problem`.
+/// Compares the digests of all members at one log position. For a node that does not respond in
+/// time or has not reached the position, `problem` gives the reason.
 #[utoipa::path(
-    get, path = "/v1/replication/verify", tag = "replication", params(VerifyQuery),
-    responses((status = 200, body = Verification))
+    get, path = "/v1/replication/verify", tag = "replication", params(VerifyQuery, GroupParameter),
+    responses((status = 200, body = Verification, description = "The result for each node."))
 )]
 pub(super) async fn verify(
     State(comparison): State<Comparison>,

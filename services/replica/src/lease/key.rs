@@ -112,7 +112,7 @@ impl Key {
     /// Gives it back: the next one need not wait.
     pub(super) async fn release(&self, held: Held) {
         if let Err(error) = self.in_time(self.etcd.revoke(held.id)).await {
-            tracing::debug!(%error, "the lease was not given back, it runs out by itself");
+            tracing::debug!(%error, "cannot revoke the primary lease; it will expire");
         }
     }
 

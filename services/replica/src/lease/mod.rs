@@ -6,7 +6,7 @@
 //!
 //! Besides, a lease that is certain is what lets a primary answer writes that wait for no quorum.
 //! Without one it goes on, as long as a quorum confirms what it writes: so a group outlives its
-//! coordinator. `docs/promotion.md` of the crate `replication` has the reasons.
+//! coordinator. `docs/design/promotion.md` has the reasons.
 //!
 //! **Invariant:** nothing that a quorum acknowledged depends on a clock or on the coordinator.
 //! **Invariant:** only `/v3` is spoken, so that an etcd does as well.

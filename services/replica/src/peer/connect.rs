@@ -65,7 +65,7 @@ async fn exchange(
     // It ends with its two bodies.
     ways.tasks.spawn(async move {
         if let Err(error) = connection.await {
-            tracing::debug!(%error, "a connection to a peer ended");
+            tracing::debug!(%error, "peer connection closed");
         }
     });
     let frames = ReceiverStream::new(outbound).map(|data| Ok::<_, Infallible>(Frame::data(data)));
@@ -73,7 +73,7 @@ async fn exchange(
         .header(header::HOST, authority)
         .header(header::CONTENT_TYPE, "application/octet-stream")
         .body(StreamBody::new(frames))
-        .expect("the parts of this request are constant or were checked with the configuration");
+        .expect("the peer URL was validated with the configuration");
     Ok(sender.send_request(request).await?)
 }
 

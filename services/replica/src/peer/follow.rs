@@ -102,11 +102,15 @@ impl Follower {
                     backoff = BACKOFF_MIN;
                 }
                 End::Streamed(error) => {
-                    tracing::warn!(primary = %member.name, error = %chain(&error), "stream ended");
+                    tracing::warn!(
+                        primary = member.name,
+                        error = chain(&error),
+                        "replication stream ended"
+                    );
                     backoff = BACKOFF_MIN;
                 }
                 End::Failed(error) => {
-                    tracing::debug!(member = %member.name, error = %chain(&error), "not reached");
+                    tracing::debug!(member = %member.name, error = %chain(&error), "cannot replicate from member");
                     turn += 1;
                 }
                 End::Refused(refusal) => {
@@ -282,9 +286,9 @@ impl<S: Stream<Item = Result<Bytes, hyper::Error>> + Unpin> Streaming<'_, S> {
 
 fn log_refusal(member: &Member, refusal: &Refusal) {
     match refusal {
-        Refusal::NotPrimary => tracing::debug!(member = %member.name, "not the primary"),
+        Refusal::NotPrimary => tracing::debug!(member = %member.name, "member is not the primary"),
         refusal => {
-            tracing::error!(member = %member.name, %refusal, "the primary refuses this node")
+            tracing::error!(member = %member.name, %refusal, "primary rejected this node")
         }
     }
 }

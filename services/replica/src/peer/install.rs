@@ -161,6 +161,6 @@ fn fill(store: &Store, mut parts: mpsc::Receiver<Part>) -> Result<Applied, PeerE
 
 fn remove(generations: &Generations, name: &str) {
     if let Err(error) = generations.remove(name) {
-        tracing::warn!(%error, "an unfinished copy stays until the next start");
+        tracing::warn!(%error, "cannot remove an incomplete snapshot; the next start removes it");
     }
 }

@@ -115,7 +115,10 @@ impl Members {
         let mut others = Vec::new();
         for member in replication.others(node) {
             let failed = |error: String| {
-                StartError::new(format!("replication.members: `{}`: {error}", member.peer_url))
+                StartError::new(format!(
+                    "replication.members: invalid peer_url `{}`: {error}",
+                    member.peer_url
+                ))
             };
             let url: Url = member.peer_url.parse().map_err(|error| failed(format!("{error}")))?;
             let mut config = Config { trust: Arc::clone(&ways.trust), ..Config::default() };
@@ -183,7 +186,7 @@ impl Members {
                     }
                     Err(error) => {
                         let member = members.name(member);
-                        tracing::debug!(member, %error, "a member did not answer");
+                        tracing::debug!(member, %error, "request to a member failed");
                     }
                 }
             });

@@ -43,44 +43,44 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
-    #[error("cannot reach the peer")]
+    #[error("cannot connect to the peer")]
     Connect(#[source] std::io::Error),
-    #[error("there is no agreement on TLS with the peer; compare peer_tls of both nodes")]
+    #[error("the TLS handshake with the peer failed; compare the peer_tls settings of both nodes")]
     Tls(#[source] std::io::Error),
-    #[error("the connection to the peer failed")]
+    #[error("the HTTP exchange with the peer failed")]
     Http(#[from] hyper::Error),
-    #[error("the connection broke")]
+    #[error("the peer connection was interrupted")]
     Broken(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("the peer answered {0}")]
+    #[error("the peer responded with {0}")]
     Status(http::StatusCode),
-    #[error("the peer does not speak our protocol")]
+    #[error("the peer sent an invalid frame")]
     Frame(#[from] InvalidFrame),
     #[error("the peer sent an unexpected message")]
     Unexpected,
-    #[error("the peer said nothing for too long")]
+    #[error("the peer connection timed out")]
     Silent,
-    #[error("the peer ended the connection")]
+    #[error("the peer closed the connection")]
     Ended,
-    #[error("the own disk took too long to make the log durable")]
+    #[error("timed out waiting for the local disk")]
     SlowDisk,
-    #[error("the log cannot be read")]
+    #[error("cannot read the local log")]
     Log(#[from] crate::log::LogError),
     #[error("the storage engine failed")]
     Engine(#[from] crate::engine::EngineError),
     #[error(
-        "the snapshot's digest is not that of its records; see which node's state is wrong with \
-         `quartet replica verify --count`"
+        "the snapshot's records do not match its digest; find the corrupt node with `quartet \
+         replica verify --count`"
     )]
     Digest,
-    #[error("it does not give its state: {0}")]
+    #[error("the peer rejected the snapshot request: {0}")]
     Refused(replication::handshake::Refusal),
-    #[error("this node's own state may be wrong, and is not given to others")]
+    #[error("this node is quarantined and does not send snapshots")]
     Doubtful,
-    #[error("what it gave is not of this node's history")]
+    #[error("the peer's snapshot does not belong to this node's history")]
     Foreign,
-    #[error("this node may follow nobody yet")]
+    #[error("this node cannot follow a primary yet")]
     Forgotten(#[from] crate::promotion::PromotionError),
-    #[error("the owner has stopped")]
+    #[error("replication has stopped on this node")]
     Stopped,
 }
 

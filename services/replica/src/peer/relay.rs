@@ -64,7 +64,7 @@ impl Exchange {
         let handshake = self.agree(frames, join, step, applied.head);
         let plan = tokio::time::timeout(4 * HANDSHAKE_TIMEOUT, handshake);
         let plan = plan.await.map_err(|_elapsed| PeerError::Silent)??;
-        tracing::info!(follower = hello.member, head = %hello.head.position, ?plan, "follower joins");
+        tracing::info!(follower = hello.member, head = %hello.head.position, ?plan, "follower connected");
         if plan == Plan::Snapshot {
             hold.advance(applied.head.index());
         }

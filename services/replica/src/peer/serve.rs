@@ -86,7 +86,7 @@ impl Server {
         let mut exchange = Exchange { server: self, outbound };
         match exchange.run(&mut frames, &draining).await {
             Ok(()) | Err(PeerError::Ended) => (),
-            Err(error) => tracing::info!(%error, "a replica's connection ended"),
+            Err(error) => tracing::info!(error = crate::chain(&error), "replica disconnected"),
         }
     }
 }
@@ -123,7 +123,7 @@ impl Exchange {
         let handshake = self.agree(frames, join, step, joined.applied);
         let plan = tokio::time::timeout(4 * HANDSHAKE_TIMEOUT, handshake);
         let plan = plan.await.map_err(|_elapsed| PeerError::Silent)??;
-        tracing::info!(replica = hello.member, head = %hello.head.position, ?plan, "replica joins");
+        tracing::info!(replica = hello.member, head = %hello.head.position, ?plan, "replica connected");
         let member = joined.member;
         let from = match plan {
             Plan::Log => hello.head.index(),

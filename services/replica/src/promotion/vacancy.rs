@@ -138,7 +138,7 @@ impl Promotion {
             Prospect::Unknown(why) => Err(why),
         };
         if let Err(error) = promoted {
-            tracing::info!(%error, "the group has no primary yet");
+            tracing::info!(%error, "group has no primary and the election did not succeed");
         }
     }
 }

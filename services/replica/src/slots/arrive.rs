@@ -48,27 +48,30 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 enum MoveError {
     #[error(transparent)]
     Ask(#[from] AskError),
-    #[error("this group has not stored it: {0}")]
+    #[error("the destination group cannot store the change: {0}")]
     Write(#[from] WriteError),
-    #[error("no node of the group `{0}` hands out its records")]
-    Unreached(String),
-    #[error("the records come no further: {0}")]
+    #[error("cannot fetch records from any node of group `{0}`: {1}")]
+    Unreached(String, String),
+    #[error("the record stream from the source group failed: {0}")]
     Broken(#[from] client::Error),
-    #[error("the source does not speak our protocol")]
+    #[error("the source group sent an invalid frame")]
     Frame(#[from] InvalidFrame),
-    #[error("the source's records end in the middle")]
+    #[error("the record stream from the source group ended early")]
     Short,
-    #[error("the slots have not been the source's all the time")]
+    #[error(
+        "the source group cannot continue the export because its slots changed or its log was \
+     compacted; the copy restarts"
+    )]
     NotTheirs,
-    #[error("the storage engine failed")]
+    #[error("{}", crate::chain(.0))]
     Engine(#[from] EngineError),
-    #[error("the store is behind its log")]
+    #[error("the storage engine is still applying the log")]
     Behind,
     #[error(
-        "`{0}` has another order of replication.groups: `{1}` is first there; it must be the same everywhere"
+        "group `{0}` lists `{1}` first in replication.groups; the order must be the same on every node"
     )]
     OtherOrder(String, String),
-    #[error("the slots are wanted no more")]
+    #[error("the slot move was cancelled")]
     Unwanted,
 }
 
@@ -134,7 +137,7 @@ async fn carry_out(replica: &ReplicaHandle, groups: &Groups, work: Work) {
     if let Err(error) = done {
         let problem = Some(error.to_string());
         if groups.progress().is_none_or(|known| known.problem != problem) {
-            tracing::warn!(%error, "the slots of this group are not in order yet");
+            tracing::warn!(%error, "slot maintenance failed; retrying");
         }
         groups.set_progress(Some(Progress { problem, ..Progress::default() }));
         tokio::time::sleep(PAUSE).await;
@@ -158,7 +161,7 @@ async fn found(replica: &ReplicaHandle, groups: &Groups) -> Result<(), MoveError
         tables.extend(Some(table).filter(|_| name != groups.me()));
     }
     let table = Table::found(groups.me(), &tables);
-    tracing::info!(slots = %table.mine(), "this group begins with slots");
+    tracing::info!(slots = %table.mine(), "taking initial ownership of slots");
     replica.order(Order::Found(Box::new(table)), deadline(replica)).await?;
     Ok(())
 }
@@ -173,7 +176,7 @@ async fn clear(replica: &ReplicaHandle, slots: &SlotSet) -> Result<(), MoveError
 /// Works on a move until it has ended, or is another primary's.
 async fn arrive(replica: &ReplicaHandle, groups: &Groups, arrival: Arrival) {
     let id = arrival.id;
-    tracing::info!(from = arrival.from, slots = %arrival.slots, "slots are on their way to this group");
+    tracing::info!(from = arrival.from, slots = %arrival.slots, "slot import started");
     let progress = Progress { id, ..Progress::default() };
     let (course, me) = (Course::new(groups.me().to_owned(), arrival), (replica, groups));
     let mut mover = Mover { me, course, token: 0, fences: 0, read: None, fenced: None, progress };
@@ -181,7 +184,7 @@ async fn arrive(replica: &ReplicaHandle, groups: &Groups, arrival: Arrival) {
         match mover.step().await {
             Ok(()) => mover.progress.problem = None,
             Err(error) => {
-                tracing::info!(%error, "a move of slots begins anew");
+                tracing::info!(%error, "slot import failed; retrying");
                 mover.progress.problem = Some(error.to_string());
                 mover.course.failed();
                 groups.set_progress(Some(mover.progress.clone()));
@@ -244,13 +247,13 @@ impl Mover<'_> {
                     groups.0.metrics.pause.observe_for(pause.as_secs_f64(), None);
                 }
                 groups.0.metrics.moves.with(&["ok"]).inc();
-                tracing::info!(from, %slots, records = self.progress.records, "slots have come to this group");
+                tracing::info!(from, %slots, records = self.progress.records, "slot import finished");
                 self.published(id).await;
             }
             Next::Abandon => {
                 replica.order(Order::Abandon { id }, deadline(replica)).await?;
                 groups.0.metrics.moves.with(&["abandoned"]).inc();
-                tracing::info!(from, %slots, "slots stay where they are");
+                tracing::info!(from, %slots, "slot import abandoned");
                 self.published(id).await;
             }
         }
@@ -335,15 +338,16 @@ impl Mover<'_> {
         let groups = self.me.1;
         let Arrival { from, slots, .. } = self.course.arrival();
         let group = groups.get(from).ok_or_else(|| AskError::NoGroup(from.clone()))?;
+        let mut cause = String::new();
         for (_, client) in groups.nodes(group) {
             let call = client.call(Method::POST, Path::encoded(EXPORT));
             let call = call.json(&Wanted { slots: *slots, after }).timeout(SILENCE_MAX);
             match call.repeat(Repeat::Unsafe).stream().await {
                 Ok(stream) => return Ok(stream.idle_timeout(SILENCE_MAX)),
-                Err(error) => tracing::debug!(%error, "a node does not hand out records"),
+                Err(error) => cause = error.to_string(),
             }
         }
-        Err(MoveError::Unreached(from.clone()))
+        Err(MoveError::Unreached(from.clone(), cause))
     }
 
     /// Logs records, and up to where of the source's history they are complete with them.
@@ -358,7 +362,7 @@ impl Mover<'_> {
             (key, home)
         };
         let mut records: Vec<_> = records.into_iter().map(home).collect();
-        let value = postcard::to_stdvec(&(id, at)).expect("numbers always encode");
+        let value = postcard::to_stdvec(&(id, at)).expect("import progress is always serializable");
         let progress =
             Record { version: at, expires_at_ms: None, content_type: None, value: value.into() };
         records.push((progress_key(), Some(progress)));

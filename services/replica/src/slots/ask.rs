@@ -78,11 +78,17 @@ pub(crate) enum Told {
 /// A group did not do what it was asked, as far as is known.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
-    #[error("there is no group `{0}` in replication.groups")]
+    #[error(
+        "replication group `{0}` does not exist; GET /v1/slots lists the groups in replication.groups"
+    )]
     NoGroup(String),
-    #[error("no node of the group `{0}` answers as its primary")]
+    #[error("no primary of replication group `{0}` is reachable; check its nodes and retry")]
     NoPrimary(String),
-    #[error("the group `{group}` did not do it: {detail}")]
+    #[error("no primary of replication group `{group}` is reachable: {cause}")]
+    Unreachable { group: String, cause: String },
+    #[error("slots are still moving; retry when the moves have finished")]
+    StillMoving,
+    #[error("the request to replication group `{group}` failed: {detail}")]
     Failed { group: String, detail: String },
 }
 
@@ -157,6 +163,7 @@ impl ReplicaHandle {
             let told = self.answer_group(Asked { group: from.clone(), from, question }).await;
             return read(name, told).unwrap_or_else(|| Err(AskError::NoPrimary(name.to_owned())));
         }
+        let mut failure = AskError::NoPrimary(name.to_owned());
         for (_, client) in groups.nodes(group) {
             let told = groups.ask_node((group, client), question.clone(), ANSWER_MAX).await;
             match told {
@@ -166,7 +173,10 @@ impl ReplicaHandle {
                         return answer;
                     }
                 }
-                Err(error) if error.outcome == Outcome::NotDone => (),
+                Err(error) if error.outcome == Outcome::NotDone => {
+                    let (group, cause) = (name.to_owned(), error.to_string());
+                    failure = AskError::Unreachable { group, cause };
+                }
                 Err(error) => {
                     let (group, detail) = (name.to_owned(), error.to_string());
                     return Err(AskError::Failed { group, detail });
@@ -174,7 +184,7 @@ impl ReplicaHandle {
             }
         }
         groups.forget_primary(name);
-        Err(AskError::NoPrimary(name.to_owned()))
+        Err(failure)
     }
 
     /// What every group has, at one moment. Moves to this group may have to try again.
@@ -197,21 +207,21 @@ impl ReplicaHandle {
             }
             former = answers;
         }
-        let (group, detail) = ("any".to_owned(), "slots are moving; repeat later".to_owned());
-        Err(AskError::Failed { group, detail })
+        Err(AskError::StillMoving)
     }
 
     /// Answers another group, or a node of this one.
     pub(crate) async fn answer_group(&self, asked: Asked) -> Told {
         let Some(groups) = self.shared.groups.as_ref().filter(|it| it.me() == asked.group) else {
             let detail = format!(
-                "`{}` is of the group `{}`, and not asked as such; compare replication.groups",
+                "node `{}` belongs to group `{}` or has no replication.groups; use the same list \
+                 on every node",
                 self.shared.node, self.shared.config.replication.group
             );
             return Told::Failed { detail };
         };
         if groups.get(&asked.from).is_none() {
-            let detail = format!("`{}` is none of its replication.groups", asked.from);
+            let detail = format!("group `{}` is not in its replication.groups", asked.from);
             return Told::Failed { detail };
         }
         let to = asked.from;
@@ -282,9 +292,12 @@ impl ReplicaHandle {
         let snapshot = view.engine.snapshot().map_err(|error| error.to_string())?;
         match snapshot.records(first).next() {
             None => Ok(()),
-            Some(_) => Err("it has keys of its own from the time before it was one of several groups; begin \
-                            with an empty data directory, and write those keys through the other groups"
-                .to_owned()),
+            Some(_) => Err(
+                "it still has keys from before it joined the sharded store. Save them with GET \
+             /v1/snapshot, start the group with new data directories, and write the keys back \
+             through the API"
+                    .to_owned(),
+            ),
         }
     }
 

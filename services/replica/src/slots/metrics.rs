@@ -13,18 +13,20 @@ pub(super) struct Metrics {
 impl Metrics {
     pub(super) fn new(registry: &Registry) -> Self {
         Self {
-            owned: registry.gauge("replica_slots", "Hash slots that this node's group has"),
+            owned: registry.gauge("replica_slots", "Hash slots that this node's group owns"),
             moves: registry.counters(
                 "replica_slot_moves",
-                "Moves of slots to this group that have ended, by outcome",
+                "Finished slot moves into this group by outcome",
                 &["outcome"],
             ),
-            records: registry
-                .counter("replica_slot_records", "Records copied from other groups in moves"),
+            records: registry.counter(
+                "replica_slot_records",
+                "Records copied from other groups during slot moves",
+            ),
             pause: registry
                 .histograms(
                     "replica_slot_pause_seconds",
-                    "How long writes of slots waited while these came to this group",
+                    "Time for which writes were paused while slots moved into this group",
                     &[],
                     SECONDS,
                 )

@@ -1,5 +1,6 @@
 //! Hash slots over several groups: who has which, how this node asks the other groups, and the work on
-//! slots that change hands. The rules are those of [`replication::slots`]; `docs/slots.md` tells the user.
+//! slots that change hands. The rules are those of [`replication::slots`].
+//! The user guide is `docs/guides/replica/sharding.md`.
 //!
 //! **Invariant:** what is known here of other groups only says whom to ask. What a group may answer is
 //! decided by its own log.
@@ -215,7 +216,10 @@ fn newest<'a>(holders: impl Iterator<Item = (&'a str, u64)>) -> Option<(String, 
 
 fn peer(member: &Member, trust: &Arc<Trust>) -> Result<(String, Client), StartError> {
     let failed = |error: String| {
-        StartError::new(format!("replication.groups: `{}`: {error}", member.peer_url))
+        StartError::new(format!(
+            "replication.groups: invalid peer_url `{}`: {error}",
+            member.peer_url
+        ))
     };
     let url: client::Url = member.peer_url.parse().map_err(|error| failed(format!("{error}")))?;
     let mut config = client::http::Config { trust: Arc::clone(trust), ..Default::default() };

@@ -185,9 +185,12 @@ async fn a_wrong_state_serves_nobody_until_there_is_another_also_after_a_restart
         assert_eq!(read.code(), "unavailable", "{read:?}");
         let ready = send(http().get(cluster.url(2, "/readyz?verbose"))).await;
         assert_eq!(ready.status, StatusCode::SERVICE_UNAVAILABLE);
-        assert!(ready.text().contains("is wrong"), "{}", ready.text());
+        assert!(ready.text().contains("corrupt or differs"), "{}", ready.text());
         let fault = cluster.status(2).await["fault"].clone();
-        assert!(fault.as_str().is_some_and(|fault| fault.contains("is wrong")), "{fault}");
+        assert!(
+            fault.as_str().is_some_and(|fault| fault.contains("corrupt or differs")),
+            "{fault}"
+        );
         let snapshot = send(http().get(cluster.url(2, "/v1/snapshot"))).await;
         assert_eq!(snapshot.status, StatusCode::SERVICE_UNAVAILABLE, "nor does it give it away");
     }

@@ -229,5 +229,5 @@ async fn who_is_to_take_over_has_to_be_another_member() {
     assert_eq!(demote("nobody").await.code(), "member-not-found");
     let same = demote(&format!("replica-{}", leader + 1)).await;
     assert_eq!((same.status, same.code().as_str()), (StatusCode::CONFLICT, "conflict"));
-    assert!(same.text().contains("is the primary"), "{same:?}");
+    assert!(same.text().contains("is already the primary"), "{same:?}");
 }

@@ -132,6 +132,31 @@ async fn a_batch_may_come_as_lines() {
 }
 
 #[tokio::test]
+async fn ndjson_batch_accepts_bom_and_names_line_and_field_in_errors() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = alone(dir.path()).await;
+    let batch = |line: &str| {
+        let batch = http().post(format!("{}/v1/batch", node.url));
+        let body =
+            format!("\u{feff}{{\"op\":\"put\",\"key\":\"a\",\"value\":\"1\"}}\r\n\r\n{line}\r\n");
+        send(batch.header("content-type", "application/x-ndjson").body(body))
+    };
+    assert_eq!(batch("").await.status, StatusCode::OK);
+    assert_eq!(send(http().get(format!("{}/v1/kv/a", node.url))).await.text(), "1");
+    for (line, field) in [
+        (r#"{"op":"put","key":"b","value":"2","ttl_seconds":"60"}"#, "`ttl_seconds`"),
+        (r#"{"op":"put","key":"b","value":2}"#, "`value`"),
+        (r#"{"op":"delete","key":"b","value":"2"}"#, "`value`"),
+        (r#"{"op":"get","key":"b"}"#, "`op`"),
+    ] {
+        let problem = batch(line).await.json();
+        let detail = problem["detail"].as_str().unwrap();
+        assert!(detail.starts_with("line 3: ") && detail.contains(field), "{detail}");
+    }
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn pages_cover_every_key_once_whatever_its_bytes() {
     let dir = tempfile::tempdir().unwrap();
     let node = alone(dir.path()).await;

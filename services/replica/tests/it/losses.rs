@@ -1,4 +1,4 @@
-//! How other systems have lost writes, or shown what was not so: see `docs/promises.md`.
+//! How other systems have lost writes, or shown what was not so: see `docs/design/replica-testing.md`.
 
 use std::path::Path;
 
@@ -194,7 +194,7 @@ async fn a_new_disk_makes_no_quorum_for_a_primary_that_it_has_deposed() {
     assert_eq!(put.status, StatusCode::GATEWAY_TIMEOUT, "{put:?}");
     until("saying whom it waits for", async || {
         let ready = send(http().get(cluster.url(wiped, "/readyz?verbose"))).await;
-        ready.text().contains("waits for `replica-2`.")
+        ready.text().contains("waiting for `replica-2`.")
     })
     .await;
 

@@ -201,5 +201,5 @@ async fn a_primary_that_lost_its_disk_does_not_take_its_replicas_with_it() {
     assert_eq!(cluster.put(0, "new", "1").await.code(), "indeterminate");
     let ready = send(http().get(cluster.url(1, "/readyz?verbose"))).await;
     assert_eq!(ready.status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(ready.text().contains("another history"), "{}", ready.text());
+    assert!(ready.text().contains("different history"), "{}", ready.text());
 }

@@ -41,7 +41,7 @@ async fn a_snapshot_becomes_a_node_with_the_same_keys_and_versions() {
         std::fs::write(&file, &snapshot.body[..cut]).unwrap();
         let refused = restore(&file, &target);
         assert!(!refused.status.success() && !target.exists(), "{refused:?}");
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("cut short"), "{refused:?}");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("truncated"), "{refused:?}");
         assert!(!dir.path().join("target.restoring").exists(), "nothing of it stays");
     }
     std::fs::write(&file, &snapshot.body).unwrap();
@@ -71,5 +71,45 @@ async fn a_snapshot_becomes_a_node_with_the_same_keys_and_versions() {
         );
         last = back.await.header("etag").to_owned();
         node.stop().await;
+    }
+}
+
+/// The snapshot of a node with the key `color`, which is stopped afterwards.
+async fn small_snapshot(dir: &Path) -> String {
+    let node = alone(&dir.join("source")).await;
+    send(http().put(format!("{}/v1/kv/color", node.url)).body("blue")).await;
+    let snapshot = send(http().get(format!("{}/v1/snapshot", node.url))).await;
+    node.stop().await;
+    snapshot.text().to_owned()
+}
+
+#[tokio::test]
+async fn snapshot_with_bom_crlf_and_blank_lines_is_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshot = small_snapshot(dir.path()).await;
+    let (file, target) = (dir.path().join("snapshot"), dir.path().join("target/"));
+    std::fs::write(&file, format!("\u{feff}\r\n{}", snapshot.replace('\n', "\r\n\r\n"))).unwrap();
+    let restored = restore(&file, &target);
+    assert!(restored.status.success(), "{restored:?}");
+    let node = alone(&target).await;
+    assert_eq!(send(http().get(format!("{}/v1/kv/color", node.url))).await.text(), "blue");
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn invalid_snapshot_error_names_line_and_field() {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshot = small_snapshot(dir.path()).await;
+    let (file, target) = (dir.path().join("snapshot"), dir.path().join("target"));
+    for (text, expected) in [
+        (snapshot.replace("\"main\"", "7"), "line 1: invalid field `group`"),
+        (snapshot.replace("\"blue\"", "7"), "line 2: invalid field `value`"),
+        (snapshot.replace("color", "50%"), "line 2: `key`"),
+        (snapshot.repeat(2), "line 3: data follows"),
+    ] {
+        std::fs::write(&file, text).unwrap();
+        let rejected = restore(&file, &target);
+        assert!(String::from_utf8_lossy(&rejected.stderr).contains(expected), "{rejected:?}");
+        assert!(!rejected.status.success() && !target.exists(), "{rejected:?}");
     }
 }

@@ -78,7 +78,7 @@ async fn changes_come_in_order_and_resume_after_any_of_them() {
     );
     let lost = send(http().get(format!("{url}?from=0:1"))).await;
     assert_eq!(lost.code(), "history-lost", "no epoch 0 ever wrote");
-    assert!(lost.text().contains("Begin with the snapshot"), "{}", lost.text());
+    assert!(lost.text().contains("Load the snapshot"), "{}", lost.text());
     let strong = http().get(format!("{}?consistency=strong", kv("b"))).header("x-session", "0:1");
     assert_eq!(send(strong).await.code(), "history-lost", "whatever is asked for");
     node.stop().await;

@@ -1,4 +1,4 @@
-//! fjall and redb, used as the replica uses its engine. What came out: `services/replica/docs/engine.md`.
+//! fjall and redb, used as the replica uses its engine. The results are in `docs/benchmarks.md`.
 //!
 //! `cargo run --release -- [KEYS] [DIRECTORY]` prints a table; a million keys take three minutes and
 //! 3 GB of disk. Each engine has processes of its own, so that memory and bytes written are its own too.
