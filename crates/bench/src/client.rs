@@ -27,7 +27,7 @@ pub(crate) fn spawn(mut command: Command) -> anyhow::Result<(Child, u32)> {
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot start {}", command.as_std().get_program().display()))?;
-    let pid = child.id().context("a child that was just started has a pid")?;
+    let pid = child.id().context("the child process has no process ID")?;
     Ok((child, pid))
 }
 
@@ -48,18 +48,20 @@ pub(crate) async fn run(command: Command, cluster: &Cluster) -> anyhow::Result<E
     tokio::pin!(ended);
     let ended = loop {
         tokio::select! {
-            ended = &mut ended => break ended.with_context(|| format!("{program} is lost"))?,
+            ended = &mut ended => {
+                break ended.with_context(|| format!("cannot wait for {program}"))?;
+            }
             () = sleep(LOOK) => after = Clocks::read(cluster, 0, pid),
         }
         if CLIENT_TIMEOUT < began.elapsed() {
-            bail!("{program} does not end within {CLIENT_TIMEOUT:?}");
+            bail!("{program} did not exit within {CLIENT_TIMEOUT:?}");
         }
     };
     let output = String::from_utf8_lossy(&ended.stdout).into_owned();
     let errors = String::from_utf8_lossy(&ended.stderr);
     ensure!(
         ended.status.success(),
-        "{program} fails ({}): {}",
+        "{program} failed ({}): {}",
         ended.status,
         errors.lines().chain(output.lines()).last().unwrap_or_default()
     );

@@ -15,20 +15,22 @@ use cli::output::{Output, note, say};
 /// What to measure, how long, and where. `P`: what can be measured alone.
 #[derive(Debug, Args)]
 pub(crate) struct Extent<P: ValueEnum + Send + Sync + 'static> {
-    /// Only these parts; all if not given.
+    /// Run only these parts (comma-separated). Default: all parts.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "PART,…")]
     only: Vec<P>,
-    /// Fewer and shorter runs: to see whether it works, and roughly how fast.
+    /// Use fewer, shorter runs and smaller data sets, to check the setup and get rough results.
     #[arg(long, visible_alias = "quick")]
     pub(crate) short: bool,
-    /// How long each measurement takes [default: 3, short: 1].
+    /// Duration of each throughput or latency measurement, in seconds
+    /// [default: 3, or 1 with --short].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: Option<u64>,
-    /// How often everything is measured, each time with new processes; the table shows medians
-    /// [default: 3, short: 1].
+    /// Number of runs, each with new server processes. Tables show medians. Some parts, such as
+    /// failover, always run once [default: 3, or 1 with --short].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=99))]
     runs: Option<u8>,
-    /// Where the processes keep their data and logs. On a disk: a memory file system does not sync.
+    /// Directory for the servers' data and logs. It must be on a disk, because fsync does nothing
+    /// on an in-memory file system.
     #[arg(long, default_value = "data/bench", value_name = "DIR")]
     data: PathBuf,
 }
@@ -49,7 +51,7 @@ impl<P: ValueEnum + Send + Sync + PartialEq + 'static> Extent<P> {
     /// The absolute path of [`Self::data`]: the processes have working directories of their own.
     pub(crate) fn directory(&self) -> anyhow::Result<PathBuf> {
         std::path::absolute(&self.data)
-            .with_context(|| format!("cannot make {} an absolute path", self.data.display()))
+            .with_context(|| format!("cannot resolve --data {}", self.data.display()))
     }
 }
 

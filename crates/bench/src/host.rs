@@ -65,14 +65,15 @@ fn resident(status: &str) -> Option<Memory> {
 
 /// Keeps every thread of a process, and all that they start, on one core.
 pub(crate) fn keep_on(core: usize, pid: u32) -> anyhow::Result<()> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).context("nobody knows the threads")?;
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .with_context(|| format!("cannot list the threads of process {pid}"))?;
     let mut kept = 0;
     for thread in threads.flatten() {
         let id = thread.file_name().to_string_lossy().parse().ok().and_then(Pid::from_raw);
         // One that has just ended does not matter.
         kept += usize::from(sched_setaffinity(id, &only(core)).is_ok());
     }
-    ensure!(0 < kept, "core {core} cannot be used");
+    ensure!(0 < kept, "cannot pin process {pid} to CPU core {core}");
     Ok(())
 }
 
@@ -131,7 +132,8 @@ impl Machine {
     pub(crate) fn check(&self, data: &Path) -> anyhow::Result<()> {
         if self.file_system.ends_with(" tmpfs") || self.file_system.ends_with(" ramfs") {
             bail!(
-                "{} is on {}, where fsync costs nothing; name a directory on a disk with --data",
+                "{} is on an in-memory file system ({}), where fsync does nothing; set --data to a \
+                 directory on a disk",
                 data.display(),
                 self.file_system
             );
@@ -141,7 +143,7 @@ impl Machine {
 
     pub(crate) fn print(&self) {
         say!(
-            "{} cores, Linux {}, data on {}, load average before: {}",
+            "{} cores, Linux {}, data on {}, load average at start: {}",
             self.cores,
             self.kernel,
             self.file_system,

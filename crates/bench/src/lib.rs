@@ -37,6 +37,9 @@ use cli::GlobalArgs;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Measure throughput, latency and CPU time, and compare them with other systems.
+///
+/// Each benchmark starts its own servers, runs one system at a time and reports whether each
+/// target was met. The global options --endpoint, --token and --ca-file have no effect here.
 #[derive(Debug, Parser)]
 #[command(name = "quartet-bench", bin_name = "quartet bench", version, propagate_version = true)]
 struct Args {
@@ -48,13 +51,16 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum BenchCommand {
-    /// Three coordinators against three etcd servers, with the same load.
+    /// Compare three coordinators with three etcd servers under the same load.
     Coordinator(coordinator::args::CoordinatorArgs),
-    /// Brokers against RabbitMQ, NATS JetStream and Redis Streams, each through its usual client.
+    /// Compare the broker with RabbitMQ, NATS JetStream and Redis Streams.
+    ///
+    /// Each of the other systems is loaded through its usual client, and is skipped unless both
+    /// its server and its client are given.
     Broker(broker::args::BrokerArgs),
-    /// Three replicas against Redis behind an HTTP server, and against nginx.
+    /// Compare a primary and two replicas with Redis behind Webdis (writes) and nginx (reads).
     Replica(replica::args::ReplicaArgs),
-    /// The gateway against nginx and HAProxy, each alone on one core.
+    /// Compare the gateway with nginx and HAProxy, each pinned to one CPU core.
     Gateway(gateway::args::GatewayArgs),
 }
 
@@ -67,8 +73,8 @@ pub fn run() -> ExitCode {
 /// Measures until done, or until Ctrl-C or SIGTERM.
 async fn measure(args: Args) -> anyhow::Result<()> {
     let Args { global: GlobalArgs { output, port_offset, .. }, command } = args;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot watch for Ctrl-C")?;
-    let mut terminate = signal(SignalKind::terminate()).context("cannot watch for SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
+    let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
     let stop = async {
         tokio::select! {
             _ = interrupt.recv() => (),
@@ -80,5 +86,28 @@ async fn measure(args: Args) -> anyhow::Result<()> {
         BenchCommand::Broker(args) => broker::run(args, port_offset, output, stop).await,
         BenchCommand::Replica(args) => replica::run(args, port_offset, output, stop).await,
         BenchCommand::Gateway(args) => gateway::run(args, port_offset, output, stop).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn help_describes_every_command_flag_and_value() {
+        let root = Args::command();
+        for command in root.get_subcommands().chain([&root]) {
+            let name = command.get_name();
+            assert!(command.get_about().is_some(), "{name}");
+            for flag in command.get_arguments() {
+                assert!(flag.get_help().is_some(), "{name} {}", flag.get_id());
+                let values = flag.get_possible_values();
+                for value in values.iter().filter(|_| flag.get_action().takes_values()) {
+                    assert!(value.get_help().is_some(), "{name} {}", value.get_name());
+                }
+            }
+        }
     }
 }

@@ -205,10 +205,10 @@ pub(crate) fn print(rows: &[Row]) {
         "RATIO",
         "MAX MS",
         "ERRORS",
-        "SERVERS US/REQUEST",
+        "SERVER CPU US",
         "RATIO",
-        "GENERATOR US",
-        "OTHERS",
+        "GENERATOR CPU US",
+        "OTHER CORES",
     ]);
     for row in rows {
         let (median, ratio) = (&row.median, row.ratio.as_ref());
@@ -234,10 +234,14 @@ pub(crate) fn print(rows: &[Row]) {
         table.right(column);
     }
     table.print();
+    say!(
+        "RATIO: Quartet divided by the other system (of several, the one with the least CPU time)."
+    );
+    say!("CPU US: microseconds per request. OTHER CORES: cores used by other processes.");
     for row in rows {
         if let Some(error) = &row.median.first_error {
             let what = format!("{}, {} connections", row.operation, row.connections);
-            say!("{} {}, {what}: the first error: {error}", row.system.name(), row.api);
+            say!("{} {}, {what}: first error: {error}", row.system.name(), row.api);
         }
     }
 }

@@ -43,9 +43,9 @@ pub(crate) async fn call(
 ) -> anyhow::Result<Value> {
     let answer = connection.send(request(path, body.to_string())).await?;
     if !answer.status.is_success() {
-        bail!("{path} answers {answer}");
+        bail!("{path} returned {answer}");
     }
-    serde_json::from_slice(&answer.body).with_context(|| format!("{path} answers no JSON"))
+    serde_json::from_slice(&answer.body).with_context(|| format!("{path} returned invalid JSON"))
 }
 
 pub(crate) async fn status(target: &Target) -> anyhow::Result<Status> {
@@ -55,18 +55,23 @@ pub(crate) async fn status(target: &Target) -> anyhow::Result<Status> {
     let text = |value: &Value| value.as_str().map(str::to_owned);
     Ok(Status {
         version: text(&answer["version"]).unwrap_or_default(),
-        member: text(&answer["header"]["member_id"]).context("the status names no member")?,
+        member: text(&answer["header"]["member_id"])
+            .context("the status response has no `header.member_id`")?,
         leader: text(&answer["leader"]),
         term: text(&answer["raftTerm"])
             .and_then(|term| term.parse().ok())
-            .context("the status names no term")?,
+            .context("the status response has no valid `raftTerm`")?,
     })
 }
 
 /// Of a service of ours, which says under `etcdserver` what `/v3` behaves like.
 pub(crate) async fn own_version(target: &Target) -> anyhow::Result<String> {
-    let request = Request::get("/version").body(Bytes::new()).expect("it is a constant");
+    let request = Request::get("/version").body(Bytes::new()).expect("the request is valid");
     let answer = Connection::open(target).await?.send(request).await?;
-    let answer: Value = serde_json::from_slice(&answer.body).context("/version is no JSON")?;
-    Ok(answer["version"].as_str().context("/version names no version")?.to_owned())
+    let answer: Value =
+        serde_json::from_slice(&answer.body).context("/version returned invalid JSON")?;
+    Ok(answer["version"]
+        .as_str()
+        .context("the /version response has no `version` field")?
+        .to_owned())
 }

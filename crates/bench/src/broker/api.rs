@@ -50,7 +50,7 @@ pub(super) fn request(
         .uri(path)
         .header(CONTENT_TYPE, content_type)
         .body(body.into())
-        .expect("paths of ours need no escaping")
+        .expect("generated paths need no escaping")
 }
 
 /// One message.
@@ -83,8 +83,8 @@ pub(super) async fn call(
 ) -> anyhow::Result<Value> {
     let what = format!("{} {}", request.method(), request.uri());
     let answer = connection.send(request).await?;
-    ensure!(answer.status.is_success(), "{what} answers {answer}");
-    serde_json::from_slice(&answer.body).with_context(|| format!("{what} answers no JSON"))
+    ensure!(answer.status.is_success(), "{what} returned {answer}");
+    serde_json::from_slice(&answer.body).with_context(|| format!("{what} returned invalid JSON"))
 }
 
 /// A topic of one partition, with a copy on every node.
@@ -128,13 +128,13 @@ pub(super) async fn until_taken(
         let is_over = OVERLOAD_MAX < began.elapsed();
         ensure!(
             answer.status == StatusCode::SERVICE_UNAVAILABLE && !is_over,
-            "{} {} answers {answer}",
+            "{} {} returned {answer}",
             request.method(),
             request.uri()
         );
         sleep(POLL).await;
     }
-    unreachable!("there is always a next number")
+    unreachable!("the retry loop is unbounded")
 }
 
 /// Which member leads the topic or queue, once all copies are there.
@@ -145,7 +145,7 @@ pub(super) async fn leader(cluster: &Cluster, name: &str) -> anyhow::Result<usiz
             return Ok(leader);
         }
         if deadline <= Instant::now() {
-            bail!("`{name}` has no leader, or too few copies");
+            bail!("`{name}` has no leader or too few replicas after {COPIES_TIMEOUT:?}");
         }
         sleep(POLL).await;
     }
@@ -164,7 +164,7 @@ async fn find_leader(
             .expect("the path is a constant");
         let Ok(groups) = call(&mut connection, request).await else { continue };
         let groups: api::broker::Groups =
-            serde_json::from_value(groups).context("the list of groups is not understood")?;
+            serde_json::from_value(groups).context("cannot parse the broker's group list")?;
         let is_it = |owner: &Option<String>| owner.as_deref() == Some(name);
         let group =
             groups.groups.into_iter().find(|group| is_it(&group.topic) || is_it(&group.queue));
@@ -189,7 +189,7 @@ pub(super) async fn counter(cluster: &Cluster, name: &str) -> anyhow::Result<u64
         let text = String::from_utf8_lossy(&answer.body);
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         let value = line.and_then(|value| value.trim().parse::<u64>().ok());
-        total += value.with_context(|| format!("/metrics shows no {name}"))?;
+        total += value.with_context(|| format!("/metrics has no counter {name}"))?;
     }
     Ok(total)
 }

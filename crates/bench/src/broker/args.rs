@@ -10,17 +10,17 @@ use super::super::systems::System;
 /// What can be measured alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    /// Publishing one message at a time, and in batches.
+    /// Publish throughput to one partition, with single messages and batches of 100.
     Publish,
-    /// Sending, receiving and acknowledging through a queue.
+    /// Send, receive and acknowledge through a queue, with 16 producers and 16 consumers.
     Cycle,
-    /// Many topics at once.
+    /// Publish throughput and fsync rate with 1,000 topics, relative to one topic.
     Topics,
-    /// A queue with very many messages in it.
+    /// Memory, receive latency and restart time with 1 million queued messages.
     Backlog,
-    /// Many readers of one topic.
+    /// Delivery latency, gaps and order with 1,000 SSE readers of one topic.
     Fanout,
-    /// The leader is killed while somebody publishes and somebody consumes.
+    /// Outage and message loss when the leader is killed under load.
     Failover,
 }
 
@@ -28,19 +28,19 @@ pub(crate) enum Part {
 pub(crate) struct BrokerArgs {
     #[command(flatten)]
     pub(super) extent: Extent<Part>,
-    /// Numbers of nodes to publish to.
+    /// Cluster sizes for the publish part (comma-separated): 1, 3 or both.
     #[arg(long, value_delimiter = ',', default_value = "1,3", value_name = "N,…")]
     pub(crate) nodes: Vec<u16>,
-    /// Connections that publish.
+    /// Number of connections for the publish part.
     #[arg(long, default_value = "64", value_name = "N",
           value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub(crate) connections: u16,
-    /// Measure Quartet alone.
+    /// Measure only Quartet, without comparing it with other systems.
     #[arg(long)]
     alone: bool,
     #[command(flatten)]
     peers: Peers,
-    /// Threads of our generator, which shares the machine with the servers.
+    /// Number of load generator threads. They share the machine's CPU cores with the servers.
     #[arg(long, default_value = "1", value_name = "N",
           value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) threads: u8,
@@ -49,22 +49,23 @@ pub(crate) struct BrokerArgs {
 /// The programs of others. Who is not named is not compared with.
 #[derive(Debug, Args)]
 struct Peers {
-    /// The script that starts RabbitMQ; `erl` and `epmd` have to be on PATH.
+    /// Path to the rabbitmq-server script. Requires --perf-test, and `erl` and `epmd` on PATH.
     #[arg(long, env = "RABBITMQ_SERVER", requires = "perf_test", value_name = "FILE")]
     rabbitmq_server: Option<PathBuf>,
-    /// Its usual client: the directory with the jars of com.rabbitmq:perf-test.
+    /// Directory with the jars of RabbitMQ PerfTest (com.rabbitmq:perf-test). Requires `java` on
+    /// PATH.
     #[arg(long, env = "PERF_TEST", value_name = "DIR")]
     perf_test: Option<PathBuf>,
-    /// The NATS server, 2.10 or later.
+    /// Path to nats-server, version 2.10 or later. Requires --nats.
     #[arg(long, env = "NATS_SERVER", requires = "nats", value_name = "FILE")]
     nats_server: Option<PathBuf>,
-    /// Its usual client: the command `nats`.
+    /// Path to the `nats` CLI, which generates the load for NATS.
     #[arg(long, env = "NATS", value_name = "FILE")]
     nats: Option<PathBuf>,
-    /// The Redis server.
+    /// Path to redis-server. Requires --redis-benchmark.
     #[arg(long, env = "REDIS_SERVER", requires = "redis_benchmark", value_name = "FILE")]
     redis_server: Option<PathBuf>,
-    /// Its usual client.
+    /// Path to redis-benchmark, which generates the load for Redis.
     #[arg(long, env = "REDIS_BENCHMARK", value_name = "FILE")]
     redis_benchmark: Option<PathBuf>,
 }

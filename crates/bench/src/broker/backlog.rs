@@ -102,8 +102,10 @@ async fn sample(cluster: &mut Cluster, messages: usize) -> anyhow::Result<Backlo
 }
 
 fn resident(cluster: &Cluster) -> anyhow::Result<u64> {
-    let process = cluster.members[0].process.as_ref().context("it was not started here")?;
-    let memory = host::memory(process.pid()).context("nobody knows its memory")?;
+    let process =
+        cluster.members[0].process.as_ref().context("the benchmark did not start this server")?;
+    let memory =
+        host::memory(process.pid()).context("cannot read the server's memory usage from /proc")?;
     Ok(memory.resident_bytes)
 }
 
@@ -133,7 +135,7 @@ async fn cycles(target: &Target) -> anyhow::Result<Tally> {
         }
         let mut all = Tally::new();
         while let Some(tally) = workers.join_next().await {
-            all.add(&tally.context("a receiver panicked")??);
+            all.add(&tally.context("a consumer task panicked")??);
         }
         Ok(all)
     })
@@ -150,25 +152,26 @@ async fn cycle(target: Target) -> anyhow::Result<Tally> {
     let mut tally = Tally::new();
     for _ in 0..CYCLES {
         let sent = connection.ask(&send).await?;
-        ensure!(sent.status.is_success(), "sending answers {sent}");
+        ensure!(sent.status.is_success(), "send returned {sent}");
         let began = Instant::now();
         let answer = connection.ask(&receive).await?;
-        ensure!(answer.status.is_success(), "receive answers {answer}");
+        ensure!(answer.status.is_success(), "receive returned {answer}");
         let ack_ids = Received::read(&answer.body)?.ack_ids;
         if ack_ids.is_empty() {
-            tally.fail(1, || "nothing is received, though something was sent".to_owned());
+            tally.fail(1, || "receive returned no message after a successful send".to_owned());
             continue;
         }
         tally.took(began.elapsed());
         let ack = api::post(&path("ack"), &json!({ "ack_ids": ack_ids }));
         let acked = connection.ask(&Written::new(&ack)).await?;
-        ensure!(acked.status.is_success(), "ack answers {acked}");
+        ensure!(acked.status.is_success(), "ack returned {acked}");
     }
     Ok(tally)
 }
 
 async fn restart(cluster: &mut Cluster, target: &Target) -> anyhow::Result<Duration> {
-    let process = cluster.members[0].process.as_mut().context("it was not started here")?;
+    let process =
+        cluster.members[0].process.as_mut().context("the benchmark did not start this server")?;
     process.kill().await?;
     let began = Instant::now();
     process.restart().await?;
@@ -182,7 +185,10 @@ async fn restart(cluster: &mut Cluster, target: &Target) -> anyhow::Result<Durat
         {
             return Ok(began.elapsed());
         }
-        ensure!(began.elapsed() < RESTART_MAX, "nothing is handed out for {RESTART_MAX:?}");
+        ensure!(
+            began.elapsed() < RESTART_MAX,
+            "the broker delivered no message within {RESTART_MAX:?} of its restart"
+        );
         sleep(POLL).await;
     }
 }
@@ -204,11 +210,11 @@ fn medians(runs: &[Backlog]) -> Option<Backlog> {
 pub(super) fn print(one: &Backlog) {
     let mut table = Table::new([
         "MESSAGES",
-        "SENT IN S",
+        "FILL TIME S",
         "RESIDENT MIB",
         "BYTES/MESSAGE",
-        "RECEIVE P99 MS, EMPTY",
-        "FULL",
+        "RECEIVE P99 MS (EMPTY)",
+        "RECEIVE P99 MS (FULL)",
         "RESTART S",
         "ERRORS",
     ]);
@@ -225,6 +231,6 @@ pub(super) fn print(one: &Backlog) {
     (0..=7).for_each(|column| table.right(column));
     table.print();
     if let Some(error) = &one.first_error {
-        say!("the first error: {error}");
+        say!("first error: {error}");
     }
 }

@@ -42,6 +42,7 @@ fn at_least(what: String, wanted: f64, measured: f64, unit: &str) -> Bar {
         wanted: format!("at least {wanted} {unit}"),
         measured: format!("{measured:.2} {unit}"),
         met: wanted <= measured,
+        label: None,
     }
 }
 
@@ -51,6 +52,7 @@ fn below(what: String, wanted: f64, measured: f64, unit: &str) -> Bar {
         wanted: format!("below {wanted:.2} {unit}"),
         measured: format!("{measured:.2} {unit}"),
         met: measured < wanted,
+        label: None,
     }
 }
 
@@ -70,6 +72,7 @@ fn publish(row: &Row, bars: &mut Vec<Bar>) {
             wanted: format!("at least {ONE_NODE_RATE:.0}/s"),
             measured: format!("{rate:.0}/s"),
             met: ONE_NODE_RATE <= rate,
+            label: None,
         });
     }
 }
@@ -85,14 +88,18 @@ fn topics(all: &[Topics], bars: &mut Vec<Bar>) {
     let [one, many] = all else { return };
     let what = |what| format!("{} topics against one: {what}", many.topics);
     let share = many.messages_per_second / one.messages_per_second;
-    bars.push(at_least(what("messages/s"), TOPICS_SHARE, share, "x one topic"));
+    let label = |what| format!("{} topics relative to one: {what}", many.topics);
+    let rate = at_least(what("messages/s"), TOPICS_SHARE, share, "x one topic");
+    bars.push(rate.labelled(label("messages/s")));
     let more = many.fsyncs_per_second / one.fsyncs_per_second;
-    bars.push(below(what("fsyncs/s"), FSYNC_NOISE, more, "x one topic"));
+    let fsyncs = below(what("fsyncs/s"), FSYNC_NOISE, more, "x one topic");
+    bars.push(fsyncs.labelled(label("fsyncs/s")));
 }
 
 fn backlog(one: &Backlog, bars: &mut Vec<Bar>) {
     let what = |what| format!("{} queued messages: {what}", one.messages);
-    bars.push(below(what("memory of each"), BYTES_PER_MESSAGE, one.bytes_per_message, "bytes"));
+    let memory = below(what("memory of each"), BYTES_PER_MESSAGE, one.bytes_per_message, "bytes");
+    bars.push(memory.labelled(what("memory per message")));
     let slower = one.full_p99_ms / one.empty_p99_ms;
     bars.push(below(what("p99 of receive"), P99_NOISE, slower, "x an empty queue"));
     bars.push(below(what("restart"), RESTART_SECONDS, one.restart_seconds, "s"));
@@ -101,7 +108,8 @@ fn backlog(one: &Backlog, bars: &mut Vec<Bar>) {
 fn fanout(one: &Fanout, bars: &mut Vec<Bar>) {
     let what = |what| format!("{} readers: {what}", one.subscribers);
     bars.push(none(&what("messages missing"), one.missing));
-    bars.push(none(&what("messages twice or out of order"), one.disordered));
+    let disordered = none(&what("messages twice or out of order"), one.disordered);
+    bars.push(disordered.labelled(what("messages duplicated or out of order")));
     bars.push(below(what("p99 from publish to event"), FANOUT_P99_MS, one.p99_ms, "ms"));
 }
 

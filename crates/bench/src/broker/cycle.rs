@@ -62,7 +62,7 @@ pub(super) async fn measure(args: &BrokerArgs, source: &mut Source) -> anyhow::R
             if !matches!(system, System::Quartet | System::RabbitMq) {
                 continue;
             }
-            note!("run {run} of {}: queue: {}", args.extent.runs(), system.name());
+            note!("run {run} of {}: send, receive and ack: {}", args.extent.runs(), system.name());
             let cluster = source.start(system, 1).await?;
             for case in cases {
                 let sample = match source.peer(system) {
@@ -127,15 +127,15 @@ impl Job {
             let (job, tally) = (job.clone(), tally.clone());
             workers.spawn_local({
                 let (job, tally) = (job.clone(), tally.clone());
-                async move { fail_of(&tally, "a sender", job.send(number).await) }
+                async move { fail_of(&tally, "producer", job.send(number).await) }
             });
             workers.spawn_local(async move {
-                fail_of(&tally, "a receiver", job.receive(&tally).await);
+                fail_of(&tally, "consumer", job.receive(&tally).await);
             });
         }
         let all = async { while workers.join_next().await.is_some() {} };
         if timeout_at(end + PATIENCE, all).await.is_err() {
-            tally.borrow_mut().fail(1, || format!("no answer within {PATIENCE:?}"));
+            tally.borrow_mut().fail(1, || format!("no response within {PATIENCE:?}"));
         }
         Ok(tally.replace(Tally::new()))
     }
@@ -172,7 +172,7 @@ impl Job {
             let (messages, settled) = answer.split_at(settled_at(&answer));
             let all = format!("\"settled\":{{\"ok\":{},", ack_ids.len());
             let is_settled = ack_ids.is_empty() || settled.starts_with(all.as_bytes());
-            ensure!(is_settled, "not everything is acknowledged");
+            ensure!(is_settled, "the broker did not accept all acknowledgements");
             for sent_us in held.numbers {
                 let sent = self.epoch + Duration::from_micros(sent_us);
                 tally.borrow_mut().record(self.window, sent, since);
@@ -195,7 +195,7 @@ async fn ask(
     request: &Request<bytes::Bytes>,
 ) -> anyhow::Result<bytes::Bytes> {
     let answer = connection.ask(&Written::new(request)).await?;
-    ensure!(answer.status.is_success(), "{} answers {answer}", request.uri());
+    ensure!(answer.status.is_success(), "{} returned {answer}", request.uri());
     Ok(answer.body)
 }
 
@@ -219,7 +219,7 @@ impl Received {
         let ack_ids: Vec<String> =
             texts(answer, b"\"ack_id\":\"")?.into_iter().map(str::to_owned).collect();
         let numbers = numbers(answer)?;
-        ensure!(ack_ids.len() == numbers.len(), "a message without an ack id");
+        ensure!(ack_ids.len() == numbers.len(), "a received message has no `ack_id`");
         Ok(Self { ack_ids, numbers })
     }
 }
@@ -228,7 +228,7 @@ impl Received {
 pub(super) fn numbers(answer: &[u8]) -> anyhow::Result<Vec<u64>> {
     let number = |data: &str| data.get(..TIME_DIGITS).and_then(|digits| digits.parse().ok());
     let numbers = texts(answer, b"\"data\":\"")?.into_iter().map(number);
-    numbers.collect::<Option<_>>().context("a message that nobody has sent")
+    numbers.collect::<Option<_>>().context("received a message that the benchmark did not send")
 }
 
 /// What stands between each `mark` and the next quote.
@@ -236,8 +236,10 @@ fn texts<'a>(answer: &'a [u8], mark: &[u8]) -> anyhow::Result<Vec<&'a str>> {
     let starts = memmem::find_iter(answer, mark).map(|at| at + mark.len());
     starts
         .map(|start| {
-            let end = memchr::memchr(b'"', &answer[start..]).context("a text without an end")?;
-            std::str::from_utf8(&answer[start..start + end]).context("no UTF-8")
+            let end = memchr::memchr(b'"', &answer[start..])
+                .context("the response contains an unterminated string")?;
+            std::str::from_utf8(&answer[start..start + end])
+                .context("the response is not valid UTF-8")
         })
         .collect()
 }

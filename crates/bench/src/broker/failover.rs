@@ -79,19 +79,20 @@ pub(super) async fn measure(args: &BrokerArgs, source: &mut Source) -> anyhow::R
         let publisher = async {
             tokio::select! {
                 outages = kill_all(&mut cluster, args.kills(), &shared) => outages,
-                () = publish(&shared, &targets) => unreachable!("it goes on until it is dropped"),
+                () = publish(&shared, &targets) => unreachable!("the client never returns"),
             }
         };
         let measured = async {
             let outages = publisher.await?;
-            let there =
-                timeout(DRAIN_MAX, content(&targets)).await.context("no node answers")??;
+            let there = timeout(DRAIN_MAX, content(&targets))
+                .await
+                .context("timed out reading the topic after the last failover")??;
             drain(&shared, &there).await;
             anyhow::Ok((outages, there))
         };
         tokio::select! {
             measured = measured => measured?,
-            () = consume(&shared, &targets) => unreachable!("it goes on until it is dropped"),
+            () = consume(&shared, &targets) => unreachable!("the client never returns"),
         }
     };
     cluster.stop().await?;
@@ -133,7 +134,7 @@ async fn kill_all(cluster: &mut Cluster, kills: u8, shared: &Shared) -> anyhow::
         sleep(CALM).await;
         let leader = api::leader(cluster, TOPIC).await?;
         let Some(process) = &mut cluster.members[leader].process else {
-            bail!("it was not started here");
+            bail!("the benchmark did not start this server");
         };
         let killed = Instant::now();
         process.start_kill()?;
@@ -143,7 +144,10 @@ async fn kill_all(cluster: &mut Cluster, kills: u8, shared: &Shared) -> anyhow::
             {
                 break answered;
             }
-            ensure!(killed.elapsed() < OUTAGE_MAX, "nothing is acknowledged for {OUTAGE_MAX:?}");
+            ensure!(
+                killed.elapsed() < OUTAGE_MAX,
+                "no publish was acknowledged within {OUTAGE_MAX:?} of killing the leader"
+            );
             sleep(Duration::from_millis(1)).await;
         };
         outages.push((acknowledged - killed).as_secs_f64() * 1e3);
@@ -205,7 +209,7 @@ async fn content(targets: &[Target]) -> anyhow::Result<Content> {
         let request = Request::get(format!("{}?from={next}&limit={PAGE}", api::messages_of(TOPIC)))
             .header(ACCEPT, "application/json")
             .body(Bytes::new())
-            .expect("it is made of constants and numbers");
+            .expect("the URI consists of constants and numbers");
         let (_, answer) = client.until_answered(&request).await;
         let numbers = super::cycle::numbers(&answer.body)?;
         if numbers.is_empty() {

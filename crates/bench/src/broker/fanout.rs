@@ -60,7 +60,7 @@ pub(super) struct Fanout {
 
 pub(super) async fn measure(args: &BrokerArgs, source: &mut Source) -> anyhow::Result<Fanout> {
     host::raise_open_files();
-    note!("{} readers of one topic", args.subscribers());
+    note!("measuring {} SSE readers of one topic", args.subscribers());
     let cluster = source.start(System::Quartet, 1).await?;
     let found = read_all(args, &cluster).await?;
     cluster.stop().await?;
@@ -80,7 +80,7 @@ async fn read_all(args: &BrokerArgs, cluster: &Cluster) -> anyhow::Result<Fanout
     let publishing = async {
         timeout(OPENING_MAX, open.wait_for(|open| *open == subscribers))
             .await
-            .context("the streams do not open")??;
+            .context("timed out opening the SSE streams")??;
         let times = || (cluster.cpu_times(0), host::cpu_time(std::process::id()));
         let (began, before) = (Instant::now(), times());
         publish(&target, messages, epoch).await?;
@@ -121,7 +121,7 @@ async fn publish(target: &Target, messages: u64, epoch: Instant) -> anyhow::Resu
             sleep_until(begin + Duration::from_micros(number * 1_000_000 / PER_SECOND)).await;
             let sent_us = epoch.elapsed().as_micros() as u64;
             let answer = connection.send(api::publish(path, api::timed(sent_us, payload))).await?;
-            ensure!(answer.status.is_success(), "publishing answers {answer}");
+            ensure!(answer.status.is_success(), "publish returned {answer}");
         }
         anyhow::Ok(())
     }))
@@ -202,7 +202,7 @@ impl Readers {
         let request = Request::get(format!("{}?from=earliest", api::messages_of(TOPIC)))
             .header(ACCEPT, "text/event-stream")
             .body(Bytes::new())
-            .expect("it is a constant");
+            .expect("the request is valid");
         let mut stream = Stream::open(&self.target, &request).await?;
         self.opened.send_modify(|open| *open += 1);
         let mut scanner = Scanner::new(Shape::Topic);
@@ -226,7 +226,7 @@ pub(super) fn print(one: &Fanout) {
         "MESSAGES/S",
         "DELIVERED",
         "MISSING",
-        "DISORDERED",
+        "OUT OF ORDER",
         "P50 MS",
         "P99 MS",
         "MAX MS",
@@ -249,7 +249,7 @@ pub(super) fn print(one: &Fanout) {
     (0..=9).for_each(|column| table.right(column));
     table.print();
     if let Some(error) = &one.first_error {
-        say!("the first error: {error}");
+        say!("first error: {error}");
     }
 }
 

@@ -83,7 +83,7 @@ async fn measure(
     mut source: Source,
 ) -> anyhow::Result<(Figures, Vec<SystemInfo>)> {
     if let Some(nodes) = args.nodes.iter().find(|nodes| !matches!(nodes, 1 | 3)) {
-        bail!("--nodes {nodes}: brokers are measured with 1 or 3 nodes");
+        bail!("invalid value {nodes} for --nodes: use 1, 3 or 1,3");
     }
     let mut found = Figures::default();
     if args.extent.wants(Part::Publish) {
@@ -132,32 +132,30 @@ impl Findings for Figures {
 
     fn print(&self) {
         if !self.publish.is_empty() {
-            say!(
-                "\nPublishing to one topic, queue or stream, closed loop. QUARTET: its rate as a multiple of this one; \
-                 OTHERS: cores in use by something else"
-            );
+            say!("\nPublish throughput to one topic, queue or stream (closed loop)");
             table::print(&self.publish);
         }
         if !self.cycle.is_empty() {
-            say!("\nA queue at work: acknowledged messages; the time is from sending to receiving");
+            say!(
+                "\nQueue throughput (producers + consumers): acknowledged messages, and latency \
+                 from send to receive"
+            );
             table::print(&self.cycle);
         }
         if !self.topics.is_empty() {
-            say!("\nMany topics written at once, one node");
+            say!("\nConcurrent publishes to many topics, 1 node");
             topics::print(&self.topics);
         }
         if let Some(one) = &self.backlog {
-            say!("\nA queue with many messages, one node");
+            say!("\nQueue with a large backlog, 1 node");
             backlog::print(one);
         }
         if let Some(one) = &self.fanout {
-            say!("\nReaders of one topic over SSE, one node: time from publishing to reading");
+            say!("\nSSE readers of one topic, 1 node: latency from publish to delivery");
             fanout::print(one);
         }
         if let Some(one) = &self.failover {
-            say!(
-                "\nThe leader of three is killed (SIGKILL): time until the next publish is acknowledged"
-            );
+            say!("\nLeader killed (SIGKILL), 3 nodes: time to the next acknowledged publish");
             failover::print(one);
         }
     }

@@ -47,7 +47,7 @@ pub(super) async fn measure(args: &BrokerArgs, source: &mut Source) -> anyhow::R
         for &nodes in &args.nodes {
             for system in source.systems(run) {
                 note!(
-                    "run {run} of {}: publish, {nodes} nodes: {}",
+                    "run {run} of {}: publish, {nodes}-node cluster: {}",
                     args.extent.runs(),
                     system.name()
                 );

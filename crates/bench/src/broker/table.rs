@@ -60,14 +60,14 @@ pub(super) fn print(rows: &[Row]) {
         "NODES",
         "SYSTEM",
         "MESSAGES/S",
-        "QUARTET",
+        "RATIO",
         "P50 MS",
         "P99 MS",
         "ERRORS",
-        "SERVERS US/MESSAGE",
-        "QUARTET PER CORE",
-        "CLIENT US",
-        "OTHERS",
+        "SERVER CPU US",
+        "RATIO PER CORE",
+        "CLIENT CPU US",
+        "OTHER CORES",
     ]);
     for row in rows {
         let cpu = &row.median.cpu_us_per_request;
@@ -90,10 +90,14 @@ pub(super) fn print(rows: &[Row]) {
         table.right(column);
     }
     table.print();
+    say!(
+        "RATIO: Quartet's rate divided by this system's. PER CORE: per second of server CPU time."
+    );
+    say!("CPU US: microseconds per message. OTHER CORES: cores used by other processes.");
     for row in rows {
         if let Some(error) = &row.median.first_error {
             let system = row.system.name();
-            say!("{system}, {}, {} nodes: the first error: {error}", row.operation, row.nodes);
+            say!("{system}, {}, {}-node cluster: first error: {error}", row.operation, row.nodes);
         }
     }
 }

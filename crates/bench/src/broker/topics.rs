@@ -36,7 +36,11 @@ pub(super) async fn measure(args: &BrokerArgs, source: &mut Source) -> anyhow::R
     host::raise_open_files();
     let mut runs = [Vec::new(), Vec::new()];
     for run in 1..=args.extent.runs() {
-        note!("run {run} of {}: one topic and {}", args.extent.runs(), args.topics());
+        note!(
+            "run {run} of {}: publish to 1 topic and to {} topics",
+            args.extent.runs(),
+            args.topics()
+        );
         let cluster = source.start(System::Quartet, 1).await?;
         let names: Vec<String> =
             (0..args.topics()).map(|number| format!("many-{number}")).collect();
@@ -103,7 +107,7 @@ pub(super) fn print(all: &[Topics]) {
         "MESSAGES/S",
         "FSYNCS/S",
         "P99 MS",
-        "SERVER US/MESSAGE",
+        "SERVER CPU US/MESSAGE",
         "ERRORS",
     ]);
     for one in all {
@@ -121,7 +125,7 @@ pub(super) fn print(all: &[Topics]) {
     table.print();
     for one in all {
         if let Some(error) = &one.first_error {
-            say!("{} topics: the first error: {error}", one.topics);
+            say!("{} topics: first error: {error}", one.topics);
         }
     }
 }

@@ -9,23 +9,24 @@ use super::super::frame::Extent;
 /// What can be measured alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Part {
-    /// Linearizable puts.
+    /// Throughput and latency of linearizable puts.
     Puts,
-    /// Linearizable gets, and serializable ones.
+    /// Throughput and latency of linearizable and serializable gets.
     Gets,
-    /// The leader is killed while somebody writes.
+    /// Outage, lost writes and stale reads when the leader is killed under load.
     Failover,
-    /// Many watchers of one prefix that changes often.
+    /// Event latency with 1,000 watchers of one prefix, at 1,000 puts per second.
     Watchers,
-    /// Memory and disk space of many keys.
+    /// Memory and disk usage with 1 million keys.
     Capacity,
 }
 
 /// What Quartet is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Against {
+    /// Compare with three etcd servers.
     Etcd,
-    /// Measure Quartet alone.
+    /// Measure only Quartet, without comparing it with other systems.
     None,
 }
 
@@ -33,22 +34,24 @@ pub(crate) enum Against {
 pub(crate) struct CoordinatorArgs {
     #[command(flatten)]
     pub(super) extent: Extent<Part>,
-    /// Numbers of connections for puts and linearizable gets.
+    /// Connection counts for puts and linearizable gets (comma-separated).
     #[arg(long, value_delimiter = ',', default_value = "1,64,256", value_name = "N,…")]
     pub(crate) connections: Vec<u16>,
-    /// What to compare with.
+    /// System to compare with.
     #[arg(long, value_enum, default_value = "etcd", value_name = "SYSTEM")]
     pub(crate) against: Against,
-    /// The etcd server to start.
+    /// Path to the etcd server.
     #[arg(long, env = "ETCD", default_value = "etcd", value_name = "FILE")]
     pub(crate) etcd: PathBuf,
-    /// The nginx to start, as a yardstick for reads from one node; none if it is not there.
+    /// Path to nginx, the baseline for reads from one node. Skipped if it is not installed.
     #[arg(long, env = "NGINX", default_value = "nginx", value_name = "FILE")]
     pub(crate) nginx: PathBuf,
-    /// Measure a cluster that runs already, by its nodes' URLs. It gets keys below `bench/`.
+    /// URLs of a running cluster to measure instead of starting one (comma-separated,
+    /// http://host:port). Writes keys under `bench/` and `watched/`. Skips the failover and
+    /// capacity parts and all comparisons.
     #[arg(long, value_delimiter = ',', value_name = "URL,…")]
     pub(crate) endpoints: Vec<String>,
-    /// Threads of the generator, which shares the machine with the servers.
+    /// Number of load generator threads. They share the machine's CPU cores with the servers.
     #[arg(long, default_value = "1", value_name = "N",
           value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) threads: u8,

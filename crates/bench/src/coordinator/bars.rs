@@ -27,21 +27,27 @@ pub(super) fn judge(found: &Figures) -> Vec<Bar> {
             wanted: format!("below {wanted:.0} ms"),
             measured: format!("{measured:.0} ms"),
             met: measured < wanted,
+            label: None,
         };
         bars.push(outage("median outage", OUTAGE_MEDIAN_MS, one.median_ms));
         bars.push(outage("longest outage", OUTAGE_MAX_MS, one.max_ms));
         bars.push(none("leader killed: acknowledged writes lost", one.lost as u64));
-        bars.push(none("leader killed: reads that went back", one.stale_reads as u64));
+        let stale = none("leader killed: reads that went back", one.stale_reads as u64);
+        bars.push(stale.labelled("leader killed: stale reads"));
     }
     for one in found.watchers.iter().filter(|one| one.system == System::Quartet) {
         let what = format!("{} {}", one.watchers, one.api);
-        bars.push(none(&format!("{what}: events missing"), one.missing));
-        bars.push(none(&format!("{what}: events twice or out of order"), one.disordered));
+        let label = |what| format!("{} watchers, {}: {what}", one.watchers, one.api);
+        let missing = none(&format!("{what}: events missing"), one.missing);
+        bars.push(missing.labelled(label("events missing")));
+        let disordered = none(&format!("{what}: events twice or out of order"), one.disordered);
+        bars.push(disordered.labelled(label("events duplicated or out of order")));
         bars.push(Bar {
             what: format!("{what}: p99 from put to event"),
             wanted: format!("below {EVENT_P99_MS:.0} ms"),
             measured: format!("{:.0} ms at {:.0} puts/s", one.p99_ms, one.puts_per_second),
             met: one.p99_ms < EVENT_P99_MS,
+            label: Some(label("p99 from put to event")),
         });
     }
     bars
@@ -63,6 +69,7 @@ fn throughput(row: &Row, bars: &mut Vec<Bar>) {
         wanted: format!("at least {wanted} x etcd"),
         measured: format!("{rate:.2} x"),
         met: wanted <= rate,
+        label: None,
     });
     if is_put {
         bars.push(Bar {
@@ -70,6 +77,7 @@ fn throughput(row: &Row, bars: &mut Vec<Bar>) {
             wanted: format!("at most {P99_RATIO} x etcd"),
             measured: format!("{:.2} x", ratio.p99),
             met: ratio.p99 <= P99_RATIO,
+            label: None,
         });
     }
 }
@@ -89,6 +97,7 @@ fn nginx(rows: &[Row], bars: &mut Vec<Bar>) {
             wanted: format!("at least {NGINX_SHARE} x nginx"),
             measured: format!("{share:.2} x ({rate:.2} x in requests/s)"),
             met: NGINX_SHARE <= share,
+            label: None,
         });
     }
 }

@@ -79,12 +79,12 @@ pub(super) fn print(all: &[Capacity]) {
     let mut table = Table::new([
         "SYSTEM",
         "KEYS",
-        "LOADED IN S",
-        "LEADER MIB",
-        "OF THAT HEAP",
-        "ALL MIB",
+        "LOAD TIME S",
+        "LEADER RESIDENT MIB",
+        "LEADER HEAP MIB",
+        "TOTAL RESIDENT MIB",
         "LEADER DISK MIB",
-        "ALL DISK MIB",
+        "TOTAL DISK MIB",
     ]);
     for one in all {
         let Some(leader) = one.nodes.first() else { continue };

@@ -100,11 +100,13 @@ async fn kill_leaders(cluster: &mut Cluster, kills: u8) -> anyhow::Result<Failov
         let clients = async { tokio::join!(write(&shared, &targets), read(&shared, &targets)) };
         tokio::select! {
             outages = kill_all(cluster, kills, &shared) => outages?,
-            _ = clients => unreachable!("clients go on until they are dropped"),
+            _ = clients => unreachable!("the clients run until they are dropped"),
         }
     };
     let acknowledged = shared.acknowledged.into_inner();
-    let present = timeout(RECOVERY_MAX, present(&targets)).await.context("no node answers")??;
+    let present = timeout(RECOVERY_MAX, present(&targets))
+        .await
+        .context("timed out listing the keys after the last failover")??;
     Ok(Failover {
         system: cluster.system,
         median_ms: median(outages.iter().copied()),
@@ -133,7 +135,7 @@ async fn kill_all(cluster: &mut Cluster, kills: u8, shared: &Shared) -> anyhow::
         sleep(CALM).await;
         let leader = cluster.leader().await?;
         let Some(process) = &mut cluster.members[leader].process else {
-            bail!("only a cluster that was started here can be killed; leave out --endpoints");
+            bail!("cannot kill a node that the benchmark did not start; omit --endpoints");
         };
         let killed = Instant::now();
         process.start_kill()?;
@@ -143,7 +145,10 @@ async fn kill_all(cluster: &mut Cluster, kills: u8, shared: &Shared) -> anyhow::
             {
                 break answered;
             }
-            ensure!(killed.elapsed() < OUTAGE_MAX, "no write is acknowledged for {OUTAGE_MAX:?}");
+            ensure!(
+                killed.elapsed() < OUTAGE_MAX,
+                "no write was acknowledged within {OUTAGE_MAX:?} of killing the leader"
+            );
             sleep(Duration::from_millis(1)).await;
         };
         outages.push((acknowledged - killed).as_secs_f64() * 1e3);
@@ -196,9 +201,11 @@ async fn present(targets: &[Target]) -> anyhow::Result<BTreeSet<usize>> {
         return found
             .iter()
             .map(|found| {
-                let key = v3::text(&found["key"]).context("a key that nobody has put")?;
-                let (_, number) = key.rsplit_once('/').context("a key without a number")?;
-                number.parse().context("a key without a number")
+                let key =
+                    v3::text(&found["key"]).context("a listed key is not base64-encoded UTF-8")?;
+                let unexpected = || format!("key `{key}` was not written by the benchmark");
+                let (_, number) = key.rsplit_once('/').with_context(unexpected)?;
+                number.parse().with_context(unexpected)
             })
             .collect();
     }

@@ -133,7 +133,7 @@ impl Source {
     ) -> anyhow::Result<Option<Cluster>> {
         let Self::Launched(launcher) = self else { return Ok(None) };
         if !launcher.has(System::Nginx) {
-            note!("there is no nginx: no yardstick for reads");
+            note!("cannot run nginx; skipping the baseline for reads (set --nginx to include it)");
             return Ok(None);
         }
         let cluster = launcher.start_nginx(content).await?;
@@ -150,22 +150,21 @@ impl Findings for Figures {
     fn print(&self) {
         if !self.throughput.is_empty() {
             say!(
-                "\nPuts and gets: {}-byte values, closed loop; CPU time of all servers = leader + followers; \
-                 OTHERS: cores in use by something else",
+                "\nPuts and gets of {}-byte values (closed loop); server CPU = leader + followers",
                 dataset::VALUE_BYTES
             );
             report::print(&self.throughput);
         }
         if !self.failover.is_empty() {
-            say!("\nThe leader is killed (SIGKILL): time until the next write is acknowledged");
+            say!("\nLeader killed (SIGKILL): time to the next acknowledged write");
             failover::print(&self.failover);
         }
         if !self.watchers.is_empty() {
-            say!("\nWatchers of one prefix: time from a put to its event");
+            say!("\nWatchers of one prefix: latency from put to event");
             watchers::print(&self.watchers);
         }
         if !self.capacity.is_empty() {
-            say!("\nMemory and disk space of keys with {}-byte values", dataset::VALUE_BYTES);
+            say!("\nMemory and disk usage with {}-byte values", dataset::VALUE_BYTES);
             capacity::print(&self.capacity);
         }
     }

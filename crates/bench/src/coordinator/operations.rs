@@ -115,11 +115,11 @@ fn plain(method: &str, key: &str, query: &str, body: String) -> Request<Bytes> {
         .method(method)
         .uri(format!("/v1/kv/{key}{query}"))
         .body(body.into())
-        .expect("keys of ours need no escaping")
+        .expect("generated keys need no escaping")
 }
 
 /// What nginx is asked for.
 pub(super) fn static_file() -> Requests {
-    let request = Request::get(nginx::PATH).body(Bytes::new()).expect("it is a constant");
+    let request = Request::get(nginx::PATH).body(Bytes::new()).expect("the request is valid");
     Requests::new([request], VALUE_BYTES)
 }

@@ -79,7 +79,7 @@ pub(super) async fn measure(
     let mut all = Vec::new();
     for system in source.systems(args, 0) {
         for &api in Api::of(system) {
-            note!("{} watchers: {} {}", args.watchers(), system.name(), api.watch());
+            note!("measuring {} watchers: {} {}", args.watchers(), system.name(), api.watch());
             let cluster = source.start(system, known).await?;
             all.push(watch_all(args, &cluster, api).await?);
             cluster.stop().await?;
@@ -124,7 +124,7 @@ async fn watch_all(
         .context("cannot start a thread")?;
     tokio::time::timeout(OPENING_MAX, open.wait_for(|open| *open == job.watchers))
         .await
-        .context("the watches do not open")??;
+        .context("timed out opening the watches")??;
 
     let times = || (cluster.cpu_times(leader), host::cpu_time(std::process::id()));
     let (began, before) = (Instant::now(), times());
@@ -132,7 +132,7 @@ async fn watch_all(
     let putting = began.elapsed();
     // If they have panicked, the next line says so.
     let _ = finish.send(sent.puts - sent.failed);
-    let board = result.await.context("the watchers panicked")??;
+    let board = result.await.context("the watcher thread panicked")??;
     let (took, after) = (began.elapsed().as_secs_f64(), times());
     let sum = |times: &Option<Vec<Duration>>| times.as_ref().map(|all| all.iter().sum());
     let cores = |before: Option<Duration>, after: Option<Duration>| {
@@ -178,7 +178,7 @@ async fn put_all(job: &Arc<Job>) -> anyhow::Result<Sent> {
                 sent.puts += 1;
                 if let Err(error) = job.put(target, &mut open, put).await {
                     sent.failed += 1;
-                    sent.first_error.get_or_insert(format!("a put at {target}: {error:#}"));
+                    sent.first_error.get_or_insert(format!("put to {target} failed: {error:#}"));
                     open = None;
                 }
             }
@@ -187,7 +187,7 @@ async fn put_all(job: &Arc<Job>) -> anyhow::Result<Sent> {
     }
     let mut all = Sent::default();
     while let Some(ended) = writers.join_next().await {
-        let ended = ended.context("a writer panicked")?;
+        let ended = ended.context("a writer task panicked")?;
         all.puts += ended.puts;
         all.failed += ended.failed;
         all.first_error = all.first_error.or(ended.first_error);
@@ -215,7 +215,7 @@ impl Job {
             closed => closed.insert(Connection::open(target).await?),
         };
         let answer = connection.send(self.request(number)).await?;
-        ensure!(answer.status.is_success(), "it is answered {answer}");
+        ensure!(answer.status.is_success(), "the server returned {answer}");
         Ok(())
     }
 
@@ -231,7 +231,7 @@ impl Job {
         match self.api {
             Api::V1 => Request::get("/v1/watch?prefix=watched/")
                 .body(Bytes::new())
-                .expect("it is a constant"),
+                .expect("the request is valid"),
             Api::V3 => {
                 let range =
                     json!({ "key": v3::base64(b"watched/"), "range_end": v3::base64(b"watched0") });
@@ -343,10 +343,10 @@ pub(super) fn print(all: &[Watching]) {
         "SYSTEM",
         "WATCHERS",
         "PUTS/S",
-        "FAILED",
+        "FAILED PUTS",
         "DELIVERED",
         "MISSING",
-        "DISORDERED",
+        "OUT OF ORDER",
         "ELECTIONS",
         "P50 MS",
         "P99 MS",
@@ -377,7 +377,7 @@ pub(super) fn print(all: &[Watching]) {
     table.print();
     for one in all {
         if let Some(error) = &one.first_error {
-            say!("{} {}: the first error: {error}", one.system.name(), one.api);
+            say!("{} {}: first error: {error}", one.system.name(), one.api);
         }
     }
 }

@@ -9,17 +9,17 @@ use super::super::frame::Extent;
 /// What can be measured alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    /// Small answers, and with every policy on.
+    /// CPU time and latency for 256-byte responses, with the defaults and with all policies.
     Small,
-    /// The same over HTTP/2, many requests on each connection.
+    /// 256-byte responses over HTTP/2, with 8 connections of 8 concurrent streams each.
     Http2,
-    /// Answers of 1 MiB.
+    /// Throughput of 1 MiB responses.
     Large,
-    /// What a proxy adds to a request when it has little to do.
+    /// Latency that the proxy adds at 1,000 requests per second.
     Latency,
-    /// Memory of many connections that nobody uses.
+    /// Memory usage with 10,000 idle connections.
     Idle,
-    /// Routes change while requests pass.
+    /// Errors and latency while the routes file changes under load.
     Changes,
 }
 
@@ -27,19 +27,21 @@ pub(crate) enum Part {
 pub(crate) struct GatewayArgs {
     #[command(flatten)]
     pub(super) extent: Extent<Part>,
-    /// Numbers of connections for small answers.
+    /// Connection counts for the small part (comma-separated).
     #[arg(long, value_delimiter = ',', default_value = "64,512", value_name = "N,…")]
     pub(crate) connections: Vec<u16>,
-    /// Measure Quartet alone.
+    /// Measure only Quartet, without comparing it with other systems.
     #[arg(long)]
     pub(crate) alone: bool,
-    /// The nginx to start: behind every proxy, and as one of them.
+    /// Path to nginx, which is both the upstream and one of the compared proxies. It must be
+    /// installed, even with --alone.
     #[arg(long, env = "NGINX", default_value = "nginx", value_name = "FILE")]
     pub(crate) nginx: PathBuf,
-    /// The client that speaks HTTP/2, of Debian's nghttp2-client; without it that is not measured.
+    /// Path to h2load (Debian package nghttp2-client). The http2 part is skipped if it is not
+    /// installed.
     #[arg(long, env = "H2LOAD", default_value = "h2load", value_name = "FILE")]
     pub(crate) h2load: PathBuf,
-    /// The HAProxy to start; without it nothing is compared with it.
+    /// Path to HAProxy. Skipped if it is not installed.
     #[arg(long, env = "HAPROXY", default_value = "haproxy", value_name = "FILE")]
     pub(crate) haproxy: PathBuf,
 }

@@ -39,6 +39,7 @@ pub(super) fn judge(found: &Figures) -> Vec<Bar> {
         let ours = one.proxies.iter().filter(|added| added.system == System::Quartet);
         let bar = |added: &super::latency::Added| {
             at_most("added p50".to_owned(), ADDED_US, added.added_p50_ms * 1e3, "us")
+                .labelled("median added latency")
         };
         bars.extend(ours.map(bar));
     }
@@ -47,14 +48,14 @@ pub(super) fn judge(found: &Figures) -> Vec<Bar> {
         let what = format!("{} idle connections", one.connections);
         let bar = |held: &super::idle::Held| {
             let mib = held.with_bytes as f64 / f64::from(1 << 20);
-            at_most(what.clone(), IDLE_MIB, mib, "MiB")
+            at_most(what.clone(), IDLE_MIB, mib, "MiB").labelled(format!("{what}: memory"))
         };
         bars.extend(ours.map(bar));
     }
     if let Some(one) = &found.changes {
         bars.push(none("failed requests while routes change", one.errors));
         let what = "p99 while routes change".to_owned();
-        bars.push(at_most(what, NOISE, one.p99_ms / one.calm_p99_ms, "x before"));
+        bars.push(at_most(what, NOISE, one.p99_ms / one.calm_p99_ms, "x steady state"));
     }
     bars
 }
@@ -87,6 +88,7 @@ fn large(rows: &[Row], bars: &mut Vec<Bar>) {
             wanted: format!("at least {LARGE_RATE} x nginx"),
             measured: format!("{:.2} x nginx", ours / theirs),
             met: LARGE_RATE <= ours / theirs,
+            label: Some("rate of 1 MiB responses".to_owned()),
         });
     }
 }
@@ -97,5 +99,6 @@ fn at_most(what: String, wanted: f64, measured: f64, unit: &str) -> Bar {
         wanted: format!("at most {wanted} {unit}"),
         measured: format!("{measured:.2} {unit}"),
         met: measured <= wanted,
+        label: None,
     }
 }

@@ -38,7 +38,7 @@ pub(super) async fn measure(
     source: &mut Source,
     backend: &Target,
 ) -> anyhow::Result<Changes> {
-    note!("routes change under load");
+    note!("changing routes under load");
     let cluster = source.start(System::Quartet, backend, DEFAULTS).await?;
     let target = cluster.members[0].target.clone();
     let calm = ask(&target).await?;
@@ -81,7 +81,7 @@ async fn ask(target: &Target) -> anyhow::Result<Tally> {
 
 pub(super) fn print(one: &Changes) {
     let mut table =
-        Table::new(["CHANGES", "REQUESTS", "ERRORS", "P99 MS BEFORE", "P99 MS", "MAX MS"]);
+        Table::new(["CHANGES", "REQUESTS", "ERRORS", "STEADY P99 MS", "P99 MS", "MAX MS"]);
     table.row([
         one.changes.to_string(),
         one.requests.to_string(),
@@ -93,6 +93,6 @@ pub(super) fn print(one: &Changes) {
     (0..=5).for_each(|column| table.right(column));
     table.print();
     if let Some(error) = &one.first_error {
-        say!("the first error: {error}");
+        say!("first error: {error}");
     }
 }

@@ -30,7 +30,7 @@ pub(super) async fn sample(
     // It would write behind what is there.
     let _ = tokio::fs::remove_file(&log).await;
     let (host, port) = cluster.members[0].target.host_and_port();
-    let port: u16 = port.parse().context("a port is a number")?;
+    let port: u16 = port.parse().context("the proxy port is invalid")?;
     // It speaks one version on each port.
     let port = if cluster.system == System::Nginx { port + 1 } else { port };
     let mut command = Command::new(h2load);
@@ -40,9 +40,9 @@ pub(super) async fn sample(
         .arg(format!("--log-file={}", log.display()))
         .arg(format!("http://{host}:{port}{}", nginx::PATH));
     let Ended { output, spent } = run(command, cluster).await?;
-    let log = tokio::fs::read_to_string(log).await.context("h2load writes no log")?;
+    let log = tokio::fs::read_to_string(log).await.context("cannot read the h2load log")?;
     let counted = count(&log, length)?;
-    ensure!(0.0 < counted.requests, "h2load got no answer: {output}");
+    ensure!(0.0 < counted.requests, "h2load received no successful response: {output}");
     Ok(Sample::of_client(&counted, &spent))
 }
 
@@ -53,7 +53,7 @@ fn count(log: &str, length: Duration) -> anyhow::Result<Counted> {
     for line in log.lines() {
         let mut fields = line.split('\t').skip(1);
         if fields.next() == Some("200") {
-            took.record(fields.next().context("no time in h2load's log")?.parse()?)?;
+            took.record(fields.next().context("an h2load log line has no duration")?.parse()?)?;
         }
     }
     let ms = |us: u64| us as f64 / 1e3;

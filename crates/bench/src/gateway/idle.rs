@@ -32,7 +32,7 @@ pub(super) async fn measure(
     backend: &Target,
 ) -> anyhow::Result<Idle> {
     let connections = args.idle();
-    note!("{connections} idle connections");
+    note!("opening {connections} idle connections");
     let mut proxies = Vec::new();
     for system in source.systems(0) {
         let cluster = source.start(system, backend, DEFAULTS).await?;
@@ -47,27 +47,31 @@ pub(super) async fn measure(
 }
 
 async fn open(target: &Target, count: usize) -> anyhow::Result<Vec<Exchange>> {
-    let request = Request::get(nginx::PATH).body(Bytes::new()).context("it is a constant")?;
+    let request =
+        Request::get(nginx::PATH).body(Bytes::new()).context("cannot build the request")?;
     let request = Written::new(&request);
     let mut open = Vec::with_capacity(count);
     for _ in 0..count {
         let mut connection = Exchange::open(target).await?;
         let answer = connection.ask(&request).await?;
-        ensure!(answer.status.is_success(), "{target} answers {answer}");
+        ensure!(answer.status.is_success(), "{target} returned {answer}");
         open.push(connection);
     }
     Ok(open)
 }
 
 fn resident(cluster: &Cluster) -> anyhow::Result<u64> {
-    let process = cluster.members[0].process.as_ref().context("it was started here")?;
-    let memory = host::memory(process.pid()).context("nobody knows its memory")?;
+    let process =
+        cluster.members[0].process.as_ref().context("the benchmark did not start this server")?;
+    let memory =
+        host::memory(process.pid()).context("cannot read the server's memory usage from /proc")?;
     Ok(memory.resident_bytes)
 }
 
 pub(super) fn print(one: &Idle) {
     let mib = |bytes: u64| format!("{:.1}", bytes as f64 / f64::from(1 << 20));
-    let mut table = Table::new(["", "CONNECTIONS", "MIB BEFORE", "MIB WITH THEM", "KIB EACH"]);
+    let mut table =
+        Table::new(["SYSTEM", "CONNECTIONS", "MIB BEFORE", "MIB AFTER", "KIB/CONNECTION"]);
     for held in &one.proxies {
         let more = held.with_bytes.saturating_sub(held.before_bytes);
         table.row([

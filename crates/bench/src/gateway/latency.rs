@@ -38,7 +38,7 @@ pub(super) async fn measure(
     source: &mut Source,
     backend: &Target,
 ) -> anyhow::Result<Latency> {
-    note!("latency at {RATE} requests a second");
+    note!("measuring latency at {RATE} requests per second");
     let mut direct = Vec::new();
     let mut seen: Vec<(System, Tally)> = Vec::new();
     for run in 1..=args.extent.runs() {
@@ -76,7 +76,7 @@ async fn ask(args: &GatewayArgs, target: &Target) -> anyhow::Result<Tally> {
 }
 
 pub(super) fn print(one: &Latency) {
-    let mut table = Table::new(["", "P50 MS", "P99 MS", "ADDED P50 US"]);
+    let mut table = Table::new(["SYSTEM", "P50 MS", "P99 MS", "ADDED P50 US"]);
     let direct = format!("{:.3}", one.direct_p50_ms);
     table.row(["no proxy".to_owned(), direct, String::new(), String::new()]);
     for added in &one.proxies {

@@ -61,7 +61,11 @@ pub(crate) async fn run(
 ) -> anyhow::Result<()> {
     let data = args.extent.directory()?;
     let machine = Machine::look(&data);
-    ensure!(2 <= machine.cores, "a proxy and its load need a core each; this machine has one");
+    ensure!(
+        2 <= machine.cores,
+        "the gateway benchmark needs 2 CPU cores, one for the proxy and one for the load; only 1 \
+         is available"
+    );
     host::raise_open_files();
     host::keep_on(FIRST_CORE, std::process::id())?;
     let source = Source::new(&args, data, port_offset)?;
@@ -106,7 +110,11 @@ impl Source {
             [(System::Nginx, args.nginx.clone()), (System::HaProxy, args.haproxy.clone())];
         let programs = programs.into_iter().collect();
         let launcher = Launcher { directory, port_offset, programs, settings: Vec::new() };
-        ensure!(launcher.has(System::Nginx), "there is no nginx; set NGINX to one, or install it");
+        ensure!(
+            launcher.has(System::Nginx),
+            "cannot run `{}`, which serves as the upstream; install nginx or set --nginx",
+            args.nginx.display()
+        );
         let peers = [System::Nginx, System::HaProxy].into_iter();
         let peers = peers.filter(|peer| !args.alone && launcher.has(*peer)).collect();
         Ok(Self { launcher, peers, known: Vec::new() })
@@ -130,10 +138,14 @@ impl Source {
             launcher.settings = self.settings(backend, policy);
         }
         let cluster = launcher.start_proxy(system, backend).await?;
-        let process = cluster.members[0].process.as_ref().context("it was started here")?;
+        let process = cluster.members[0]
+            .process
+            .as_ref()
+            .context("the benchmark did not start this server")?;
         host::keep_on(SECOND_CORE, process.pid())?;
         let promise = match system {
-            System::Quartet => "one core, the default policies",
+            System::Quartet => "one core, default policies",
+            System::Nginx => "one worker, pooled upstream connections",
             _ => system.durability(),
         };
         SystemInfo::remember_with(&cluster, promise, &mut self.known);
@@ -192,21 +204,22 @@ impl Findings for Figures {
     fn print(&self) {
         if !self.throughput.is_empty() {
             say!(
-                "\nRequests through a proxy on one core, closed loop; CPU time of the proxy; the \
-                 generator and the server behind it have the other core; OTHERS includes that server"
+                "\nRequests through a proxy on one core (closed loop); server CPU is the proxy's\n\
+                 The load generator and the upstream share a second core; OTHER CORES includes the \
+                 upstream"
             );
             report::print(&self.throughput);
         }
         if let Some(one) = &self.latency {
-            say!("\nWhat a proxy adds at {} requests a second", latency::RATE);
+            say!("\nAdded latency at {} requests per second", latency::RATE);
             latency::print(one);
         }
         if let Some(one) = &self.idle {
-            say!("\nConnections that nobody uses");
+            say!("\nResident memory before and after opening idle connections");
             idle::print(one);
         }
         if let Some(one) = &self.changes {
-            say!("\nRoutes change every second while requests pass");
+            say!("\nRoutes changing every second under load");
             changes::print(one);
         }
     }

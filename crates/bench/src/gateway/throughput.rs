@@ -129,6 +129,6 @@ pub(super) fn small() -> Requests {
 }
 
 fn get(path: &str, bytes: usize) -> Requests {
-    let request = Request::get(path).body(Bytes::new()).expect("it is a constant");
+    let request = Request::get(path).body(Bytes::new()).expect("the request is valid");
     Requests::new([request], bytes)
 }

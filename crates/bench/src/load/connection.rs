@@ -23,23 +23,25 @@ impl Target {
     /// Takes `http://host:port`.
     pub(crate) fn parse(url: &str) -> anyhow::Result<Self> {
         let Some(rest) = url.strip_prefix("http://") else {
-            bail!("`{url}`: the generator speaks plain HTTP; write http://host:port");
+            bail!("invalid URL `{url}`: the load generator supports only http://host:port");
         };
         let authority = rest.trim_end_matches('/');
         if authority.contains('/') || !authority.contains(':') {
-            bail!("`{url}` is not of the form http://host:port");
+            bail!("invalid URL `{url}`: expected http://host:port, without a path");
         }
         let host = HeaderValue::from_str(authority)
-            .with_context(|| format!("`{url}` cannot be sent as a Host header"))?;
+            .with_context(|| format!("invalid URL `{url}`: not a valid Host header"))?;
         Ok(Self { authority: authority.to_owned(), host })
     }
 
     pub(crate) fn host_and_port(&self) -> (&str, &str) {
-        self.authority.rsplit_once(':').expect("`parse` has seen the colon")
+        self.authority.rsplit_once(':').expect("`parse` requires a colon")
     }
 
     pub(crate) async fn connect(&self) -> anyhow::Result<TcpStream> {
-        let stream = TcpStream::connect(&self.authority).await.context("cannot connect")?;
+        let stream = TcpStream::connect(&self.authority)
+            .await
+            .with_context(|| format!("cannot connect to {self}"))?;
         stream.set_nodelay(true).context("cannot set TCP_NODELAY")?;
         Ok(stream)
     }
@@ -70,7 +72,7 @@ impl Connection {
     pub(crate) async fn open(target: &Target) -> anyhow::Result<Self> {
         let stream = TokioIo::new(target.connect().await?);
         let (sender, connection) =
-            http1::handshake(stream).await.context("cannot speak HTTP/1.1")?;
+            http1::handshake(stream).await.context("the HTTP/1.1 handshake failed")?;
         let mut driver = JoinSet::new();
         driver.spawn(async move {
             // Whoever waits for an answer hears of it, too.
@@ -84,9 +86,9 @@ impl Connection {
         let mut request = request.map(Full::new);
         request.headers_mut().insert(HOST, self.host.clone());
         self.sender.ready().await.context("the connection is closed")?;
-        let response = self.sender.send_request(request).await.context("no answer")?;
+        let response = self.sender.send_request(request).await.context("the request failed")?;
         let status = response.status();
-        let body = response.into_body().collect().await.context("the answer breaks off")?;
+        let body = response.into_body().collect().await.context("cannot read the response body")?;
         Ok(Answer { status, body: body.to_bytes() })
     }
 }

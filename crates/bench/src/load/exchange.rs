@@ -69,13 +69,17 @@ impl Exchange {
     pub(crate) async fn ask(&mut self, request: &Written) -> anyhow::Result<Answer> {
         self.output.clear();
         request.write(&self.host, &mut self.output);
-        self.stream.write_all(&self.output).await.context("cannot send")?;
+        self.stream.write_all(&self.output).await.context("cannot send the request")?;
         loop {
             self.input.reserve(1);
-            let read = self.stream.read_buf(&mut self.input).await.context("no answer")?;
-            ensure!(read != 0, "the connection is closed instead of an answer");
+            let read =
+                self.stream.read_buf(&mut self.input).await.context("cannot read the response")?;
+            ensure!(read != 0, "the server closed the connection without a complete response");
             if let Some(whole) = parse(&self.input)? {
-                ensure!(whole.end == self.input.len(), "more is answered than was asked");
+                ensure!(
+                    whole.end == self.input.len(),
+                    "the server sent extra bytes after the response"
+                );
                 let mut body = self.input.split();
                 body.advance(whole.body);
                 return Ok(Answer { status: whole.status, body: body.freeze() });
@@ -97,10 +101,11 @@ struct Whole {
 fn parse(input: &[u8]) -> anyhow::Result<Option<Whole>> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut response = httparse::Response::new(&mut headers);
-    let Status::Complete(body) = response.parse(input).context("not HTTP/1.1")? else {
+    let Status::Complete(body) = response.parse(input).context("invalid HTTP/1.1 response")? else {
         return Ok(None);
     };
-    let status = StatusCode::from_u16(response.code.unwrap_or(0)).context("no status")?;
+    let status =
+        StatusCode::from_u16(response.code.unwrap_or(0)).context("invalid HTTP status code")?;
     let header = |name: &str| {
         let found = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
         found.map(|header| header.value)
@@ -108,7 +113,7 @@ fn parse(input: &[u8]) -> anyhow::Result<Option<Whole>> {
     let length = match header("content-length") {
         Some(length) => {
             let length = std::str::from_utf8(length).ok().and_then(|text| text.parse().ok());
-            Some(length.context("the content-length is no number")?)
+            Some(length.context("invalid Content-Length header")?)
         }
         None if header("transfer-encoding")
             .is_some_and(|it| it.eq_ignore_ascii_case(b"chunked")) =>
@@ -116,7 +121,7 @@ fn parse(input: &[u8]) -> anyhow::Result<Option<Whole>> {
             chunks_end(&input[body..])?
         }
         None if status == StatusCode::NO_CONTENT => Some(0),
-        None => bail!("the answer does not say where it ends"),
+        None => bail!("the response has neither Content-Length nor chunked encoding"),
     };
     let end = length.map(|length: usize| body + length).filter(|end| *end <= input.len());
     Ok(end.map(|end| Whole { status, body, end }))
@@ -127,9 +132,9 @@ fn chunks_end(input: &[u8]) -> anyhow::Result<Option<usize>> {
     const LINE_END: usize = 2;
     let mut at = 0;
     while let Some(rest) = input.get(at..) {
-        let size = httparse::parse_chunk_size(rest).ok().context("a chunk without a size")?;
+        let size = httparse::parse_chunk_size(rest).ok().context("invalid chunk size")?;
         let Status::Complete((mark, size)) = size else { return Ok(None) };
-        at += mark + usize::try_from(size).context("a chunk that is too long")? + LINE_END;
+        at += mark + usize::try_from(size).context("the chunk size is too large")? + LINE_END;
         if size == 0 {
             return Ok(Some(at));
         }

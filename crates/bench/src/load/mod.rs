@@ -91,7 +91,7 @@ where
             let _ = sender.send(run());
         })
         .context("cannot start a thread")?;
-    receiver.await.context("a thread of the generator panicked")?
+    receiver.await.context("a load generator thread panicked")?
 }
 
 /// Sends until the window ends, on threads of its own.
@@ -111,7 +111,7 @@ pub(crate) async fn drive(load: Load) -> anyhow::Result<Tally> {
     }
     let mut total = Tally::new();
     for thread in threads {
-        total.add(&thread.await.context("a thread of the generator panicked")??);
+        total.add(&thread.await.context("a load generator thread panicked")??);
     }
     Ok(total)
 }
@@ -131,7 +131,7 @@ fn run_thread(load: &Arc<Load>, thread: usize) -> anyhow::Result<Tally> {
         let all = async { while loops.join_next().await.is_some() {} };
         if timeout_at(load.window.end + PATIENCE, all).await.is_err() {
             let missing = loops.len() as u64;
-            tally.borrow_mut().fail(missing, || format!("no answer within {PATIENCE:?}"));
+            tally.borrow_mut().fail(missing, || format!("no response within {PATIENCE:?}"));
         }
     });
     // The loops that never ended still hold it.
@@ -155,7 +155,7 @@ async fn keep_asking(load: Arc<Load>, number: usize, tally: Rc<RefCell<Tally>>) 
             closed => match Exchange::open(target).await {
                 Ok(connection) => closed.insert(connection),
                 Err(error) => {
-                    tally.borrow_mut().fail(1, || format!("{target}: {error:#}"));
+                    tally.borrow_mut().fail(1, || format!("{error:#}"));
                     sleep(PAUSE).await;
                     if load.window.end <= Instant::now() {
                         return;
@@ -173,7 +173,7 @@ async fn keep_asking(load: Arc<Load>, number: usize, tally: Rc<RefCell<Tally>>) 
         let mut tally = tally.borrow_mut();
         match answer {
             Ok(answer) if load.requests.accepts(&answer) => tally.record(load.window, sent, now),
-            Ok(answer) => tally.fail(1, || format!("{target}: {answer}")),
+            Ok(answer) => tally.fail(1, || format!("{target} returned {answer}")),
             Err(error) => {
                 tally.fail(1, || format!("{target}: {error:#}"));
                 open = None;

@@ -44,11 +44,11 @@ impl Stream {
         let mut socket = target.connect().await?;
         let mut output = Vec::new();
         Written::new(request).write(&exchange::host(target), &mut output);
-        socket.write_all(&output).await.context("cannot send")?;
+        socket.write_all(&output).await.context("cannot send the request")?;
         let mut begun = BytesMut::new();
         loop {
-            let read = socket.read_buf(&mut begun).await.context("no answer")?;
-            ensure!(read != 0, "the connection is closed instead of an answer");
+            let read = socket.read_buf(&mut begun).await.context("cannot read the response")?;
+            ensure!(read != 0, "the server closed the connection without a complete response");
             if let Some(head) = head_len(&begun)? {
                 let _ = begun.split_to(head);
                 return Ok(Self { socket, chunks: Chunks::default(), begun });
@@ -69,8 +69,8 @@ impl Stream {
             let mut space = space.0.borrow_mut();
             let mut buffer = ReadBuf::new(&mut space);
             let read = Pin::new(&mut self.socket).poll_read(cx, &mut buffer);
-            let read = ready!(read).context("the stream breaks off").and_then(|()| {
-                ensure!(!buffer.filled().is_empty(), "the stream breaks off");
+            let read = ready!(read).context("cannot read the stream").and_then(|()| {
+                ensure!(!buffer.filled().is_empty(), "the server closed the connection mid-stream");
                 self.chunks.feed(buffer.filled(), &mut take)
             });
             read.into()
@@ -83,17 +83,17 @@ impl Stream {
 fn head_len(input: &[u8]) -> anyhow::Result<Option<usize>> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut response = httparse::Response::new(&mut headers);
-    let Status::Complete(len) = response.parse(input).context("not HTTP/1.1")? else {
+    let Status::Complete(len) = response.parse(input).context("invalid HTTP/1.1 response")? else {
         return Ok(None);
     };
     let code = response.code.unwrap_or(0);
-    ensure!(code == 200, "it is answered {code}: {}", String::from_utf8_lossy(&input[len..]));
+    ensure!(code == 200, "the server returned {code}: {}", String::from_utf8_lossy(&input[len..]));
     let mut headers = response.headers.iter();
     let is_chunked = headers.any(|header| {
         header.name.eq_ignore_ascii_case("transfer-encoding")
             && header.value.eq_ignore_ascii_case(b"chunked")
     });
-    ensure!(is_chunked, "the answer is no stream");
+    ensure!(is_chunked, "the response is not a chunked stream");
     Ok(Some(len))
 }
 
@@ -127,13 +127,13 @@ impl Chunks {
         let end = memchr::memchr(b'\n', input).map_or(input.len(), |end| end + 1);
         let (line, rest) = input.split_at(end);
         self.mark.extend_from_slice(line);
-        ensure!(self.mark.len() <= MARK_BYTES_MAX, "a chunk without a size");
+        ensure!(self.mark.len() <= MARK_BYTES_MAX, "invalid chunk size");
         // The first line end belongs to the chunk before.
         if self.mark.ends_with(b"\n") && self.mark != b"\r\n" {
             match httparse::parse_chunk_size(self.mark.trim_ascii_start()) {
-                Ok(Status::Complete((_, 0))) => bail!("the stream ends"),
+                Ok(Status::Complete((_, 0))) => bail!("the server ended the stream"),
                 Ok(Status::Complete((_, size))) => self.left = size,
-                _ => bail!("a chunk without a size"),
+                _ => bail!("invalid chunk size"),
             }
             self.mark.clear();
         }
@@ -160,9 +160,9 @@ mod tests {
     #[test]
     fn the_last_chunk_and_what_is_no_chunk_end_a_stream() {
         let why = |body: &[u8]| Chunks::default().feed(body, |_| ()).unwrap_err().to_string();
-        assert_eq!(why(b"1\r\na\r\n0\r\n\r\n"), "the stream ends");
-        assert_eq!(why(b"hello\r\n"), "a chunk without a size");
-        assert_eq!(why(&[b'1'; MARK_BYTES_MAX + 1]), "a chunk without a size");
+        assert_eq!(why(b"1\r\na\r\n0\r\n\r\n"), "the server ended the stream");
+        assert_eq!(why(b"hello\r\n"), "invalid chunk size");
+        assert_eq!(why(&[b'1'; MARK_BYTES_MAX + 1]), "invalid chunk size");
     }
 
     #[test]

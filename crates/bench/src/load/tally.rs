@@ -25,7 +25,7 @@ pub(crate) struct Tally {
 impl Tally {
     pub(crate) fn new() -> Self {
         let latency_us = Histogram::new_with_bounds(1, LONGEST_US, SIGNIFICANT_DIGITS)
-            .expect("the bounds are constants that fit");
+            .expect("the histogram bounds are valid constants");
         Self { answered: 0, errors: 0, first_error: None, latency_us }
     }
 
@@ -60,7 +60,7 @@ impl Tally {
         if self.first_error.is_none() {
             self.first_error.clone_from(&other.first_error);
         }
-        self.latency_us.add(&other.latency_us).expect("both have the same bounds");
+        self.latency_us.add(&other.latency_us).expect("both histograms have the same bounds");
     }
 
     /// Milliseconds within which this share, 0 to 1, was answered.

@@ -47,13 +47,13 @@ pub(super) fn value(number: usize, bytes: usize) -> String {
 pub(super) fn get(number: usize, consistency: &str) -> Request<Bytes> {
     Request::get(format!("{KEYS}/{}?consistency={consistency}", key(number)))
         .body(Bytes::new())
-        .expect("keys of ours need no escaping")
+        .expect("generated keys need no escaping")
 }
 
 pub(super) fn put(number: usize, ack: &str, value: String) -> Request<Bytes> {
     Request::put(format!("{KEYS}/{}?ack={ack}", key(number)))
         .body(value.into())
-        .expect("keys of ours need no escaping")
+        .expect("generated keys need no escaping")
 }
 
 /// These keys in one request.
@@ -75,7 +75,7 @@ pub(super) fn batch(
 }
 
 pub(super) fn post(path: &str, body: &impl serde::Serialize) -> Request<Bytes> {
-    let body = serde_json::to_vec(body).expect("it is plain data");
+    let body = serde_json::to_vec(body).expect("the request body serializes to JSON");
     Request::post(path)
         .header(CONTENT_TYPE, "application/json")
         .body(body.into())
@@ -85,9 +85,10 @@ pub(super) fn post(path: &str, body: &impl serde::Serialize) -> Request<Bytes> {
 async fn call<T: DeserializeOwned>(target: &Target, request: Request<Bytes>) -> anyhow::Result<T> {
     let what = format!("{} {}", request.method(), request.uri());
     let exchange = async { Connection::open(target).await?.send(request).await };
-    let answer = timeout(ASK_TIMEOUT, exchange).await.context("no answer")??;
-    ensure!(answer.status.is_success(), "{what} answers {answer}");
-    serde_json::from_slice(&answer.body).with_context(|| format!("{what} answers no JSON"))
+    let answer =
+        timeout(ASK_TIMEOUT, exchange).await.with_context(|| format!("{what} timed out"))??;
+    ensure!(answer.status.is_success(), "{what} returned {answer}");
+    serde_json::from_slice(&answer.body).with_context(|| format!("{what} returned invalid JSON"))
 }
 
 pub(super) async fn status(target: &Target) -> anyhow::Result<ReplicationStatus> {
@@ -119,7 +120,7 @@ pub(super) async fn primary(cluster: &Cluster) -> anyhow::Result<usize> {
             return Ok(at);
         }
         if deadline <= Instant::now() {
-            bail!("no member says that it is the primary");
+            bail!("the replica group has no primary after {PRIMARY_TIMEOUT:?}");
         }
         sleep(POLL).await;
     }
@@ -177,7 +178,7 @@ async fn until_taken(connection: &mut Connection, request: &Request<Bytes>) -> a
             matches!(answer.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
         ensure!(
             may_repeat && began.elapsed() < OVERLOAD_MAX,
-            "{} {} answers {answer}",
+            "{} {} returned {answer}",
             request.method(),
             request.uri()
         );

@@ -10,17 +10,17 @@ use super::super::frame::Extent;
 /// What can be measured alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    /// Eventual and strong reads from one node.
+    /// Throughput of `eventual` and `strong` reads from one node.
     Reads,
-    /// Writes that only the primary has to have, and such that a quorum has to have; and batches.
+    /// Throughput of `async` writes, `quorum` writes and batches of 100 keys.
     Writes,
-    /// How long a replica lacks what the primary has acknowledged.
+    /// Replication lag at 80% of the maximum write rate.
     Lag,
-    /// A replica without data gets everything.
+    /// Speed of a full resync of 1 GiB, and its effect on the write rate.
     Copy,
-    /// Another node becomes the primary while many write: asked to, and after a SIGKILL.
+    /// Write pauses and lost writes during switchovers and after the primary is killed.
     Failover,
-    /// Memory, disk space and restart with very many keys.
+    /// Memory, disk usage and restart time with 10 million keys.
     Capacity,
 }
 
@@ -28,23 +28,23 @@ pub(crate) enum Part {
 pub(crate) struct ReplicaArgs {
     #[command(flatten)]
     pub(super) extent: Extent<Part>,
-    /// Connections that read and write.
+    /// Number of connections for reads and writes.
     #[arg(long, default_value = "64", value_name = "N",
           value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub(crate) connections: u16,
-    /// Measure Quartet alone.
+    /// Measure only Quartet, without comparing it with other systems.
     #[arg(long)]
     pub(crate) alone: bool,
-    /// The Redis server; without it nothing is compared with it.
+    /// Path to redis-server, the baseline for writes. Requires --webdis. Skipped if not given.
     #[arg(long, env = "REDIS_SERVER", requires = "webdis", value_name = "FILE")]
     pub(crate) redis_server: Option<PathBuf>,
-    /// What speaks HTTP for Redis.
+    /// Path to Webdis, the HTTP front end for Redis.
     #[arg(long, env = "WEBDIS", value_name = "FILE")]
     pub(crate) webdis: Option<PathBuf>,
-    /// The nginx to start, as a yardstick for reads; none if it is not there.
+    /// Path to nginx, the baseline for reads. Skipped if it is not installed.
     #[arg(long, env = "NGINX", default_value = "nginx", value_name = "FILE")]
     pub(crate) nginx: PathBuf,
-    /// Threads of the generator, which shares the machine with the servers.
+    /// Number of load generator threads. They share the machine's CPU cores with the servers.
     #[arg(long, default_value = "1", value_name = "N",
           value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) threads: u8,

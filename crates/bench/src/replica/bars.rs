@@ -43,6 +43,7 @@ fn at_least(what: String, wanted: f64, measured: f64, unit: &str) -> Bar {
         wanted: format!("at least {wanted} {unit}"),
         measured: format!("{measured:.2} {unit}"),
         met: wanted <= measured,
+        label: None,
     }
 }
 
@@ -52,6 +53,7 @@ fn below(what: String, wanted: f64, measured: f64, unit: &str) -> Bar {
         wanted: format!("below {wanted} {unit}"),
         measured: format!("{measured:.1} {unit}"),
         met: measured < wanted,
+        label: None,
     }
 }
 
@@ -80,20 +82,26 @@ fn throughput(row: &Row) -> Option<Bar> {
 
 fn lag(one: &Lag, bars: &mut Vec<Bar>) {
     let what = "a replica's lag at 80 % load, p99".to_owned();
-    bars.push(below(what, LAG_P99_MS, one.p99_ms, "ms"));
+    bars.push(
+        below(what, LAG_P99_MS, one.p99_ms, "ms").labelled("replication lag at 80% load: p99"),
+    );
 }
 
 fn copy(one: &FullCopy, bars: &mut Vec<Bar>) {
     let what = |what| format!("{:.0} MiB for a new replica: {what}", one.mib);
-    bars.push(at_least(what("speed"), COPY_MIB_PER_SECOND, one.mib_per_second, "MiB/s"));
+    let label = |what| format!("full resync of {:.0} MiB: {what}", one.mib);
+    let speed = at_least(what("speed"), COPY_MIB_PER_SECOND, one.mib_per_second, "MiB/s");
+    bars.push(speed.labelled(label("speed")));
     let share = one.writes_per_second_meanwhile / one.writes_per_second;
-    bars.push(at_least(what("writes meanwhile"), COPY_WRITES_SHARE, share, "x before"));
+    let writes = at_least(what("writes meanwhile"), COPY_WRITES_SHARE, share, "x steady state");
+    bars.push(writes.labelled(label("write rate during the resync")));
 }
 
 fn failover(one: &Failover, bars: &mut Vec<Bar>) {
     let asked = |what| format!("primary asked to hand over: {what}");
-    bars.push(none(&asked("writes failed"), one.failed));
-    bars.push(below(asked("longest wait of a write"), PAUSE_MS, longest(&one.pauses_ms), "ms"));
+    bars.push(none(&asked("writes failed"), one.failed).labelled("switchover: failed writes"));
+    let pause = below(asked("longest wait of a write"), PAUSE_MS, longest(&one.pauses_ms), "ms");
+    bars.push(pause.labelled("switchover: longest write"));
     let killed = |what| format!("primary killed: {what}");
     let middle = median(one.outages_ms.iter().copied());
     bars.push(below(killed("median outage"), OUTAGE_MEDIAN_MS, middle, "ms"));

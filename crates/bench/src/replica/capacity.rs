@@ -51,7 +51,7 @@ pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::
     let fill_seconds = began.elapsed().as_secs_f64();
     sleep(SETTLE).await;
     let loaded = restart(&mut cluster, keys).await?;
-    note!("overwriting them for {time:?}");
+    note!("overwriting random keys for {time:?}");
     let began = Instant::now();
     let written = api::overwrite(&target, keys, VALUE_BYTES, time).await?;
     let overwrites_per_second = written as f64 / began.elapsed().as_secs_f64();
@@ -62,14 +62,18 @@ pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::
 
 async fn restart(cluster: &mut Cluster, keys: usize) -> anyhow::Result<Footprint> {
     let (memory, target) = (memory(cluster)?, cluster.members[0].target.clone());
-    let process = cluster.members[0].process.as_mut().context("it was not started here")?;
+    let process =
+        cluster.members[0].process.as_mut().context("the benchmark did not start this server")?;
     let disk_bytes = host::disk_bytes(process.directory());
     process.kill().await?;
     let began = Instant::now();
     process.restart().await?;
     while !has(&target, keys - 1).await {
         process.check()?;
-        ensure!(began.elapsed() < RESTART_MAX, "nothing can be read for {RESTART_MAX:?}");
+        ensure!(
+            began.elapsed() < RESTART_MAX,
+            "the node served no read within {RESTART_MAX:?} of its restart"
+        );
         sleep(POLL).await;
     }
     let restart_seconds = began.elapsed().as_secs_f64();
@@ -78,8 +82,9 @@ async fn restart(cluster: &mut Cluster, keys: usize) -> anyhow::Result<Footprint
 }
 
 fn memory(cluster: &Cluster) -> anyhow::Result<Memory> {
-    let process = cluster.members[0].process.as_ref().context("it was not started here")?;
-    host::memory(process.pid()).context("nobody knows its memory")
+    let process =
+        cluster.members[0].process.as_ref().context("the benchmark did not start this server")?;
+    host::memory(process.pid()).context("cannot read the server's memory usage from /proc")
 }
 
 async fn has(target: &Target, key: usize) -> bool {
@@ -93,10 +98,10 @@ pub(super) fn print(one: &Capacity) {
         "KEYS",
         "KEYS/S",
         "RESIDENT MIB",
-        "OF THAT HEAP",
+        "HEAP MIB",
         "DISK MIB",
         "RESTART S",
-        "RESIDENT THEN",
+        "RESIDENT MIB AFTER RESTART",
     ]);
     for (how, rate, footprint) in [
         ("loaded", one.keys as f64 / one.fill_seconds, &one.loaded),

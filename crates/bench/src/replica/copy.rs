@@ -45,7 +45,7 @@ pub(super) struct FullCopy {
 }
 
 pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::Result<FullCopy> {
-    note!("copying {} MiB to a new replica", args.copy_mib());
+    note!("measuring a full resync of {} MiB", args.copy_mib());
     let mut cluster = source.start_with(&[LOG_RETENTION]).await?;
     let primary = api::primary(&cluster).await?;
     let replica = (primary + 1) % cluster.members.len();
@@ -82,7 +82,10 @@ pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::
 
 /// The node goes, and with it all that it had.
 async fn lose(cluster: &mut Cluster, member: usize) -> anyhow::Result<()> {
-    let process = cluster.members[member].process.as_mut().context("it was not started here")?;
+    let process = cluster.members[member]
+        .process
+        .as_mut()
+        .context("the benchmark did not start this server")?;
     process.kill().await?;
     std::fs::remove_dir_all(process.directory())
         .with_context(|| format!("cannot remove {}", process.directory().display()))
@@ -92,7 +95,10 @@ async fn lose(cluster: &mut Cluster, member: usize) -> anyhow::Result<()> {
 async fn until_cut(primary: &Target) -> anyhow::Result<()> {
     let began = Instant::now();
     while api::status(primary).await?.first_index <= 1 {
-        ensure!(began.elapsed() < CUT_MAX, "the log is not cut, so nobody needs a copy");
+        ensure!(
+            began.elapsed() < CUT_MAX,
+            "cannot force a full resync: the primary did not compact its log within {CUT_MAX:?}"
+        );
         sleep(POLL).await;
     }
     Ok(())
@@ -114,7 +120,10 @@ async fn until_idle(cluster: &Cluster) -> anyhow::Result<()> {
         if now.saturating_sub(before) < IDLE.mul_f64(IDLE_SHARE) {
             return Ok(());
         }
-        ensure!(began.elapsed() < IDLE_MAX, "the stores are still busy after {IDLE_MAX:?}");
+        ensure!(
+            began.elapsed() < IDLE_MAX,
+            "the nodes are still busy with background work after {IDLE_MAX:?}"
+        );
         before = now;
     }
 }
@@ -123,7 +132,7 @@ async fn until_idle(cluster: &Cluster) -> anyhow::Result<()> {
 async fn copy(cluster: &mut Cluster, (primary, replica): (usize, usize)) -> anyhow::Result<f64> {
     let wanted = api::status(&cluster.members[primary].target).await?.commit_index;
     let member = &mut cluster.members[replica];
-    let process = member.process.as_mut().context("it was not started here")?;
+    let process = member.process.as_mut().context("the benchmark did not start this server")?;
     let began = Instant::now();
     process.restart().await?;
     loop {
@@ -132,11 +141,11 @@ async fn copy(cluster: &mut Cluster, (primary, replica): (usize, usize)) -> anyh
             && wanted <= status.applied_index
         {
             let copies = status.resyncs.snapshot;
-            ensure!(copies == 1, "the replica has needed {copies} copies, not one");
+            ensure!(copies == 1, "expected 1 full resync, but the replica performed {copies}");
             return Ok(began.elapsed().as_secs_f64());
         }
         process.check()?;
-        ensure!(began.elapsed() < COPY_MAX, "the replica is not there after {COPY_MAX:?}");
+        ensure!(began.elapsed() < COPY_MAX, "the replica did not catch up within {COPY_MAX:?}");
         sleep(POLL).await;
     }
 }
@@ -159,9 +168,9 @@ pub(super) fn print(one: &FullCopy) {
         "MIB",
         "SECONDS",
         "MIB/S",
-        "WRITES/S BEFORE",
-        "MEANWHILE",
-        "SECONDS THEN",
+        "STEADY WRITES/S",
+        "WRITES/S DURING RESYNC",
+        "SECONDS UNDER LOAD",
         "ERRORS",
     ]);
     table.row([
@@ -176,6 +185,6 @@ pub(super) fn print(one: &FullCopy) {
     (0..=6).for_each(|column| table.right(column));
     table.print();
     if let Some(error) = &one.first_error {
-        say!("the first error: {error}");
+        say!("first error: {error}");
     }
 }

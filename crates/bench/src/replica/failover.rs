@@ -70,7 +70,7 @@ pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::
         acknowledged: 0,
         lost: 0,
     };
-    note!("asking for another primary {changes} times");
+    note!("performing {changes} switchovers");
     for _ in 0..changes {
         hand_over(args, &cluster, &mut all).await?;
     }
@@ -127,10 +127,12 @@ async fn kill_primaries(
     let shared = Shared::default();
     all.outages_ms = tokio::select! {
         outages = kill_all(cluster, kills, &shared) => outages?,
-        () = write(&shared, &targets) => unreachable!("it goes on until it is dropped"),
+        () = write(&shared, &targets) => unreachable!("the client never returns"),
     };
     let acknowledged = shared.acknowledged.into_inner();
-    let present = timeout(OUTAGE_MAX, present(&targets)).await.context("no node answers")??;
+    let present = timeout(OUTAGE_MAX, present(&targets))
+        .await
+        .context("timed out listing the keys after the last failover")??;
     all.acknowledged = acknowledged.len();
     all.lost = acknowledged.difference(&present).count();
     Ok(())
@@ -143,7 +145,10 @@ async fn kill_all(cluster: &mut Cluster, kills: u8, shared: &Shared) -> anyhow::
         let primary = api::primary(cluster).await?;
         let survivors = cluster.targets(primary + 1);
         let survivors = &survivors[..survivors.len() - 1];
-        let process = cluster.members[primary].process.as_mut().context("it was started here")?;
+        let process = cluster.members[primary]
+            .process
+            .as_mut()
+            .context("the benchmark did not start this server")?;
         let killed = Instant::now();
         process.start_kill()?;
         let acknowledged = async {
@@ -166,7 +171,9 @@ async fn kill_all(cluster: &mut Cluster, kills: u8, shared: &Shared) -> anyhow::
                 never = promoting => never,
             }
         });
-        let acknowledged = acknowledged.await.context("no write is acknowledged any more")?;
+        let acknowledged = acknowledged.await.with_context(|| {
+            format!("no write was acknowledged within {OUTAGE_MAX:?} of killing the primary")
+        })?;
         outages.push((acknowledged - killed).as_secs_f64() * 1e3);
         process.restart().await?;
         cluster.wait_ready().await?;
@@ -202,22 +209,27 @@ async fn present(targets: &[Target]) -> anyhow::Result<BTreeSet<usize>> {
     loop {
         let request = Request::get(format!("{KEYS}?consistency=strong&limit=1000{start}"))
             .body(Bytes::new())
-            .expect("keys of ours need no escaping");
+            .expect("generated keys need no escaping");
         let (_, answer) = client.until_answered(&request).await;
-        let page: Page = serde_json::from_slice(&answer.body).context("a page is no JSON")?;
+        let page: Page =
+            serde_json::from_slice(&answer.body).context("cannot parse the key listing")?;
         for item in &page.items {
             let number = item.key.rsplit_once('-').and_then(|(_, number)| number.parse().ok());
-            present.insert(number.context("a key that nobody has put")?);
+            let unexpected = || format!("key `{}` was not written by the benchmark", item.key);
+            present.insert(number.with_context(unexpected)?);
         }
         let Some(next) = page.next else { return Ok(present) };
-        ensure!(start != format!("&start={next}"), "the list does not end");
+        ensure!(
+            start != format!("&start={next}"),
+            "the key listing returned the cursor `{next}` twice"
+        );
         start = format!("&start={next}");
     }
 }
 
 pub(super) fn print(one: &Failover) {
     let mut table =
-        Table::new(["CHANGE", "TIMES", "MEDIAN MS", "MAX MS", "WRITES", "FAILED", "LOST"]);
+        Table::new(["EVENT", "COUNT", "MEDIAN MS", "MAX MS", "WRITES", "FAILED", "LOST"]);
     let row = |table: &mut Table, change: &str, times: &[f64], counts: [String; 3]| {
         let [writes, failed, lost] = counts;
         table.row([
@@ -231,13 +243,13 @@ pub(super) fn print(one: &Failover) {
         ]);
     };
     let asked = [one.writes.to_string(), one.failed.to_string(), String::new()];
-    row(&mut table, "asked to hand over", &one.pauses_ms, asked);
+    row(&mut table, "switchover", &one.pauses_ms, asked);
     let killed = [one.acknowledged.to_string(), String::new(), one.lost.to_string()];
-    row(&mut table, "killed", &one.outages_ms, killed);
+    row(&mut table, "primary killed", &one.outages_ms, killed);
     (1..=6).for_each(|column| table.right(column));
     table.print();
     if let Some(error) = &one.first_error {
-        say!("the first error: {error}");
+        say!("first error: {error}");
     }
 }
 

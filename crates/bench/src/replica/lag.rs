@@ -42,7 +42,7 @@ pub(super) struct Lag {
 }
 
 pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::Result<Lag> {
-    note!("lag of a replica");
+    note!("measuring replication lag");
     let cluster = source.start(System::Quartet).await?;
     let primary = api::primary(&cluster).await?;
     let targets = cluster.targets(primary);
@@ -59,7 +59,7 @@ pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::
     let rate = |tally: &Tally, window: Duration| tally.answered as f64 / window.as_secs_f64();
     let most =
         rate(&load::drive(load(args.extent.window(), Duration::ZERO)).await?, args.extent.window());
-    ensure!(0.0 < most, "no write is acknowledged");
+    ensure!(0.0 < most, "cannot measure replication lag: the primary acknowledged no writes");
     let every = Duration::from_secs_f64(f64::from(args.connections) / (SHARE * most));
     let steady = load(args.lag_window(), every);
     let window = steady.window;
@@ -93,13 +93,13 @@ async fn look(primary: &Target, replica: &Target, window: Window) -> anyhow::Res
         if window.end <= acknowledged {
             return Ok(tally);
         }
-        ensure!(answer.status.is_success(), "the primary answers {answer}");
+        ensure!(answer.status.is_success(), "the primary returned {answer}");
         let answered: Answered =
-            serde_json::from_slice(&answer.body).context("the answer to a put is no JSON")?;
+            serde_json::from_slice(&answer.body).context("cannot parse the response to a put")?;
         let answer = replica.ask(&Written::new(&get(&answered.version.to_string()))).await?;
         match answer.status.is_success() {
             true => tally.record(window, acknowledged, Instant::now()),
-            false => tally.fail(1, || format!("the replica answers {answer}")),
+            false => tally.fail(1, || format!("the replica returned {answer}")),
         }
         sleep(PAUSE).await;
     }
@@ -107,14 +107,14 @@ async fn look(primary: &Target, replica: &Target, window: Window) -> anyhow::Res
 
 fn get(session: &str) -> Request<Bytes> {
     let mut request = api::get(KEY, "session");
-    let session = session.parse().expect("a position is digits and a colon");
+    let session = session.parse().expect("a version is a valid header value");
     request.headers_mut().insert(::api::headers::SESSION, session);
     request
 }
 
 pub(super) fn print(one: &Lag) {
     let mut table =
-        Table::new(["MOST WRITES/S", "WRITES/S", "LOOKS", "P50 MS", "P99 MS", "MAX MS", "ERRORS"]);
+        Table::new(["MAX WRITES/S", "WRITES/S", "SAMPLES", "P50 MS", "P99 MS", "MAX MS", "ERRORS"]);
     table.row([
         format!("{:.0}", one.most_writes_per_second),
         format!("{:.0}", one.writes_per_second),
@@ -127,6 +127,6 @@ pub(super) fn print(one: &Lag) {
     (0..=6).for_each(|column| table.right(column));
     table.print();
     if let Some(error) = &one.first_error {
-        say!("the first error: {error}");
+        say!("first error: {error}");
     }
 }

@@ -28,7 +28,8 @@ use cli::cluster::{self, Node, Service};
 use cli::output::{Output, say};
 
 /// Unlike our other services this one lets every write choose.
-const DURABILITY: &str = "async: the primary has it on disk (fdatasync) before it answers, as Redis; quorum: a majority has it on disk";
+const DURABILITY: &str = "acknowledges `async` writes after fdatasync on the primary, as Redis \
+                          does, and `quorum` writes after fdatasync on a majority";
 
 #[derive(Default, Serialize)]
 struct Figures {
@@ -130,7 +131,7 @@ impl Source {
                 let value = api::value(0, throughput::VALUE_BYTES);
                 self.launcher.start_nginx(&value).await?
             }
-            _ => bail!("{} is no store of this kind", system.name()),
+            _ => bail!("the replica benchmark does not support {}", system.name()),
         };
         Ok(self.remember(cluster))
     }
@@ -166,28 +167,32 @@ impl Findings for Figures {
     fn print(&self) {
         if !self.throughput.is_empty() {
             say!(
-                "\nReads and writes: {}-byte values, closed loop; CPU time of all servers, the one that is asked \
-                 first; of many keys in a request each counts; OTHERS: cores in use by something else",
+                "\nReads and writes of {}-byte values (closed loop); each key of a batch counts as \
+                 a request\nServer CPU lists the server that receives the requests first",
                 throughput::VALUE_BYTES
             );
             report::print(&self.throughput);
         }
         if let Some(one) = &self.lag {
             say!(
-                "\nA replica behind a busy primary: time from an acknowledgement until it shows the write"
+                "\nReplication lag under load: time from an acknowledgement until a replica serves \
+                 the write"
             );
             lag::print(one);
         }
         if let Some(one) = &self.copy {
-            say!("\nA replica that has lost its disk gets everything");
+            say!("\nFull resync of a replica with an empty data directory");
             copy::print(one);
         }
         if let Some(one) = &self.failover {
-            say!("\nAnother node becomes the primary: time until the next write is acknowledged");
+            say!(
+                "\nFailover: longest write per switchover, and time to the next acknowledged write \
+                 after SIGKILL"
+            );
             failover::print(one);
         }
         if let Some(one) = &self.capacity {
-            say!("\nOne node with many keys");
+            say!("\nMemory, disk usage and restart time, 1 node");
             capacity::print(one);
         }
     }

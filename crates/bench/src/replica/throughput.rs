@@ -130,7 +130,7 @@ pub(super) fn ours(operation: Operation, level: &str) -> Requests {
 }
 
 fn static_file() -> Requests {
-    let request = Request::get(nginx::PATH).body(Bytes::new()).expect("it is a constant");
+    let request = Request::get(nginx::PATH).body(Bytes::new()).expect("the request is valid");
     Requests::new([request], VALUE_BYTES)
 }
 
@@ -141,7 +141,7 @@ fn sets() -> Requests {
     let set = |number| {
         Request::put(format!("/SET/{}", api::key(number)))
             .body(api::value(number, VALUE_BYTES).into())
-            .expect("keys of ours need no escaping")
+            .expect("generated keys need no escaping")
     };
     Requests::new((0..KEYS).map(set), OK.len())
 }
@@ -150,7 +150,7 @@ fn multiple_sets() -> Requests {
     let set = |first| {
         let pair = |number| format!("/{}/{}", api::key(number), api::value(number, VALUE_BYTES));
         let command: String = (first..first + BATCH).map(pair).collect();
-        Request::post("/").body(format!("MSET{command}").into()).expect("it is a constant")
+        Request::post("/").body(format!("MSET{command}").into()).expect("the request is valid")
     };
     Requests::new((0..KEYS).step_by(BATCH).map(set), OK.len())
 }
@@ -163,7 +163,9 @@ async fn sample(
 ) -> anyhow::Result<Sample> {
     let window = Window::after(WARM_UP, args.extent.window());
     let load = Load {
-        targets: vec![cluster.members.get(first).context("it has members")?.target.clone()],
+        targets: vec![
+            cluster.members.get(first).context("the cluster has no nodes")?.target.clone(),
+        ],
         connections: args.connections.into(),
         requests: case.requests.clone(),
         window,

@@ -42,11 +42,13 @@ pub(super) async fn wait(
 }
 
 async fn ask(target: &Target, path: &str) -> anyhow::Result<()> {
-    let request = Request::get(path).body(Bytes::new()).context("the path is none")?;
+    let request = Request::get(path)
+        .body(Bytes::new())
+        .with_context(|| format!("invalid request path {path}"))?;
     let asking = async { Connection::open(target).await?.send(request).await };
-    let answer = timeout(ready::TIMEOUT, asking).await.context("no answer")??;
+    let answer = timeout(ready::TIMEOUT, asking).await.context("the request timed out")??;
     if !answer.status.is_success() {
-        bail!("it answers {answer}");
+        bail!("GET {path} returned {answer}");
     }
     Ok(())
 }

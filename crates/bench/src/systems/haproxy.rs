@@ -20,7 +20,7 @@ pub(super) async fn start_proxy(
     let port = cluster::Cluster::new(directory, launcher.port_offset)?.port(node);
     fs::create_dir_all(directory)
         .and_then(|()| fs::write(directory.join("haproxy.cfg"), configuration(port, backend)))
-        .with_context(|| format!("cannot write into {}", directory.display()))?;
+        .with_context(|| format!("cannot write to {}", directory.display()))?;
     let haproxy = launcher.program(System::HaProxy)?;
     let file = directory.join("haproxy.cfg").to_string_lossy().into_owned();
     let version = version(&haproxy).await?;
@@ -50,7 +50,7 @@ fn configuration(port: u16, backend: &Target) -> String {
 
 async fn version(haproxy: &Path) -> anyhow::Result<String> {
     let output =
-        Command::new(haproxy).arg("-v").output().await.context("cannot ask its version")?;
+        Command::new(haproxy).arg("-v").output().await.context("cannot run `haproxy -v`")?;
     // `HAProxy version 2.6.12-1+deb12u4 2026/10/17 - https://haproxy.org/`
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok(text.split(' ').nth(2).unwrap_or_default().to_owned())

@@ -82,26 +82,22 @@ impl System {
     /// What an acknowledged write has survived.
     pub(crate) const fn durability(self) -> &'static str {
         match self {
-            Self::Quartet => {
-                "a majority has it on disk (fdatasync) before it is acknowledged; no setting changes that"
-            }
-            Self::Etcd => {
-                "a majority has it on disk (fdatasync) before it is acknowledged; started without --unsafe-no-fsync"
-            }
-            Self::Nginx => "one worker serves a file of the same size",
-            Self::HaProxy => "one thread, connections to the server kept and shared",
-            Self::Backend => "nginx with one worker, asked directly",
-            Self::RabbitMq => {
-                "quorum queue: a majority has it on disk (fdatasync) before the confirm"
-            }
+            Self::Quartet => "acknowledges after fdatasync on a majority (not configurable)",
+            Self::Etcd => "acknowledges after fdatasync on a majority (no --unsafe-no-fsync)",
+            Self::Nginx => "one worker, serving a static file of the same size",
+            Self::HaProxy => "one thread, pooled upstream connections",
+            Self::Backend => "the upstream: nginx with one worker",
+            Self::RabbitMq => "quorum queue; confirms after fdatasync on a majority",
             Self::Nats => {
-                "JetStream with sync_interval: always: a majority has it on disk (fsync) before it is acknowledged"
+                "JetStream, `sync_interval: always`; acknowledges after fsync on a majority"
             }
             Self::Redis => {
-                "stream, appendfsync always: the primary has it on disk (fdatasync) before it answers; replicas follow later"
+                "stream, `appendfsync always`; acknowledges after fdatasync on the primary and \
+                 replicates asynchronously"
             }
             Self::Webdis => {
-                "Redis behind it with appendfsync always: the primary has it on disk (fdatasync) before it answers; replicas follow later"
+                "HTTP front end for Redis, `appendfsync always`; acknowledges after fdatasync on \
+                 the primary and replicates asynchronously"
             }
         }
     }
@@ -142,7 +138,7 @@ impl Launcher {
         let members = match system {
             System::Quartet => quartet::start(self, &directory, Service::Coordinator, NODES)?,
             System::Etcd => etcd::start(self, &directory)?,
-            _ => bail!("{} is no store of this kind", system.name()),
+            _ => bail!("the coordinator benchmark does not support {}", system.name()),
         };
         Cluster::attach(system, members).await
     }
@@ -167,7 +163,7 @@ impl Launcher {
             System::Nats => (Greeting::Nats, nats::start(self, &directory, nodes)?),
             System::Redis => (Greeting::Redis, redis::start(self, &directory, nodes)?),
             System::Etcd | System::Nginx | System::HaProxy | System::Backend | System::Webdis => {
-                bail!("{} is no broker", system.name())
+                bail!("the broker benchmark does not support {}", system.name())
             }
         };
         Cluster::greet(system, members, greeting, helpers).await
@@ -188,7 +184,7 @@ impl Launcher {
 
     fn program(&self, system: System) -> anyhow::Result<PathBuf> {
         let known = self.programs.get(&system).cloned();
-        known.with_context(|| format!("nobody says where {} is", system.name()))
+        known.with_context(|| format!("no path is set for the {} program", system.name()))
     }
 
     /// Whether this program is there. Not all take the same argument for that.
@@ -224,7 +220,7 @@ impl Launcher {
                 let members = quartet::start(self, &directory, Service::Gateway, 1)?;
                 Cluster::greet(system, members, Greeting::Ready, Vec::new()).await
             }
-            _ => bail!("{} is no proxy", system.name()),
+            _ => bail!("the gateway benchmark does not support {}", system.name()),
         }
     }
 
@@ -323,7 +319,8 @@ impl Cluster {
                 }
             }
             if deadline <= Instant::now() {
-                bail!("no member of {} says that it leads", self.system.name());
+                let (name, seconds) = (self.system.name(), READY_TIMEOUT.as_secs());
+                bail!("the {name} cluster has no leader after {seconds} s");
             }
             sleep(POLL).await;
         }
@@ -367,7 +364,9 @@ impl Cluster {
 
 impl Member {
     async fn status(&self) -> anyhow::Result<v3::Status> {
-        timeout(ready::TIMEOUT, v3::status(&self.target)).await.context("no answer")?
+        timeout(ready::TIMEOUT, v3::status(&self.target))
+            .await
+            .context("the status request timed out")?
     }
 }
 

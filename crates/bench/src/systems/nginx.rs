@@ -25,7 +25,7 @@ pub(super) async fn start(
         .with_context(|| format!("cannot create {}", directory.display()))?;
     for (path, content) in files {
         fs::write(directory.join(&path[1..]), content)
-            .with_context(|| format!("cannot write into {}", directory.display()))?;
+            .with_context(|| format!("cannot write to {}", directory.display()))?;
     }
     // Whoever sends traces here is thanked for them.
     let sites = format!(
@@ -69,7 +69,7 @@ async fn run(
     let port = cluster::Cluster::new(directory, launcher.port_offset)?.port(node);
     let configuration = configuration(port, upstream, sites);
     fs::write(directory.join("nginx.conf"), configuration)
-        .with_context(|| format!("cannot write into {}", directory.display()))?;
+        .with_context(|| format!("cannot write to {}", directory.display()))?;
     let nginx = launcher.program(System::Nginx)?;
     let spec = Spec {
         name: system.name().to_owned(),
@@ -101,7 +101,7 @@ fn configuration(port: u16, upstream: &str, sites: &str) -> String {
 }
 
 async fn version(nginx: &Path) -> anyhow::Result<String> {
-    let output = Command::new(nginx).arg("-v").output().await.context("cannot ask its version")?;
+    let output = Command::new(nginx).arg("-v").output().await.context("cannot run `nginx -v`")?;
     // `nginx version: nginx/1.22.1`
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     Ok(text.rsplit('/').next().unwrap_or_default().trim().to_owned())

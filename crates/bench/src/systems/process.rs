@@ -43,14 +43,14 @@ impl Process {
             .args(&spec.arguments)
             .envs(spec.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
-            .stdout(log.try_clone().context("cannot share the log file")?)
+            .stdout(log.try_clone().context("cannot duplicate the log file descriptor")?)
             .stderr(log)
             // Ctrl-C reaches us alone; we end the servers.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("cannot start {}", spec.binary.display()))?;
-        let pid = child.id().context("a child that was just started has a pid")?;
+        let pid = child.id().context("the child process has no process ID")?;
         // For whoever cleans up should we be killed.
         fs::write(&spec.pid_file, format!("{pid}\n"))
             .with_context(|| format!("cannot write {}", spec.pid_file.display()))?;
@@ -63,7 +63,7 @@ impl Process {
 
     /// SIGKILL, as a crash. Returns when it is gone.
     pub(crate) async fn kill(&mut self) -> anyhow::Result<()> {
-        self.child.kill().await.with_context(|| format!("{} survives SIGKILL", self.spec.name))
+        self.child.kill().await.with_context(|| format!("cannot kill {}", self.spec.name))
     }
 
     /// SIGKILL, and back at once.
@@ -89,7 +89,7 @@ impl Process {
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
         let tail = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
-        bail!("{} ended ({status}); the end of its log:\n{tail}", self.spec.name)
+        bail!("{} exited ({status}); last lines of its log:\n{tail}", self.spec.name)
     }
 
     /// SIGTERM, then SIGKILL. Returns when it is gone.
@@ -97,7 +97,7 @@ impl Process {
         if let Some(pid) = self.child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
             let _ = kill_process(pid, Signal::TERM);
             if timeout(STOP_TIMEOUT, self.child.wait()).await.is_err() {
-                self.child.kill().await.context("it survives SIGKILL")?;
+                self.kill().await?;
             }
         }
         let _ = fs::remove_file(&self.spec.pid_file);

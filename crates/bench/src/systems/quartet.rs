@@ -20,7 +20,8 @@ pub(super) fn start(
     let binary = cluster.binary(service);
     if !binary.exists() {
         bail!(
-            "{} is missing: `quartet` starts the services that lie beside it; scripts/bench builds both",
+            "cannot find {}; install it next to `quartet-bench` or on PATH, or run \
+             `scripts/bench`, which builds it",
             binary.display()
         );
     }

@@ -16,6 +16,7 @@ use crate::v3;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// What a server says first is shorter.
 const GREETING_BYTES_MAX: usize = 64 << 10;
+const NO_VERSION: &str = "the response contains no server version";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Greeting {
@@ -33,20 +34,21 @@ pub(super) enum Greeting {
 
 impl Greeting {
     pub(super) async fn version(self, target: &Target) -> anyhow::Result<String> {
-        timeout(TIMEOUT, self.ask(target)).await.context("no answer")?
+        timeout(TIMEOUT, self.ask(target)).await.context("the readiness check timed out")?
     }
 
     async fn ask(self, target: &Target) -> anyhow::Result<String> {
         match self {
             Self::Etcd => {
                 let status = v3::status(target).await?;
-                status.leader.context("it knows no leader")?;
+                status.leader.context("the node has no leader")?;
                 Ok(status.version)
             }
             Self::Ready => {
-                let request = Request::get("/readyz").body(Bytes::new()).expect("it is a constant");
+                let request =
+                    Request::get("/readyz").body(Bytes::new()).expect("the request is valid");
                 let answer = Connection::open(target).await?.send(request).await?;
-                ensure!(answer.status.is_success(), "/readyz answers {answer}");
+                ensure!(answer.status.is_success(), "/readyz returned {answer}");
                 v3::own_version(target).await
             }
             Self::Amqp => {
@@ -57,7 +59,7 @@ impl Greeting {
             Self::Redis => {
                 let info = exchange(target, b"INFO\r\n", b"# Keyspace").await?;
                 if memmem::find(&info, b"master_link_status:down").is_some() {
-                    bail!("it does not follow its primary yet");
+                    bail!("the Redis replica has not synchronized with its primary yet");
                 }
                 between(&info, b"redis_version:", b'\r')
             }
@@ -68,20 +70,23 @@ impl Greeting {
 /// Sends `question` and reads up to `end`.
 async fn exchange(target: &Target, question: &[u8], end: &[u8]) -> anyhow::Result<Vec<u8>> {
     let mut stream = target.connect().await?;
-    stream.write_all(question).await.context("cannot ask")?;
+    stream.write_all(question).await.context("cannot send the request")?;
     let mut answer = Vec::new();
     while memmem::find(&answer, end).is_none() {
-        let read = stream.read_buf(&mut answer).await.context("no answer")?;
-        ensure!(read != 0, "the connection is closed instead of an answer");
-        ensure!(answer.len() <= GREETING_BYTES_MAX, "the answer does not end");
+        let read = stream.read_buf(&mut answer).await.context("cannot read the response")?;
+        ensure!(read != 0, "the server closed the connection without a complete response");
+        ensure!(
+            answer.len() <= GREETING_BYTES_MAX,
+            "the response exceeds {GREETING_BYTES_MAX} bytes"
+        );
     }
     Ok(answer)
 }
 
 /// What stands between `before` and the next `after`.
 fn between(text: &[u8], before: &[u8], after: u8) -> anyhow::Result<String> {
-    let start = memmem::find(text, before).context("it names no version")? + before.len();
-    let end = memchr::memchr(after, &text[start..]).context("it names no version")?;
+    let start = memmem::find(text, before).context(NO_VERSION)? + before.len();
+    let end = memchr::memchr(after, &text[start..]).context(NO_VERSION)?;
     Ok(String::from_utf8_lossy(&text[start..start + end]).into_owned())
 }
 
@@ -89,8 +94,8 @@ fn between(text: &[u8], before: &[u8], after: u8) -> anyhow::Result<String> {
 fn amqp_version(start: &[u8]) -> anyhow::Result<String> {
     const NAME: &[u8] = b"\x07versionS";
     let rest = memmem::find(start, NAME).and_then(|at| start.get(at + NAME.len()..));
-    let (length, text) = rest.and_then(<[u8]>::split_first_chunk).context("it names no version")?;
-    let text = text.get(..u32::from_be_bytes(*length) as usize).context("it names no version")?;
+    let (length, text) = rest.and_then(<[u8]>::split_first_chunk).context(NO_VERSION)?;
+    let text = text.get(..u32::from_be_bytes(*length) as usize).context(NO_VERSION)?;
     Ok(String::from_utf8_lossy(text).into_owned())
 }
 

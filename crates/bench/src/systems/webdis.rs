@@ -23,7 +23,7 @@ pub(super) async fn start(launcher: &Launcher, directory: &Path) -> anyhow::Resu
     let speaker = speaker(launcher, directory, &cluster.members[0].target)?;
     cluster.members.insert(0, speaker);
     let Member { target, process } = &mut cluster.members[0];
-    let process = process.as_mut().context("it was started here")?;
+    let process = process.as_mut().context("the benchmark did not start this server")?;
     front::wait(System::Webdis, (target, "/PING"), process).await?;
     Ok(cluster)
 }
@@ -35,7 +35,7 @@ fn speaker(launcher: &Launcher, directory: &Path, redis: &Target) -> anyhow::Res
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     let configuration = json!({
         "redis_host": redis_host,
-        "redis_port": redis_port.parse::<u16>().context("Redis has a port")?,
+        "redis_port": redis_port.parse::<u16>().context("the Redis port is invalid")?,
         "http_host": "127.0.0.1",
         "http_port": port,
         "threads": threads,

@@ -39,7 +39,7 @@ pub(super) async fn publish(
         System::RabbitMq => perf_test::publish(peer, cluster, case, window).await,
         System::Nats => nats::publish(peer, cluster, case, window).await,
         System::Redis => redis::publish(peer, cluster, case, window).await,
-        _ => bail!("it has no client of its own"),
+        _ => bail!("{} has no external benchmark client", peer.system.name()),
     }
 }
 
@@ -65,7 +65,7 @@ async fn fill(
     let mut messages = step;
     loop {
         let rate = trial(messages).await?;
-        ensure!(0.0 < rate, "it took nothing");
+        ensure!(0.0 < rate, "the trial run published no messages");
         if window / TRIAL_SHARE < Duration::from_secs_f64(messages as f64 / rate) {
             let wanted = rate * window.as_secs_f64();
             return Ok((wanted as u64).div_ceil(step).max(1) * step);

@@ -51,7 +51,10 @@ async fn create(peer: &Peer, cluster: &Cluster, case: Case) -> anyhow::Result<()
         match run(command, cluster).await {
             Ok(_) => return Ok(()),
             Err(error) => {
-                ensure!(began.elapsed() < FOUNDING, "the stream {stream} is not made: {error:#}");
+                ensure!(
+                    began.elapsed() < FOUNDING,
+                    "cannot create NATS stream {stream}: {error:#}"
+                );
                 sleep(PAUSE).await;
             }
         }
@@ -86,7 +89,7 @@ fn command(peer: &Peer, cluster: &Cluster, case: Case, messages: u64, stream: &s
 fn parse(output: &str) -> anyhow::Result<Counted> {
     let stats = output.lines().find(|line| line.contains(" stats: "));
     let per_second = stats.and_then(|line| number_after(line, "stats: "));
-    let requests = per_second.context("nats bench shows no rate")?;
+    let requests = per_second.context("the output of `nats bench` contains no message rate")?;
     let latency = |name: &str| {
         let line = output.lines().find(|line| line.contains("latencies per operation "));
         line.and_then(|line| number_after(line, name)).map_or(f64::NAN, |us| us / 1e3)

@@ -77,11 +77,13 @@ fn command(peer: &Peer, cluster: &Cluster, queue: &str, window: Duration) -> Com
 
 async fn run(command: Command, cluster: &Cluster, fields: Fields) -> anyhow::Result<Sample> {
     let (mut child, pid) = spawn(command)?;
-    let output = child.stdout.take().context("its output is piped")?;
+    let output = child.stdout.take().context("cannot capture the output of PerfTest")?;
     let mut lines = BufReader::new(output).lines();
     let measured = async {
         let mut begun: Option<(f64, Clocks)> = None;
-        while let Some(line) = lines.next_line().await.context("its output breaks off")? {
+        while let Some(line) =
+            lines.next_line().await.context("cannot read the output of PerfTest")?
+        {
             let Some(time) = number_after(&line, ", time ") else { continue };
             let now = Clocks::read(cluster, 0, pid);
             if let Some((begin, before)) = begun {
@@ -93,23 +95,29 @@ async fn run(command: Command, cluster: &Cluster, fields: Fields) -> anyhow::Res
         }
         Ok(None)
     };
-    let sample = timeout(CLIENT_TIMEOUT, measured).await.context("PerfTest reports nothing")??;
-    child.kill().await.context("PerfTest survives SIGKILL")?;
+    let sample = timeout(CLIENT_TIMEOUT, measured)
+        .await
+        .context("timed out waiting for a PerfTest report")??;
+    child.kill().await.context("cannot kill PerfTest")?;
     if let Some(sample) = sample {
         return Ok(sample);
     }
     let mut errors = String::new();
     if let Some(mut stderr) = child.stderr.take() {
-        stderr.read_to_string(&mut errors).await.context("its errors are no text")?;
+        stderr
+            .read_to_string(&mut errors)
+            .await
+            .context("cannot read the error output of PerfTest")?;
     }
-    bail!("PerfTest ends early: {}", errors.lines().next().unwrap_or_default())
+    bail!("PerfTest exited early: {}", errors.lines().next().unwrap_or_default())
 }
 
 /// `id: …, time 6.003 s, sent: 2812 msg/s, confirmed: 2813 msg/s, …,
 /// min/median/75th/95th/99th confirm latency: 5481/20374/26308/35935/47373 µs`.
 fn parse(line: &str, fields: Fields, length: Duration) -> anyhow::Result<Counted> {
-    let rate = number_after(line, fields.rate).context("PerfTest shows no rate")?;
-    let (_, latencies) = line.split_once(fields.latency).context("PerfTest shows no latency")?;
+    let rate = number_after(line, fields.rate).context("the PerfTest report has no rate")?;
+    let (_, latencies) =
+        line.split_once(fields.latency).context("the PerfTest report has no latency")?;
     let latencies: Vec<f64> = latencies
         .split([' ', ','])
         .next()
@@ -117,8 +125,9 @@ fn parse(line: &str, fields: Fields, length: Duration) -> anyhow::Result<Counted
         .split('/')
         .filter_map(|figure| figure.parse().ok())
         .collect();
-    let [_, median, _, _, p99] =
-        latencies[..].try_into().context("PerfTest shows other latencies than those of 2.22")?;
+    let [_, median, _, _, p99] = latencies[..]
+        .try_into()
+        .context("cannot parse the PerfTest latencies; expected the format of version 2.22")?;
     let requests = rate * length.as_secs_f64();
     Ok(Counted { requests, length, p50_ms: median / 1e3, p99_ms: p99 / 1e3, max_ms: f64::NAN })
 }

@@ -46,11 +46,12 @@ fn command(peer: &Peer, cluster: &Cluster, case: Case, messages: u64) -> Command
 /// Requests are those of a second.
 fn parse(output: &str) -> anyhow::Result<Counted> {
     let line = output.lines().rfind(|line| line.starts_with("\"XADD"));
-    let line = line.context("redis-benchmark shows no figures")?;
+    let line = line.context("the output of redis-benchmark contains no XADD result")?;
     let figures: Vec<f64> =
         line.split(',').skip(1).filter_map(|field| field.trim_matches('"').parse().ok()).collect();
-    let [per_second, _, _, p50_ms, _, p99_ms, max_ms] =
-        figures[..].try_into().context("redis-benchmark shows other figures than those of 7.0")?;
+    let [per_second, _, _, p50_ms, _, p99_ms, max_ms] = figures[..]
+        .try_into()
+        .context("cannot parse the redis-benchmark result; expected the format of version 7.0")?;
     Ok(Counted { requests: per_second, length: Duration::from_secs(1), p50_ms, p99_ms, max_ms })
 }
 
