@@ -142,7 +142,7 @@ impl Session {
     ) -> anyhow::Result<Option<T>> {
         match self.output {
             Output::Table => response.parse().map(Some).context(UNEXPECTED),
-            Output::Json => self.confirm(response, "").map(|()| None),
+            Output::Json => self.print_json(response).map(|()| None),
         }
     }
 
@@ -155,10 +155,16 @@ impl Session {
     pub(crate) fn confirm(&self, response: &Response, done: &str) -> anyhow::Result<()> {
         match self.output {
             Output::Table => say!("{done}"),
-            Output::Json if response.body().is_empty() => self.output.json(&Value::Null)?,
-            Output::Json => self.output.json(&response.parse::<Value>().context(UNEXPECTED)?)?,
+            Output::Json => self.print_json(response)?,
         }
         Ok(())
+    }
+
+    fn print_json(&self, response: &Response) -> anyhow::Result<()> {
+        if response.body().is_empty() {
+            return self.output.json(&Value::Null);
+        }
+        self.output.json(&response.parse::<Value>().context(UNEXPECTED)?)
     }
 }
 

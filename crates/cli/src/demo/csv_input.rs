@@ -3,6 +3,8 @@
 //! Accepts UTF-8 and UTF-16 with a byte order mark, Latin-1, any line ending, several delimiters,
 //! title lines above the header and blank rows. Anything ambiguous is an error that names the line.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, bail, ensure};
 use csv::{Reader, ReaderBuilder, StringRecord, Trim};
 
@@ -21,6 +23,9 @@ const MAX_CARRIER_BYTES: usize = 128;
 const MAX_DELAY_MINUTES: f64 = 1_000_000.0;
 /// Spellings of a missing value, in lower case.
 const MISSING: [&str; 10] = ["", "na", "n/a", "#n/a", "<na>", "nan", "null", "none", "nil", "\\n"];
+
+/// Labels that spreadsheets give to a row of sums, as [`plain`] spells them.
+const SUMMARY_LABELS: [&str; 5] = ["total", "totals", "subtotal", "grandtotal", "sum"];
 
 /// One validated row of the input.
 #[derive(Debug, PartialEq, Eq)]
@@ -127,11 +132,25 @@ fn find_header(text: &str) -> anyhow::Result<(Header, Reader<&[u8]>)> {
 
 /// The index of a column, ignoring case, spaces and punctuation.
 fn column(names: &StringRecord, wanted: &str, line: u64) -> anyhow::Result<Option<usize>> {
-    let plain = |name: &str| name.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
     let mut found = names.iter().enumerate().filter(|(_, name)| plain(name) == plain(wanted));
     let first = found.next().map(|(index, _)| index);
     ensure!(found.next().is_none(), "line {line}: the column `{wanted}` appears more than once");
     Ok(first)
+}
+
+/// A name in lower case, without spaces and punctuation.
+fn plain(name: &str) -> String {
+    name.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "")
+}
+
+/// A warning about the first two carriers that differ only in case, spaces or punctuation.
+pub(crate) fn similar_carriers(rows: &[Row]) -> Option<String> {
+    let mut spellings = BTreeMap::new();
+    rows.iter().find_map(|Row { line, carrier, .. }| {
+        let first = *spellings.entry(plain(carrier)).or_insert(carrier);
+        (first != carrier)
+            .then(|| format!("line {line}: `{carrier}` and `{first}` count as different carriers"))
+    })
 }
 
 fn check_size(record: &StringRecord, line: u64) -> anyhow::Result<()> {
@@ -177,6 +196,9 @@ fn carrier(cell: &str) -> Result<String, String> {
         return Err(format!(
             "is not a carrier: expected 1 to {MAX_CARRIER_BYTES} bytes without control characters"
         ));
+    }
+    if SUMMARY_LABELS.contains(&plain(name).as_str()) {
+        return Err("marks a summary row, not a flight; remove the row".to_owned());
     }
     Ok(name.to_owned())
 }
@@ -279,10 +301,19 @@ mod tests {
             ("carrier,dep_delay\nUA,71,0\n", "line 2: expected 2 cells"),
             ("carrier,dep_delay\n,1\n", "line 2, column 1 (carrier)"),
             ("carrier,dep_delay,note\nUA,1,\"a\nUA,2,b\n", "line 2: a quoted cell is not closed"),
+            ("carrier,dep_delay\nUA,1\nTotal:,1\n", "line 3, column 1 (carrier): `Total:` marks"),
             (&long, "line 2: a row may have at most"),
         ] {
             assert!(error(text).contains(cause), "{}", error(text));
         }
+    }
+
+    #[test]
+    fn carriers_differing_in_case_cause_warning() {
+        let rows = parse(b"carrier,dep_delay\nUA,1\nAA,1\nUA,1\nua,1\n", 9).unwrap();
+        assert_eq!(similar_carriers(&rows[..3]), None);
+        let warning = similar_carriers(&rows).unwrap();
+        assert_eq!(warning, "line 5: `ua` and `UA` count as different carriers");
     }
 
     #[test]

@@ -76,6 +76,9 @@ pub(crate) struct Demo {
 /// Starts a cluster of its own, runs, verifies, and leaves nothing behind unless told to.
 pub(crate) async fn run(args: DemoArgs, port_offset: u16) -> anyhow::Result<()> {
     let rows = flights::load(args.file.as_deref(), args.rows)?;
+    if let Some(warning) = csv_input::similar_carriers(&rows) {
+        note!("warning: {warning}");
+    }
     let own = std::env::temp_dir().join(format!("quartet-demo-{}", std::process::id()));
     let data = args.data.clone().unwrap_or(own);
     let cluster = Cluster::new(&data, port_offset)?;
