@@ -15,22 +15,22 @@ use chassis::bounds::is_grpc;
 use chassis::deadline::Deadline;
 use chassis::problem::Problem;
 use futures_util::TryFutureExt as _;
-use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
+use http::header::{ACCEPT, CONTENT_LENGTH, HOST, LOCATION, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Method, Request, Response, Uri, Version};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use hyper::upgrade::OnUpgrade;
 use resilience::retry::Repeat;
 use tower::Service;
 
 use crate::access_log::Entry;
-use crate::body::{BoxBody, BoxError, boxed};
+use crate::body::{BoxBody, BoxError, boxed, full};
 use crate::call::Upgrade;
 use crate::content::Content;
 use crate::cors;
 use crate::gateway::{Gateway, Outbound, Shared};
 use crate::grpc;
-use crate::headers::{Client, to_upstream, upgrade_of};
+use crate::headers::{Client, text, to_upstream, upgrade_of};
 use crate::proxies::peer;
 use crate::refusals::{nothing_at, problem, refuse, refuse_loop};
 use crate::rewrite::{Changes, is_there, locate};
@@ -122,6 +122,9 @@ async fn pass(
     refuse_loop(gateway, &head)?;
     match destination {
         Destination::Service(service, asked) => {
+            if let Some(redirect) = index_redirect(service, &head) {
+                return Ok(redirect);
+            }
             let waits = is_long_poll(&head.method, &asked);
             let way = Way::to(service, asked, SERVICE_POLICY);
             let answer = send(gateway, (head, body), target, Way { waits, ..way }).await;
@@ -233,8 +236,7 @@ pub(crate) fn send<'a>(
 /// Returns true for a valid GET or HEAD request that no route matches. Returns false while the
 /// routes are still loading, because one of them may match.
 pub(crate) fn is_unrouted_read<B>(gateway: &Gateway, request: &Request<B>) -> bool {
-    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    if !is_read || gateway.shared.table.load().is_partial {
+    if !is_read(request.method()) || gateway.shared.table.load().is_partial {
         return false;
     }
     let (mut head, ()) = Request::new(()).into_parts();
@@ -265,6 +267,23 @@ fn find(
     gateway.shared.table.load().find(&asked)
 }
 
+fn is_read(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD)
+}
+
+/// Redirects a browser from `/broker` to `/broker/`, where the relative links of the service's
+/// index page resolve below the prefix.
+fn index_redirect(service: &str, head: &Parts) -> Option<Response<BoxBody>> {
+    let is_bare = head.uri.path().strip_prefix('/') == Some(service) && is_read(&head.method);
+    let accept = is_bare.then(|| head.headers.get(ACCEPT)?.to_str().ok())??;
+    accept.contains("text/html").then(|| {
+        let mut response = Response::new(full(""));
+        *response.status_mut() = StatusCode::FOUND;
+        response.headers_mut().insert(LOCATION, text(&format!("/{service}/")));
+        response
+    })
+}
+
 /// Answers a browser that asks whether a page may send a request, if that request's route says who may.
 fn preflight(gateway: &Gateway, target: &Target, head: &Parts) -> Option<Response<BoxBody>> {
     let asked = cors::preflight(&head.method, &head.headers)?;
@@ -288,7 +307,9 @@ fn take_upgrade(head: &mut Parts) -> Option<Upgrade> {
 /// so at these.
 fn is_long_poll(method: &Method, target: &PathAndQuery) -> bool {
     let asks = |query: &str| query.contains("wait_seconds=") || query.contains("live=long-poll");
-    let (path, ends) = (target.path(), ["/pull", "/receive", "/campaign", "/v3/lock/lock"]);
+    // The services ignore a trailing slash on these paths.
+    let path = target.path().trim_end_matches('/');
+    let ends = ["/pull", "/receive", "/campaign", "/v3/lock/lock"];
     let may_ask = path.starts_with("/v1/locks/") || ends.into_iter().any(|end| path.ends_with(end));
     method == Method::POST && may_ask || target.query().is_some_and(asks)
 }

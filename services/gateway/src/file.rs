@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use api::gateway::{Name, RouteSpec};
 use chassis::extract::strip_bom;
+use chassis::problem::chain;
 use serde::Deserialize;
 use telemetry::metrics::Gauge;
 use tokio::sync::watch;
@@ -45,16 +46,16 @@ struct Document {
 /// Why the file has no effect.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {
-    #[error("cannot read the file: {0}")]
-    Unreadable(io::Error),
+    #[error("cannot read the file")]
+    Unreadable(#[source] io::Error),
     #[error("the file is encoded as UTF-16; save it as UTF-8")]
     Utf16,
     #[error("line {line}: {cause}")]
     Malformed { line: usize, cause: String },
-    #[error("routes.{name}: {source}")]
-    Route { name: Name, source: InvalidRoute },
-    #[error("upstreams.{name}.{source}")]
-    Upstream { name: Name, source: InvalidEndpoint },
+    #[error("routes.{name}: {cause}")]
+    Route { name: Name, cause: InvalidRoute },
+    #[error("upstreams.{name}.{cause}")]
+    Upstream { name: Name, cause: InvalidEndpoint },
 }
 
 /// A file whose present text is in effect.
@@ -90,7 +91,7 @@ impl RoutesFile {
                     publish.send_replace(Arc::new(known));
                 }
                 Err(error) => {
-                    tracing::error!(%path, %error, "cannot reload the routes file; keeping the previous routes")
+                    tracing::error!(%path, error = chain(&error), "cannot reload the routes file; keeping the previous routes")
                 }
             }
         }
@@ -145,8 +146,8 @@ pub(crate) fn read(text: &str) -> Result<Known, FileError> {
     let document = parse(text)?;
     let mut known = Known::default();
     for (name, spec) in document.routes {
-        if let Err(source) = check(&spec) {
-            return Err(FileError::Route { name, source });
+        if let Err(cause) = check(&spec) {
+            return Err(FileError::Route { name, cause });
         }
         // No reason not to start: an older gateway took it.
         if let Err(idle) = has_effect(&spec) {
@@ -157,7 +158,7 @@ pub(crate) fn read(text: &str) -> Result<Known, FileError> {
     for (name, endpoints) in document.upstreams {
         match Fixed::of(&endpoints) {
             Ok(fixed) => known.upstreams.insert(name.into(), fixed),
-            Err(source) => return Err(FileError::Upstream { name, source }),
+            Err(cause) => return Err(FileError::Upstream { name, cause }),
         };
     }
     Ok(known)
@@ -221,7 +222,7 @@ mod tests {
         assert!(file.look().await.unwrap().is_err());
         assert!(file.look().await.is_none());
         std::fs::remove_file(&path).unwrap();
-        let missing = file.look().await.unwrap().unwrap_err().to_string();
+        let missing = chain(&file.look().await.unwrap().unwrap_err());
         assert!(missing.contains("No such file"), "{missing}");
         assert!(file.look().await.is_none());
         std::fs::write(&path, GOOD).unwrap();

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use api::gateway::Name;
 use chassis::extract::MergePatch;
-use chassis::problem::{Problem, chain};
+use chassis::problem::Problem;
 use client::Outcome;
 use client::etcd::{Compare, DeleteRequest, Etcd, Mirror, PutRequest, Snapshot, TxnOp, TxnRequest};
 use http::StatusCode;
@@ -75,13 +75,13 @@ pub enum RegistryError {
          coordinator.endpoints and restart the gateway (routes can also be defined in routes_file)"
     )]
     NoCoordinator,
-    #[error("cannot reach the coordinator, so nothing was changed: {}", chain(.0))]
+    #[error("cannot reach the coordinator: {0}")]
     Unreachable(client::Error),
-    #[error("the coordinator rejected the gateway's request{}: {}", credentials_hint(.0), chain(.0))]
+    #[error("the coordinator rejected the gateway's request{}: {}", credentials_hint(.0), .0)]
     Rejected(client::Error),
     #[error("the gateway has not yet loaded its state from the coordinator; retry shortly")]
     NotYetKnown,
-    #[error("the coordinator may or may not have stored the change; retry it: {}", chain(.0))]
+    #[error("the coordinator may or may not have stored the change; retry it: {0}")]
     Indeterminate(client::Error),
     #[error("the limit of {MAX_DOCUMENTS} routes or methods is reached; delete unused ones first")]
     TooMany,

@@ -18,6 +18,7 @@ mod grpc;
 mod headers;
 mod health;
 mod hosts;
+mod index;
 mod later;
 mod measured;
 mod patch;

@@ -9,7 +9,7 @@ use axum::extract::FromRequestParts;
 use bytes::Bytes;
 use chassis::Caller;
 use chassis::auth::shown;
-use chassis::problem::{Problem, chain};
+use chassis::problem::Problem;
 use client::http::{Client, Config};
 use futures_util::future::join_all;
 use http::request::Parts;
@@ -130,7 +130,7 @@ impl Visitor {
         let endpoints = upstream.map(|upstream| upstream.view().endpoints).unwrap_or_default();
         let asked = endpoints.into_iter().map(async |endpoint| {
             let said = self.ask(&endpoint.endpoint, path).await;
-            Node { said: said.map_err(|error| chain(&error)), endpoint }
+            Node { said: said.map_err(|error| error.to_string()), endpoint }
         });
         join_all(asked).await
     }
