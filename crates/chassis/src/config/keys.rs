@@ -63,6 +63,13 @@ impl Keys {
 
     /// The known key (or table) that is spelled most alike.
     pub(super) fn nearest(&self, path: &str) -> Option<&str> {
+        // A table such as `routes` may belong in a file of its own, such as `routes_file`.
+        if let Some((table, _)) = path.split_once('.')
+            && self.find(table) == Found::Unknown
+            && let Some(key) = self.leaves().find(|key| *key == format!("{table}_file"))
+        {
+            return Some(key);
+        }
         let tables = self.0.keys().filter_map(|key| key.rsplit_once('.').map(|(table, _)| table));
         let candidates = self.0.keys().map(String::as_str).chain(tables);
         let distance = |key: &str| {
@@ -76,7 +83,7 @@ impl Keys {
             }
         };
         let nearest = candidates.clone().min_by_key(|key| distance(key))?;
-        if distance(nearest) <= 2 + path.len() / 4 {
+        if distance(nearest) <= (2 + path.len() / 4).min(path.len() / 2) {
             return Some(nearest);
         }
         // Far in letters, but alike from the start: a word was left out.
@@ -115,6 +122,20 @@ pub(super) fn parse_document(text: &str) -> Option<Value> {
     serde_json::from_str(text).ok().or_else(toml)
 }
 
+/// Parses a JSON or TOML array, or comma-separated strings. Those may be in brackets, which is what
+/// remains of `["a","b"]` after a shell has removed the quotes.
+fn parse_list(text: &str) -> Option<Value> {
+    if let Some(document) = parse_document(text) {
+        return Some(document).filter(Value::is_array);
+    }
+    let text = text.trim();
+    if text.starts_with(['[', '{']) && text.contains(['"', '\'', '{']) {
+        return None;
+    }
+    let items = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    Some(items.split(',').map(str::trim).filter(|item| !item.is_empty()).collect())
+}
+
 impl Kind {
     /// Whether a value from a file fits. Where it does not, [`Kind::wanted`] says what would.
     pub(super) fn fits(self, value: &Value) -> bool {
@@ -144,13 +165,7 @@ impl Kind {
             Self::Float => {
                 text.trim().parse::<f64>().ok().filter(|x| x.is_finite()).map(Value::from)
             }
-            Self::List if text.trim_start().starts_with(['[', '{']) => {
-                parse_document(text).filter(Value::is_array)
-            }
-            Self::List => {
-                let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-                Some(items.map(Value::from).collect::<Vec<_>>().into())
-            }
+            Self::List => parse_list(text),
             Self::Open if text.trim_start().starts_with(['{', '[']) => parse_document(text),
             Self::Text | Self::Open => Some(text.into()),
         }
@@ -197,6 +212,9 @@ mod tests {
         assert_eq!(keys.nearest("limits.max_bdy"), Some("limits.max_body_bytes"));
         assert_eq!(keys.nearest("lissten"), Some("listen"));
         assert_eq!(keys.nearest("colour_of_the_sky"), None);
+        let keys = Keys::of(&json!({ "log": "", "routes_file": "", "service_token": "" }));
+        assert_eq!(keys.nearest("foo"), None);
+        assert_eq!(keys.nearest("routes.shop.service"), Some("routes_file"));
     }
 
     #[test]
@@ -207,6 +225,8 @@ mod tests {
         assert_eq!(Kind::Bool.parse("yes"), None);
         assert_eq!(Kind::List.parse("a, b"), Some(json!(["a", "b"])));
         assert_eq!(Kind::List.parse(r#"["a,b"]"#), Some(json!(["a,b"])));
+        assert_eq!(Kind::List.parse("[http://a:1, b]"), Some(json!(["http://a:1", "b"])));
+        assert_eq!(Kind::List.parse(r#"["a", "b"#), None);
         assert_eq!(Kind::Open.parse(r#"{"a":1}"#), Some(json!({ "a": 1 })));
     }
 }

@@ -216,7 +216,11 @@ fn build(settings: &[Setting]) -> Result<Config, Rejected> {
 fn innermost(error: &Rejected) -> String {
     match error {
         Rejected::At { error, .. } => innermost(error),
-        error => error.to_string(),
+        error => {
+            let message = error.to_string();
+            let variant = message.split_once(" does not have variant constructor ");
+            variant.map(|(_, value)| format!("unknown value `{value}`")).unwrap_or(message)
+        }
     }
 }
 

@@ -48,14 +48,20 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for OneOrMany<T> {
             return decode_json(&body).map(Self::One);
         }
         let items: Vec<Box<RawValue>> = decode_json(&body)?;
-        let item = |(index, item): (usize, &Box<RawValue>)| {
+        let item = |(index, item): (usize, &RawValue)| {
             let item = item.get().as_bytes();
             check_object(item).and_then(|()| decode_fragment(item)).map_err(|problem| {
                 let detail = &problem.details().detail;
                 Problem::new(problem.code(), format!("array element {index}: {detail}"))
             })
         };
-        items.iter().enumerate().map(item).collect::<Result<_, _>>().map(Self::Many)
+        items
+            .iter()
+            .map(AsRef::as_ref)
+            .enumerate()
+            .map(item)
+            .collect::<Result<_, _>>()
+            .map(Self::Many)
     }
 }
 

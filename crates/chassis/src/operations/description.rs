@@ -2,7 +2,7 @@
 //! shared paths, how errors look, and what the standard wants of every operation.
 
 use api::headers::PROBLEM_JSON;
-use api::problem::ProblemDetails;
+use api::problem::{Code, ProblemDetails};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 use utoipa::PartialSchema as _;
@@ -23,6 +23,8 @@ pub(super) fn whole(service: &str, openapi: &OpenApi) -> Value {
     let components = &mut document["components"];
     components["schemas"]["ProblemDetails"] =
         serde_json::to_value(ProblemDetails::schema()).unwrap_or_default();
+    let example = ProblemDetails::new(Code::InvalidRequest, "limit must be between 1 and 10000");
+    components["schemas"]["ProblemDetails"]["examples"] = json!([example]);
     components["responses"]["Problem"] = json!({
         "description": "An error as RFC 9457 problem details. Match on `code`, not on the text.",
         "content": problem(),

@@ -8,11 +8,15 @@
     if (!response.ok) throw new Error(`HTTP ${response.status}`);
     const spec = await response.json();
     spec.servers = [{ url: new URL(".", url).href.replace(/\/$/, "") }];
+    const methods = ["put", "post", "get", "head", "patch", "delete", "options"];
+    const rank = (operation) => methods.indexOf(operation.get("method"));
+    const path = (operation) => operation.get("path");
     SwaggerUIBundle({
       spec,
       domNode: container,
       deepLinking: true,
       displayRequestDuration: true,
+      operationsSorter: (a, b) => path(a).localeCompare(path(b)) || rank(a) - rank(b),
       validatorUrl: null,
     });
   } catch (error) {

@@ -104,6 +104,11 @@ fn check_address(key: &str, address: SocketAddr) -> Result<(), StartError> {
 }
 
 fn check_data_dir(data_dir: &Path) -> Result<(), StartError> {
+    if data_dir.as_os_str().is_empty() {
+        return Err(StartError::new(
+            "data_dir must not be empty; use `.` for the working directory",
+        ));
+    }
     probe_directory(data_dir).map_err(|error| {
         let message =
             format!("data_dir: cannot use `{}` as a writable directory", data_dir.display());

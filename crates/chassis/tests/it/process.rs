@@ -159,6 +159,7 @@ async fn check_config_and_startup_reject_same_settings() {
         (&["log.level=loud"], "invalid log level `loud`"),
         (&["listen=:0"], "--insecure"),
         (&["listen=:7", "peer_listen=localhost:7", "insecure=true"], "overlap"),
+        (&["data_dir="], "data_dir must not be empty"),
         (&[&below_file], "data_dir: cannot use"),
     ] {
         for subcommand in [None, Some("check-config")] {
