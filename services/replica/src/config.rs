@@ -305,9 +305,11 @@ fn is_base_url(url: &str) -> bool {
 
 impl ServiceConfig for Config {
     const SERVICE: &'static str = "replica";
-    const HELP: &'static str =
-        "To create a data directory from a snapshot, see `quartet-replica restore --help`.";
     const RULES: &'static [Rule] = crate::handlers::RULES;
+
+    fn subcommands() -> Vec<clap::Command> {
+        vec![crate::restore::command()]
+    }
 
     fn base(&self) -> &Base {
         &self.base

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use chassis::StartError;
 use chassis::clock::Clock;
 use chassis::extract::strip_bom;
-use clap::Parser;
+use clap::{CommandFactory as _, Parser};
 use replication::command::{Record, Space};
 use replication::slots::Mark;
 use replication::{Epoch, Epochs, Hash, Head, Position};
@@ -114,6 +114,11 @@ struct Restored {
     group: String,
     count: u64,
     from: Position,
+}
+
+/// The definition of `restore`, for the help, the man page and the completions.
+pub(crate) fn command() -> clap::Command {
+    Options::command()
 }
 
 pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
