@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chassis::auth::Rule;
 use chassis::config::{Auth, Coordinator};
-use chassis::{Base, ServiceConfig};
+use chassis::{Base, ServiceConfig, StartError};
 use replication::slots::Mark;
 use serde::{Deserialize, Serialize};
 
@@ -258,14 +258,13 @@ impl Config {
     }
 
     /// Builds the lease client as startup does, including the files that it reads.
-    fn validate_lease_client(&self) -> Result<(), String> {
+    fn validate_lease_urls(&self) -> Result<(), String> {
         if let Some(url) = self.replication.coordinator.iter().find(|url| !is_base_url(url)) {
             return Err(format!(
                 "replication.coordinator: `{url}` is invalid; use http://host:port or https://host:port"
             ));
         }
-        let client = chassis::coordinator(&self.lease_coordinator());
-        client.map(drop).map_err(|error| crate::chain(&error))
+        Ok(())
     }
 
     /// What `failover = "lease"` takes.
@@ -338,6 +337,13 @@ impl ServiceConfig for Config {
         meta
     }
 
+    fn check_files(&self) -> Result<(), StartError> {
+        if self.replication.failover != Failover::Lease || self.replication.follows() {
+            return Ok(());
+        }
+        chassis::coordinator(&self.lease_coordinator()).map(drop)
+    }
+
     fn validate(&self) -> Result<(), String> {
         let Replication { group, role, members, heartbeat_ms, .. } = &self.replication;
         if group.is_empty() || 64 < group.len() {
@@ -378,7 +384,7 @@ impl ServiceConfig for Config {
         }
         if self.replication.failover == Failover::Lease {
             self.validate_lease()?;
-            self.validate_lease_client()?;
+            self.validate_lease_urls()?;
         }
         validate_members("replication.members", members)
     }
@@ -552,7 +558,7 @@ mod tests {
 
         let dir = tempfile::tempdir().unwrap();
         config.base.coordinator.ca_file = dir.path().join("missing.pem").display().to_string();
-        assert!(config.validate().unwrap_err().contains("missing.pem"));
+        assert!(crate::chain(&config.check_files().unwrap_err()).contains("missing.pem"));
     }
 
     #[test]
