@@ -77,6 +77,7 @@ impl Cluster {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "polls real processes from a synchronous test")]
 fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(90);
     while !condition() {
