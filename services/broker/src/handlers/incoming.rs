@@ -11,7 +11,7 @@ use chassis::field;
 use chassis::problem::Problem;
 use http::{HeaderMap, header};
 use messaging::partition::{MAX_PRODUCER_NUMBER, Producer};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
 
 use super::events::{self, Mode};
@@ -273,7 +273,10 @@ fn decode_line<L: DeserializeOwned>(line: &[u8]) -> Result<L, Problem> {
     }
     decode_json(line).map_err(|problem| {
         // The parser sees only this line, so its own line number is always 1.
-        let detail = problem.details().detail.replace(" at line 1 column ", " at column ");
+        let mut detail = problem.details().detail.replace(" at line 1 column ", " at column ");
+        if serde_json::from_slice::<IgnoredAny>(line).is_err() {
+            detail.push_str("; each line must be one JSON object and end with LF or CRLF");
+        }
         Problem::new(problem.code(), detail)
     })
 }

@@ -77,8 +77,10 @@ pub(super) struct PublishQuery {
         ("x-producer-seq" = Option<u64>, Header, description = "Sequence number of this request in \
             its epoch and partition, starting at 0.")),
     request_body(content(
-        (Vec<u8> = "application/octet-stream", example = json!("hello")),
-        (PublishLine = "application/x-ndjson"))),
+        (String = "text/plain", example = "hello"),
+        ("application/octet-stream"),
+        (PublishLine = "application/x-ndjson",
+            example = "{\"key\":\"a\",\"data\":{\"total\":42}}\n{\"key\":\"b\",\"data\":7}"))),
     responses(
         (status = 201, body = Vec<Appended>, description = "The appended offsets, per partition."),
         (status = 200, body = Vec<Object>, description = "A duplicate from an idempotent producer \

@@ -35,6 +35,7 @@ pub(super) fn router() -> Router<Broker> {
 /// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. Omitted fields keep
 /// their values, and `null` has the effect of omitting the field from a `PUT`.
 #[utoipa::path(patch, path = "/v1/topics/{topic}", tag = "topics",
+    operation_id = "patch",
     params(("topic" = String, Path, description = "Topic name.", example = "orders")),
     request_body(content((TopicSpec = "application/merge-patch+json",
         example = json!({"retention": {"seconds": 86400}})))),
@@ -68,6 +69,7 @@ async fn patch_topic(
 /// a `PUT`. Setting one form of `retry` replaces the other. Removing `dead_letter` keeps
 /// `max_deliveries`, so remove both unless failed messages should be discarded.
 #[utoipa::path(patch, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
+    operation_id = "patch",
     params(("topic" = String, Path, description = "Topic name.", example = "orders"),
         ("name" = String, Path, description = "Subscription name.", example = "billing")),
     request_body(content((SubscriptionSpec = "application/merge-patch+json",
@@ -106,6 +108,7 @@ async fn patch_subscription(
 /// Removing `dead_letter` keeps `max_deliveries`, so remove both unless failed messages should be
 /// discarded.
 #[utoipa::path(patch, path = "/v1/queues/{queue}", tag = "queues",
+    operation_id = "patch",
     params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
     request_body(content((QueueSpec = "application/merge-patch+json",
         example = json!({"capacity": {"messages": 20000}})))),

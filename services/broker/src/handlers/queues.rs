@@ -145,8 +145,10 @@ async fn delete(
         ("idempotency-key" = Option<String>, Header,
             description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes.")),
     request_body(content(
-        (Vec<u8> = "application/octet-stream", example = json!("hello")),
-        (SendLine = "application/x-ndjson"))),
+        (String = "text/plain", example = "hello"),
+        ("application/octet-stream"),
+        (SendLine = "application/x-ndjson",
+            example = "{\"data\":{\"task\":\"resize\"},\"priority\":5}\n{\"data\":\"cleanup\"}"))),
     responses(
         (status = 201, body = Sent, description = "The messages were stored."),
         (status = 200, body = WouldSend, description = "The result of a dry run."),

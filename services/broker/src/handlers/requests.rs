@@ -57,7 +57,8 @@ struct RequestQuery {
         ("idempotency-key" = Option<String>, Header,
             description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes.")),
     request_body(content(
-        (Vec<u8> = "application/octet-stream", example = json!("hello")))),
+        (String = "text/plain", example = "hello"),
+        ("application/octet-stream"))),
     responses(
         (status = 200, body = Requested, description = "The reply."),
         (status = 202, body = Requested, description = "No reply has arrived yet. Fetch it from \

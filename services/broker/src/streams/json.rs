@@ -50,9 +50,10 @@ mod tests {
         assert_eq!(stored("[[1,2],[3]]"), "[1,2],[3]");
         assert_eq!(stored("[[[1]]]"), "[[1]]");
         assert_eq!(stored("[]"), "");
+        assert_eq!(stored("\u{feff}[1]\r\n"), "1");
         assert_eq!(stored("[ \n]"), "");
         assert_eq!(stored("\"[]\""), "\"[]\"");
-        for bad in ["", "{", "[1,]", "1 2", "nul", "[1]]", "\u{feff}1"] {
+        for bad in ["", "{", "[1,]", "1 2", "nul", "[1]]"] {
             assert!(messages(bad.as_bytes()).is_err(), "{bad}");
         }
         assert!(messages(b"\"\xff\"").is_err());

@@ -492,7 +492,7 @@ async fn a_leader_with_a_wrong_clock_lets_nothing_expire_and_tells() {
     assert_eq!(trio.send(leader, "/v1/queues/q/messages", "after").await.status(), 201);
     trio.until_ready(leader, "[!]clock notice: this machine's clock is 86").await;
     let other = (leader + 1) % 3;
-    let told = format!("[!]clock notice: that of broker `{}` is 86", trio.nodes[leader].name);
+    let told = format!("[!]clock notice: the clock of broker `{}` is 86", trio.nodes[leader].name);
     trio.until_ready(other, &told).await;
     assert_eq!(trio.send(leader, "/v1/queues/q/messages", "later").await.status(), 201);
     let delayed = trio.request(leader, Method::POST, "/v1/queues/q/messages");

@@ -75,7 +75,7 @@ async fn a_filter_that_is_none_is_refused_with_what_it_may_be() {
     let put = broker.request(Method::PUT, BASE).json(&json!({ "filter": { "a": 5 } }));
     let refused = problem(put.send().await.unwrap(), 400).await;
     let detail = refused["detail"].as_str().unwrap();
-    assert!(detail.contains(r#"a string, or {"prefix": "…"}"#), "{detail}");
+    assert!(detail.contains(r#"a string or {"prefix": "…"}"#), "{detail}");
     broker.stop().await;
 }
 

@@ -30,7 +30,11 @@ async fn ndjson_with_bom_crlf_and_blank_lines_is_accepted() {
 async fn invalid_ndjson_line_names_line_and_field() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
-    for (line, cause) in [(r#"{"data":2,"key":5}"#, "`key`"), (r#"[{"data":2}]"#, "array")] {
+    for (line, cause) in [
+        (r#"{"data":2,"key":5}"#, "`key`"),
+        (r#"[{"data":2}]"#, "array"),
+        ("{\"data\":2}\r{\"data\":3}", "LF or CRLF"),
+    ] {
         let batch = format!("{{\"data\":1}}\n\n{line}\n");
         let problem = problem(broker.raw(MESSAGES, &NDJSON, &batch).await, 400).await;
         let detail = problem["detail"].as_str().unwrap();

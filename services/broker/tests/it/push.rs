@@ -194,7 +194,10 @@ async fn who_fails_for_too_long_is_left_alone_if_the_configuration_says_so() {
     broker.until(BASE, |seen| !seen["push_paused"].is_null()).await;
     let seen = broker.get(BASE).await;
     let reason = seen["push_paused"]["reason"].as_str().unwrap();
-    assert_eq!(reason, "no call has succeeded for 1 s; last: the endpoint returned 400");
+    assert_eq!(
+        reason,
+        "every webhook request has failed for 1 s; last error: the endpoint returned 400"
+    );
     assert_eq!((&seen["stats"]["lag"], &seen["push_failing"]), (&json!(1), &Value::Null));
     endpoint.now(OK);
     broker.post(&format!("{BASE}/resume"), json!({})).await;

@@ -32,7 +32,8 @@ use crate::streams::json;
         ("producer-seq" = Option<u64>, Header,
             description = "Sequence number of this request in its epoch, starting at 0.")),
     request_body(content(
-        (Vec<u8> = "application/octet-stream", example = json!("hello")))),
+        (String = "text/plain", example = "hello"),
+        ("application/octet-stream"))),
     responses(
         (status = 204, description = "Appended, closed or a duplicate. Headers: \
             `Stream-Next-Offset`, `Stream-Closed`."),

@@ -33,7 +33,8 @@ const BYTES: &str = "application/octet-stream";
         ("stream-closed" = Option<bool>, Header,
             description = "If true, creates the stream closed.")),
     request_body(content(
-        (Vec<u8> = "application/octet-stream", example = json!("hello")))),
+        (String = "text/plain", example = "hello"),
+        ("application/octet-stream"))),
     responses(
         (status = 201, description = "The stream was created. Headers: `Location`, `Content-Type`, \
             `Stream-Next-Offset`."),
