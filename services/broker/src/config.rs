@@ -5,7 +5,7 @@ mod cluster;
 use chassis::auth::Rule;
 use chassis::config::Auth;
 use chassis::{Base, ServiceConfig, StartError};
-use messaging::catalog::{MAX_BROKER_TEXT, MAX_REPLICAS};
+use messaging::catalog::MAX_REPLICAS;
 use serde::{Deserialize, Serialize};
 
 pub use cluster::Cluster;
@@ -193,13 +193,6 @@ impl ServiceConfig for Config {
         }
         if !(1..=300).contains(&webhooks.timeout_seconds) {
             return Err("broker.webhooks.timeout_seconds must be 1 to 300".to_owned());
-        }
-        // The catalog rejects a broker that announces longer values.
-        let name = self.cluster.members.name_or(&self.base.node);
-        for (key, value) in [("node (or cluster.name)", name), ("zone", &self.base.zone)] {
-            if value.len() > MAX_BROKER_TEXT {
-                return Err(format!("{key} must be at most {MAX_BROKER_TEXT} bytes long"));
-            }
         }
         self.cluster.validate(&self.base.node)
     }

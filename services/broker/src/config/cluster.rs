@@ -1,5 +1,6 @@
 //! How brokers make one cluster.
 
+use messaging::catalog::MAX_BROKER_TEXT;
 use serde::{Deserialize, Serialize};
 
 /// How a cluster comes about, and how it places copies.
@@ -33,6 +34,10 @@ impl Default for Cluster {
 impl Cluster {
     pub(super) fn validate(&self, node: &str) -> Result<(), String> {
         self.members.validate(node)?;
+        // The catalog rejects a broker that announces a longer name.
+        if self.members.name.len() > MAX_BROKER_TEXT {
+            return Err(format!("cluster.name must be at most {MAX_BROKER_TEXT} bytes long"));
+        }
         if !(10..=31_536_000).contains(&self.replace_after_seconds) {
             return Err("cluster.replace_after_seconds must be 10 to 31536000".to_owned());
         }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::server::{Broker, problem, read};
 use crate::trio::Trio;
+use crate::webhook::{Endpoint, OK};
 
 const TOPIC: &str = "/v1/topics/orders";
 const SUBSCRIPTION: &str = "/v1/topics/orders/subscriptions/billing";
@@ -102,16 +103,17 @@ async fn subscription_patch_keeps_webhook_secret() {
     let broker = Broker::start().await;
     broker.put(TOPIC, json!({})).await;
     broker.put(SUBSCRIPTION, json!({ "filter": { "kind": "a", "to": "b" } })).await;
-    // No message is published, so the webhook is never called.
-    let url = broker.request(Method::POST, "/hook").build().unwrap().url().to_string();
+    let endpoint = Endpoint::start(&[], OK).await;
+    let url = &endpoint.url;
     let added = read(patch(&broker, SUBSCRIPTION, json!({ "push": { "url": url } })).await).await;
-    assert!(added["config"]["push"]["secret"].as_str().unwrap().starts_with("whsec_"));
+    let secret = added["config"]["push"]["secret"].as_str().unwrap();
 
     let change = json!({ "push": { "max_in_flight": 2 }, "filter": { "to": null } });
     let config = read(patch(&broker, SUBSCRIPTION, change).await).await["config"].take();
-    // A response shows a secret whenever the request generated and stored one.
     let push = json!({ "url": url, "format": "raw", "max_in_flight": 2, "timeout_seconds": 20.0 });
     assert_eq!((&config["push"], &config["filter"]), (&push, &json!({ "kind": "a" })));
+    read(broker.raw("/v1/topics/orders/messages", &[("x-attr-kind", "a")], "x").await).await;
+    assert!(endpoint.calls(1).await[0].is_signed(secret));
 
     let removed = read(patch(&broker, SUBSCRIPTION, json!({ "push": null })).await).await;
     assert_eq!(removed["config"].get("push"), None);
