@@ -38,7 +38,4 @@ def walk(command: list[str]) -> Iterator[tuple[list[str], str]]:
 
 def all_commands(programs: list[str]) -> dict[str, str]:
     """Maps each command of the programs to its help."""
-    roots = [[program] for program in programs]
-    # These services handle `restore` before they parse the shared command line.
-    roots += [["quartet-coordinator", "restore"], ["quartet-replica", "restore"]]
-    return {" ".join(command): text for root in roots for command, text in walk(root)}
+    return {" ".join(command): text for program in programs for command, text in walk([program])}

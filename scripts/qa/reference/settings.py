@@ -17,8 +17,17 @@ A service reads its settings from four sources. Each overrides the one before it
 | Environment variable | `QUARTET_LIMITS__MAX_BODY_BYTES=1000` (two underscores stand for a dot) |
 | Flag | `--set limits.max_body_bytes=1000` |
 
-`quartet-SERVICE check-config` validates the settings and the files that they name, and prints each value with its
-source. To connect services to each other, set `coordinator.endpoints`; see
+In a flag or variable, a list is comma-separated or JSON, and an entry of a map or list has its own dotted name:
+`--set upstreams.replica.endpoints=http://a:6300,http://b:6300` or `--set replication.members.0.name=replica-1`. An
+unknown setting in a file or flag is an error; an unknown `QUARTET_*` variable is a warning.
+
+`listen` and `peer_listen` accept `IP:PORT`, `HOST:PORT`, `:PORT` (all IPv4 interfaces) and `PORT` (loopback).
+
+`quartet-SERVICE check-config` runs the checks of a start, including those of referenced files, and prints each value
+with its source. It cannot detect a port or data directory that is in use, or corrupt data. Use `--other-host` to
+validate a configuration whose files and addresses belong to another machine.
+
+To connect services to each other, set `coordinator.endpoints`; see
 [Deploy services individually](../operations/deployment.md).
 """
 
