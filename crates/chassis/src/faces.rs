@@ -45,7 +45,7 @@ impl Faces {
         self.at(path).or_else(|| by_header().map(|(_, render)| *render))
     }
 
-    fn at(&self, path: &str) -> Option<Render> {
+    pub(crate) fn at(&self, path: &str) -> Option<Render> {
         let below = |prefix: &str| {
             path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };

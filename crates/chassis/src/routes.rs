@@ -2,7 +2,7 @@
 //!
 //! The slash is removed before the middleware runs, so authorization, limits and metrics all see
 //! the normalized path. Paths that a wildcard route captures, such as keys, stream paths and
-//! proxied paths, are never changed.
+//! proxied paths, are never changed. Neither are the calls of a compatible API, such as etcd's.
 
 use std::convert::Infallible;
 
@@ -14,6 +14,8 @@ use futures_util::FutureExt as _;
 use http::{Method, Uri};
 use tower::layer::layer_fn;
 use tower::{Service as _, service_fn};
+
+use crate::faces::Faces;
 
 /// The route that takes every path for which a service has no route of its own.
 const CATCH_ALL: &str = "/{*path}";
@@ -30,25 +32,28 @@ pub(crate) struct Routes {
     index: Option<Router>,
     /// The routes of `router`, each of which only reports its own pattern.
     patterns: Router,
+    faces: Faces,
 }
 
 impl Routes {
-    pub(crate) fn new(router: Router, index: Option<Router>) -> Self {
+    pub(crate) fn new(router: Router, index: Option<Router>, faces: Faces) -> Self {
         let report_pattern = service_fn(|request: Request| {
             let mut response = Response::<axum::body::Body>::default();
             *response.extensions_mut() = request.into_parts().0.extensions;
             std::future::ready(Ok::<_, Infallible>(response))
         });
         let patterns = router.clone().layer(layer_fn(move |_route| report_pattern));
-        Self { router, index, patterns }
+        Self { router, index, patterns, faces }
     }
 
     pub(crate) fn call(&self, mut request: Request) -> RouteFuture<Infallible> {
         let mut router = &self.router;
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         if request.uri().path() == "/" {
-            let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
             router = self.index.as_ref().filter(|_| is_read).unwrap_or(router);
-        } else if let Some(uri) = self.without_trailing_slash(request.uri()) {
+        } else if let Some(uri) = self.without_trailing_slash(request.uri())
+            && (is_read || self.faces.at(uri.path()).is_none())
+        {
             *request.uri_mut() = uri;
             request.extensions_mut().insert(TrailingSlash);
         }
@@ -93,7 +98,7 @@ mod tests {
             .route("/kv/", any(echo))
             .route("/kv/{*key}", any(echo))
             .route(CATCH_ALL, any(echo));
-        let routes = Routes::new(router, None);
+        let routes = Routes::new(router, None, Faces::default());
         for (sent, routed) in [
             ("/queues/", "/queues"),
             ("/queues/?prefix=a/", "/queues?prefix=a/"),

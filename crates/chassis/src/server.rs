@@ -306,7 +306,8 @@ impl House {
         let router = layers::wrap(router, Arc::clone(&self.edge), self.layer.clone());
         // The index is public, whatever the service's rules require for other methods on `/`.
         let wrap = |index| layers::wrap(index, Arc::new(self.edge.unguarded()), self.layer.clone());
-        Routes::new(router, self.operations.clone().index_router(openapi).map(wrap))
+        let index = self.operations.clone().index_router(openapi).map(wrap);
+        Routes::new(router, index, self.edge.faces.clone())
     }
 }
 

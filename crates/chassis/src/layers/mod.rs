@@ -96,7 +96,7 @@ pub(crate) struct Edge {
     waiting: Waiting,
     pub(crate) clock: Clock,
     closing: Arc<AtomicBool>,
-    faces: Faces,
+    pub(crate) faces: Faces,
     bounds: Bounds,
     /// Nobody: callers are not asked who they are.
     guard: Option<Arc<Guard>>,

@@ -339,11 +339,12 @@ mod tests {
     use super::*;
     use crate::clock::Clock;
     use crate::config::Limits;
+    use crate::faces::Faces;
 
     /// Thousands of connections wait for their next request, and each holds all of this meanwhile.
     #[tokio::test]
     async fn a_plain_connection_holds_no_room_for_tls() {
-        let starting = crate::routes::Routes::new(Router::new(), None);
+        let starting = crate::routes::Routes::new(Router::new(), None, Faces::default());
         let app = App { starting, ready: std::sync::OnceLock::new() };
         let (node, clock) = (HeaderValue::from_static("n"), Clock::manual(0));
         let settings = Settings { limits: Limits::default(), node, clock, identity: None };
