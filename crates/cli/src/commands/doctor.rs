@@ -47,7 +47,8 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let upstreams: UpstreamList =
         session.http.json(Request::get(session.url(Service::Gateway, "/v1/upstreams"))).await?;
     let seen = Request::get(session.url(Service::Gateway, "/v1/availability"));
-    let mut findings = of_availability(&session.http.json(seen).await?);
+    let discovered: Vec<_> = endpoints(&upstreams).map(|(service, _)| service).collect();
+    let mut findings = of_availability(&session.http.json(seen).await?, &discovered);
     findings.extend(of_upstreams(&upstreams));
     findings.extend(of_nodes(session, &upstreams).await);
     findings.extend(look(session, "/coordinator/v1/cluster", of_coordinators).await);
@@ -108,15 +109,18 @@ async fn look<T: DeserializeOwned>(
     }
 }
 
-/// Who was there and is not any more, and who never was.
-fn of_availability(list: &AvailabilityList) -> Vec<Finding> {
+/// Reports services that are down or were never discovered. The gateway samples availability once a
+/// second, so a service in `discovered` may not be in `list` yet.
+fn of_availability(list: &AvailabilityList, discovered: &[&str]) -> Vec<Finding> {
     let away = list.services.iter().filter(|service| !service.available);
     let away = away.map(|view| {
         let since = view.last_outages.first().map(|outage| format!(" since {}", outage.from));
         let what = format!("{}: no node is available{}", view.service, since.unwrap_or_default());
         grave(what, "Start its nodes, or check their logs.")
     });
-    let is_known = |service: &str| list.services.iter().any(|view| view.service == service);
+    let is_known = |service: &str| {
+        discovered.contains(&service) || list.services.iter().any(|view| view.service == service)
+    };
     let missing = ["coordinator", "broker", "replica"].into_iter().filter(|name| !is_known(name));
     let missing = missing.map(|service| {
         let what = format!("{service}: the gateway has not discovered any node");
@@ -369,12 +373,21 @@ mod tests {
         };
         let services = [view("broker", &["2026-01-31T12:00:00Z"]), view("coordinator", &[])];
         check(
-            of_availability,
+            |list| of_availability(list, &[]),
             json!({ "services": services }),
             &[
                 (true, "broker: no node is available since 2026-01-31T12:00:00Z"),
                 (false, "replica: the gateway has not discovered any node"),
             ],
+        );
+    }
+
+    #[test]
+    fn discovered_service_without_availability_sample_is_not_reported() {
+        check(
+            |list| of_availability(list, &["coordinator", "broker"]),
+            json!({ "services": [] }),
+            &[(false, "replica: the gateway has not discovered any node")],
         );
     }
 
