@@ -346,9 +346,9 @@ async fn what_administrators_do_is_in_the_log() {
         let act = node.post(path).bearer_auth(&admin).header("content-type", "application/json");
         let status = act.body(body).send().await.expect("an answer").status().as_u16();
         node.get("/v1/cluster").bearer_auth(&admin).send().await.expect("an answer");
-        until("it is written down", || async { node.log().contains("administration") }).await;
+        until("it is written down", || async { node.log().contains("admin request") }).await;
         let log = node.log();
-        let lines: Vec<_> = log.lines().filter(|line| line.contains("administration")).collect();
+        let lines: Vec<_> = log.lines().filter(|line| line.contains("admin request")).collect();
         assert_eq!(lines.len(), 1, "looks are not: {lines:?}");
         for part in ["ops", path, &status.to_string()] {
             assert!(lines[0].contains(part), "{part}: {}", lines[0]);
