@@ -1,6 +1,7 @@
 //! Topics that are compacted by key.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -156,6 +157,10 @@ async fn a_new_copy_has_the_newest_message_of_every_key() {
     let first = format!("{MESSAGES}?from=earliest&limit=100");
     let before = trio.get(0, &first).await;
     let keys = table(&before);
+    // The last batch triggers the snapshot that omits the superseded messages.
+    for node in 0..3 {
+        until_log_is_compacted(&trio, node).await;
+    }
     trio.join().await;
     trio.until(3, "/v1/cluster", |cluster| all_up(cluster, 4)).await;
     trio.post(3, "/v1/cluster/members/b1/drain", json!({})).await;
@@ -171,10 +176,24 @@ async fn a_new_copy_has_the_newest_message_of_every_key() {
     trio.stop().await;
 }
 
-/// What the log of a broker has taken since it started.
+async fn until_log_is_compacted(trio: &Trio, node: usize) {
+    let compacted = async {
+        let accepted = accepted_bytes(trio, node).await;
+        while metric(trio, node, "storage_live_bytes").await + 5_000_000 >= accepted {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), compacted).await.expect("the log is compacted");
+}
+
+/// Bytes that a broker has appended to its log since it started.
 async fn accepted_bytes(trio: &Trio, node: usize) -> u64 {
+    metric(trio, node, "storage_accepted_bytes_total").await
+}
+
+async fn metric(trio: &Trio, node: usize, name: &str) -> u64 {
     let metrics = trio.request(node, Method::GET, "/metrics").send().await.unwrap();
     let metrics = metrics.text().await.unwrap();
-    let bytes = metrics.lines().find_map(|it| it.strip_prefix("storage_accepted_bytes_total "));
-    bytes.unwrap().parse().unwrap()
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.unwrap().parse::<f64>().unwrap() as u64
 }
