@@ -25,6 +25,7 @@ mod types;
 
 mod wal;
 
+pub mod data_dir;
 mod error;
 mod file_system;
 #[cfg(feature = "mutants")]

@@ -1,0 +1,173 @@
+//! `manifest.json`: the owner and the required parts of a data directory.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::{DataDirError, STAGING};
+use crate::{FileSystem as _, RealFileSystem};
+
+const FILE: &str = "manifest.json";
+const VERSION: u32 = 1;
+
+/// The owner and the required parts of a data directory.
+///
+/// A directory without a manifest is new, or was written by a release that had none. The service
+/// adopts it by storing a manifest after it has checked the contents.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    version: u32,
+    /// The service, such as `broker`.
+    pub service: String,
+    /// The node name.
+    pub node: String,
+    /// The identity of the cluster or replica group, once the node knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// Names of all members as this node last knew them, including its own.
+    #[serde(default)]
+    pub members: BTreeSet<String>,
+    /// Files and non-empty subdirectories that must exist, relative to the data directory.
+    #[serde(default)]
+    pub parts: BTreeSet<String>,
+}
+
+/// The only field that every format version has.
+#[derive(Deserialize)]
+struct FormatVersion {
+    version: u32,
+}
+
+impl Manifest {
+    /// Creates a manifest with no cluster, members or parts.
+    #[must_use]
+    pub fn new(service: impl Into<String>, node: impl Into<String>) -> Self {
+        Self {
+            version: VERSION,
+            service: service.into(),
+            node: node.into(),
+            cluster: None,
+            members: BTreeSet::new(),
+            parts: BTreeSet::new(),
+        }
+    }
+
+    /// Reads the manifest of `dir`, or returns `None` if it has none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the manifest is unreadable or too new, or if a restore into `dir` is unfinished.
+    pub fn load(dir: &Path) -> Result<Option<Self>, DataDirError> {
+        if dir.join(STAGING).exists() {
+            return Err(DataDirError::UnfinishedRestore { dir: dir.to_owned() });
+        }
+        let path = dir.join(FILE);
+        let bytes = match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(DataDirError::io("read", &path))?,
+        };
+        let corrupt = |source| DataDirError::Corrupt { path: path.clone(), source };
+        let FormatVersion { version } = serde_json::from_slice(&bytes).map_err(corrupt)?;
+        if version > VERSION {
+            return Err(DataDirError::NewerVersion { path, version });
+        }
+        serde_json::from_slice(&bytes).map(Some).map_err(corrupt)
+    }
+
+    /// Checks that `dir` belongs to this service and node and has all its parts. Writes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first contradiction.
+    pub fn verify(&self, dir: &Path, service: &str, node: &str) -> Result<(), DataDirError> {
+        let dir = dir.to_owned();
+        if self.service != service {
+            let (recorded, configured) = (self.service.clone(), service.to_owned());
+            return Err(DataDirError::OtherService { dir, recorded, configured });
+        }
+        if self.node != node {
+            let (recorded, configured) = (self.node.clone(), node.to_owned());
+            return Err(DataDirError::OtherNode { dir, recorded, configured });
+        }
+        for part in &self.parts {
+            let path = dir.join(part);
+            if !is_present(&path).map_err(DataDirError::io("read", &path))? {
+                return Err(DataDirError::MissingPart { dir, part: part.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the manifest of `dir` atomically and durably. An unchanged manifest is not
+    /// rewritten, so a node can restart on a full disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be written.
+    pub fn store(&self, dir: &Path) -> Result<(), DataDirError> {
+        let path = dir.join(FILE);
+        let mut bytes = serde_json::to_vec_pretty(self).expect("a manifest is always serializable");
+        bytes.push(b'\n');
+        if std::fs::read(&path).is_ok_and(|stored| stored == bytes) {
+            return Ok(());
+        }
+        let write = || {
+            let temporary = path.with_extension("new");
+            let file = RealFileSystem.create(&temporary)?;
+            file.write_at(&bytes, 0)?;
+            file.sync_data()?;
+            RealFileSystem.rename(&temporary, &path)?;
+            RealFileSystem.sync_dir(dir)
+        };
+        write().map_err(DataDirError::io("write", &path))
+    }
+}
+
+/// An empty directory counts as missing, because that is how an unmounted volume looks.
+fn is_present(path: &Path) -> io::Result<bool> {
+    if path.is_dir() { Ok(path.read_dir()?.next().is_some()) } else { path.try_exists() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSION_1: &str = r#"{"version": 1, "service": "broker", "node": "b1", "cluster": "00ff",
+        "members": ["b1", "b2"], "parts": ["wal"]}"#;
+
+    #[test]
+    fn version_1_manifest_loads_and_round_trips() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(Manifest::load(dir.path()).unwrap(), None);
+        std::fs::write(dir.path().join(FILE), VERSION_1).unwrap();
+        let manifest = Manifest::load(dir.path()).unwrap().unwrap();
+        assert_eq!((manifest.cluster.as_deref(), manifest.members.len()), (Some("00ff"), 2));
+        manifest.store(dir.path()).unwrap();
+        assert_eq!(Manifest::load(dir.path()).unwrap(), Some(manifest));
+    }
+
+    #[test]
+    fn other_service_other_node_and_missing_part_are_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let manifest: Manifest = serde_json::from_str(VERSION_1).unwrap();
+        let verify = |service, node| manifest.verify(dir.path(), service, node);
+        assert!(matches!(verify("replica", "b1"), Err(DataDirError::OtherService { .. })));
+        assert!(matches!(verify("broker", "b2"), Err(DataDirError::OtherNode { .. })));
+        assert!(matches!(verify("broker", "b1"), Err(DataDirError::MissingPart { .. })));
+        std::fs::create_dir(dir.path().join("wal")).unwrap();
+        assert!(matches!(verify("broker", "b1"), Err(DataDirError::MissingPart { .. })));
+        std::fs::write(dir.path().join("wal/segment"), "").unwrap();
+        verify("broker", "b1").unwrap();
+    }
+
+    #[test]
+    fn corrupt_or_newer_manifest_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(FILE), "{").unwrap();
+        assert!(matches!(Manifest::load(dir.path()), Err(DataDirError::Corrupt { .. })));
+        std::fs::write(dir.path().join(FILE), r#"{"version": 2}"#).unwrap();
+        assert!(matches!(Manifest::load(dir.path()), Err(DataDirError::NewerVersion { .. })));
+    }
+}
