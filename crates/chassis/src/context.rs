@@ -8,7 +8,7 @@ use axum::Router;
 use client::Trust;
 use futures_util::future::BoxFuture;
 use telemetry::metrics::Registry;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use utoipa::openapi::OpenApi;
@@ -109,17 +109,31 @@ type AnyHost = dyn Fn(&dyn Fn(&str) -> bool) -> bool + Send + Sync;
 pub struct Members {
     known: Arc<OnceLock<Box<AnyHost>>>,
     also: Arc<Vec<String>>,
+    cluster_id: watch::Sender<Option<String>>,
 }
 
 impl Members {
     pub(crate) fn with(also: &[String]) -> Self {
-        Self { known: Arc::default(), also: Arc::new(also.to_owned()) }
+        Self { also: Arc::new(also.to_owned()), ..Self::default() }
     }
 
     /// Says who they are, now and later. It counts once: a service says it before it lets peers in. Until then,
     /// and for a service that never does, every certificate of the peers' authorities will do.
     pub fn set(&self, any: impl Fn(&dyn Fn(&str) -> bool) -> bool + Send + Sync + 'static) {
         let _ = self.known.set(Box::new(any));
+    }
+
+    /// Reports the identity of the cluster or replica group that this node belongs to. It is the
+    /// same on all members and differs between unrelated clusters. Registrations carry it.
+    pub fn set_cluster_id(&self, id: impl Into<String>) {
+        let id = Some(id.into());
+        self.cluster_id.send_if_modified(|known| std::mem::replace(known, id.clone()) != id);
+    }
+
+    /// Follows the identity of the cluster, which is `None` until the service has reported it.
+    #[must_use]
+    pub fn cluster_id(&self) -> watch::Receiver<Option<String>> {
+        self.cluster_id.subscribe()
     }
 
     pub(crate) fn any(&self, is: &dyn Fn(&str) -> bool) -> bool {
