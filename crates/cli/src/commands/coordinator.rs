@@ -1,19 +1,19 @@
 //! `quartet coordinator`: the members of its cluster, its history and its backup.
 
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+mod snapshot;
 
-use anyhow::Context;
+use std::path::PathBuf;
+
 use api::coordinator::{
     CLUSTER, COMPACT, Cluster, CompactReply, CompactRequest, MEMBERS, MemberAddRequest,
-    MemberAdded, MemberMoveRequest, MemberRole, SNAPSHOT, TRANSFER, TransferRequest, Transferred,
+    MemberAdded, MemberMoveRequest, MemberRole, TRANSFER, TransferRequest, Transferred,
 };
 use clap::Subcommand;
 
 use super::{Session, or_dash};
 use crate::cluster::Service;
 use crate::http::Request;
-use crate::output::{Output, Table, say};
+use crate::output::{Table, say};
 use crate::url::{Segment, query};
 
 #[derive(Debug, Subcommand)]
@@ -65,8 +65,13 @@ pub(crate) enum CoordinatorCommand {
     ///
     /// Restore it with `quartet-coordinator restore`.
     Snapshot {
-        /// Output file. An existing file is replaced only when the download is complete.
+        /// Output file, or - for stdout. An existing file is replaced only by a complete, verified
+        /// snapshot.
         file: PathBuf,
+        /// Save the node's own state even if it is not caught up, for example without a quorum.
+        /// The snapshot may lack acknowledged writes.
+        #[arg(long)]
+        stale: bool,
     },
 }
 
@@ -108,32 +113,8 @@ pub(crate) async fn run(session: &Session, command: CoordinatorCommand) -> anyho
             say!("compacted the history up to revision {}", now.compact_revision);
             Ok(())
         }
-        CoordinatorCommand::Snapshot { file } => snapshot(session, &file)
-            .await
-            .with_context(|| format!("cannot save a snapshot to {}", file.display())),
+        CoordinatorCommand::Snapshot { file, stale } => snapshot::save(session, &file, stale).await,
     }
-}
-
-/// Takes the place of what is there once it is whole: `restore` checks that by the sum at its end.
-async fn snapshot(session: &Session, file: &Path) -> anyhow::Result<()> {
-    let request = Request::get(session.url(Service::Coordinator, SNAPSHOT));
-    let mut answer = session.http.stream(request).await?;
-    let beside = tempfile::NamedTempFile::new_in(folder(file))?;
-    while let Some(chunk) = answer.chunk().await? {
-        beside.as_file().write_all(&chunk)?;
-    }
-    beside.as_file().sync_all()?;
-    beside.persist(file)?;
-    match session.output {
-        Output::Table => say!("saved a snapshot to {}", file.display()),
-        Output::Json => session.output.json(&serde_json::json!({ "file": file }))?,
-    }
-    Ok(())
-}
-
-/// Where a file lies.
-fn folder(file: &Path) -> &Path {
-    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 async fn list(session: &Session, request: Request) -> anyhow::Result<()> {

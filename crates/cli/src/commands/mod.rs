@@ -21,6 +21,7 @@ pub(crate) mod topic;
 pub(crate) mod trace;
 
 mod deliveries;
+mod download;
 mod input;
 mod retry;
 mod settings;

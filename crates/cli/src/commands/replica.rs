@@ -2,6 +2,7 @@
 
 mod batch;
 mod status;
+mod verifier;
 mod whole;
 
 use std::path::PathBuf;
@@ -50,11 +51,16 @@ pub(crate) enum ReplicaCommand {
     },
     /// Save a consistent snapshot of all keys to a file, without blocking writes.
     Snapshot {
-        /// Output file. An existing file is replaced only when the snapshot is complete.
+        /// Output file, or - for stdout. An existing file is replaced only by a complete, verified
+        /// snapshot.
         file: PathBuf,
         /// Replication group to save. Required if the store is sharded.
         #[arg(long, value_name = "GROUP")]
         group: Option<String>,
+        /// Save the node's own state even if it is not caught up, for example without a quorum.
+        /// The snapshot may lack acknowledged writes.
+        #[arg(long)]
+        stale: bool,
     },
     /// Create a data directory from a snapshot (requires quartet-replica on this machine).
     Restore {
@@ -137,7 +143,7 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
             let url = url(CHANGES) + &query(&[("from", from), ("prefix", prefix)]);
             changes(session, &url, max.unwrap_or(u64::MAX)).await
         }
-        ReplicaCommand::Snapshot { file, group } => {
+        ReplicaCommand::Snapshot { file, group, stale } => {
             let groups = several(session, group).await?;
             if 1 < groups.len() {
                 bail!(
@@ -145,7 +151,7 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
                     groups.join(", ")
                 );
             }
-            whole::snapshot(session, &file, groups.into_iter().next()).await
+            whole::snapshot(session, &file, groups.into_iter().next(), stale).await
         }
         ReplicaCommand::Restore { file, data_dir } => {
             whole::restore(session, &file, &data_dir).await
