@@ -106,6 +106,8 @@ impl Driver {
             .iter()
             .filter(|(node, _)| *node != me)
             .filter_map(|(node, info)| Some((*node, MemberInfo::decode(info)?.peer_url)))
+            // A restored snapshot has no URL, which must not hide the one that the node reports.
+            .filter(|(_, url)| !url.is_empty())
             .collect();
         let before = self.contacts.by_group.insert(group, addresses).unwrap_or_default();
         self.note_gone(before);
