@@ -66,8 +66,10 @@ mod apply;
 
 mod background;
 mod fill;
+mod import;
 mod needs;
 mod pace;
+mod replay;
 mod restore;
 mod seed;
 mod snapshots;
@@ -90,6 +92,7 @@ pub use error::{
 pub use founding::FoundingError;
 pub use group::{Applied, Group, Leadership, ReadBack};
 pub use groups::{Groups, Host};
+pub use import::Importer;
 pub use join::{JoinError, Joining, join};
 pub use machine::{Encode, RestoreError, StateMachine};
 pub use member::MemberInfo;
