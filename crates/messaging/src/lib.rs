@@ -70,6 +70,7 @@ pub mod dispatch;
 
 pub mod bits;
 pub mod dedup;
+pub mod export;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 #[cfg(not(feature = "mutants"))]

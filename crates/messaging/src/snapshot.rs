@@ -4,10 +4,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The version of snapshots that this code writes and reads.
-const VERSION: u8 = 4;
+pub(crate) const VERSION: u8 = 4;
 /// The same, and behind the state is what only some have. Programs that know nothing of it refuse
 /// the snapshot; without it they read it as ever.
-const WITH_MORE: u8 = VERSION + 1;
+pub(crate) const WITH_MORE: u8 = VERSION + 1;
 
 pub(crate) fn encode(state: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(state, vec![VERSION]).expect("encoding state into a Vec cannot fail")

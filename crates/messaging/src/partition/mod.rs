@@ -5,6 +5,7 @@
 //! a trim are one order of events.
 
 mod apply;
+mod export;
 pub mod keyed;
 mod offsets;
 mod producers;
@@ -24,6 +25,7 @@ use crate::mutants::{self, Mutant};
 use crate::subscription::{Delivered, Position, Settle, Subscription};
 
 pub use apply::{PartitionReply, Published};
+pub use export::PartitionDraft;
 pub use keyed::{Kept, Key, Keyed, KeyedRecord};
 pub(crate) use offsets::Offsets;
 use producers::Producers;

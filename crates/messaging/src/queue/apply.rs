@@ -194,7 +194,7 @@ impl Queue {
         replies
     }
 
-    fn store_one(&mut self, place: Place, message: &Outgoing) -> MessageId {
+    pub(super) fn store_one(&mut self, place: Place, message: &Outgoing) -> MessageId {
         let Self { state, dispatcher, ages, live, answered, .. } = self;
         let (id, now) = (state.next, state.now);
         // What is moved here has been waited for already.
@@ -348,9 +348,9 @@ fn runs(replies: &[SendReply]) -> Vec<Run> {
 
 /// Where the next record is.
 #[derive(Clone, Copy)]
-struct Place {
-    index: Index,
-    at: usize,
+pub(super) struct Place {
+    pub(super) index: Index,
+    pub(super) at: usize,
 }
 
 enum Known {

@@ -9,6 +9,7 @@
 //! **Invariant:** a send is stored whole or refused whole.
 
 mod apply;
+mod export;
 mod lead;
 mod replies;
 mod room;
@@ -30,6 +31,7 @@ use crate::mutants::{self, Mutant};
 use table::Table;
 
 pub use apply::{QueueReply, Refused, SendReply};
+pub use export::QueueDraft;
 pub use lead::{Receipt, Received};
 pub use tasks::{
     MAX_RATE, MAX_TASKS, MoveBatch, MoveOrder, MoveState, MoveStep, MoveTask, NextMove,

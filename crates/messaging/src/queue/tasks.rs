@@ -121,7 +121,7 @@ pub struct MoveBatch {
 impl Queue {
     /// The tasks it remembers, the oldest first.
     pub fn tasks(&self) -> impl Iterator<Item = &MoveTask> + '_ {
-        self.state.tasks.iter()
+        self.state.tasks.iter().filter(|task| !task.is_id_marker())
     }
 
     /// The task that runs.
@@ -245,6 +245,33 @@ impl Queue {
 }
 
 impl MoveTask {
+    /// Appends a finished, hidden task, so that the next id follows `advance(last id)`.
+    pub(crate) fn skip_ids(mut tasks: Vec<Self>, advance: impl Fn(u64) -> u64) -> Vec<Self> {
+        let id = advance(tasks.last().map_or(0, |last| last.id));
+        tasks.retain(|task| !task.is_id_marker());
+        if tasks.len() == MAX_TASKS {
+            tasks.remove(0);
+        }
+        tasks.push(Self {
+            id,
+            order: MoveOrder::default(),
+            state: MoveState::Done,
+            begun_ms: 0,
+            ended_ms: 0,
+            moved: 0,
+            left: 0,
+            reason: None,
+            next: MessageId(0),
+            last: MessageId(0),
+        });
+        tasks
+    }
+
+    /// Message ids start at 1, so only [`skip_ids`](Self::skip_ids) creates such a task.
+    fn is_id_marker(&self) -> bool {
+        self.next == MessageId(0)
+    }
+
     /// How many messages it may still move.
     fn rest(&self) -> u64 {
         self.order.max.map_or(u64::MAX, |max| max.saturating_sub(self.moved))

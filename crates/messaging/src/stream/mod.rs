@@ -26,6 +26,7 @@ use consensus::Index;
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 
+use crate::export::Export;
 use crate::ids::{Epoch, Millis};
 use crate::partition::Producer;
 use crate::ranges::Ranges;
@@ -303,6 +304,13 @@ impl Streams {
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let state = self.state.clone();
         move || crate::snapshot::encode(&state)
+    }
+
+    /// The current state, for a backup.
+    #[must_use]
+    pub fn export(&self) -> Export {
+        let snapshot = (crate::snapshot::VERSION, self.state.clone());
+        Export::new(self.retained(), move |writer| writer.serialize(&snapshot))
     }
 
     /// Takes the place of everything so far.

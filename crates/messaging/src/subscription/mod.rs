@@ -314,6 +314,12 @@ impl Subscription {
         self.raise_floor(earliest, offsets);
     }
 
+    /// Forgets the messages that retention or compaction has removed since this clone was made.
+    pub(crate) fn drop_missing(&mut self, offsets: Offsets<'_>) {
+        self.progress.retain(|offset, _| *offset >= offsets.earliest && offsets.has(*offset));
+        self.raise_floor(offsets.earliest, offsets);
+    }
+
     /// One message is gone from a compacted partition, whoever holds it.
     pub(crate) fn drop_one(&mut self, offset: u64, offsets: Offsets<'_>) {
         if self.is_settled(offset) {

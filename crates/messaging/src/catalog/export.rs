@@ -1,0 +1,102 @@
+//! The catalog in a backup, and in the cluster that is restored from it.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::sync::Arc;
+
+use consensus::{GroupId, NodeId};
+use imbl::OrdMap;
+
+use super::{Catalog, Kind, MAX_FORGOTTEN, Placement, Replica};
+use crate::export::{Export, ID_GAP};
+use crate::ids::Millis;
+
+/// Distance by which a restore advances the subscription id, which must stay below 2^32.
+const SUBSCRIPTION_GAP: u64 = 1 << 16;
+
+/// The catalog of a restored cluster.
+#[derive(Debug)]
+pub struct RestoredCatalog {
+    /// Its snapshot.
+    pub snapshot: Vec<u8>,
+    /// The new id of each group, by its id in the backup.
+    pub groups: BTreeMap<GroupId, GroupId>,
+}
+
+impl Catalog {
+    /// The current state.
+    #[must_use]
+    pub fn export(&self) -> Export {
+        let encode = self.snapshot();
+        Export::new(Vec::new(), move |writer| writer.write_all(&encode()))
+    }
+
+    /// Converts a catalog from a backup into that of a new cluster whose only broker is `node`.
+    ///
+    /// Partitions and stream groups get new ids, because ack ids, webhook ids, ETags and the
+    /// deduplication keys of dead letters combine the group id with an offset, and offsets are
+    /// reused. Queues keep their ids, to which dead letters refer, and skip message ids instead.
+    #[must_use]
+    pub fn into_restored(mut self, node: NodeId, now: Millis) -> RestoredCatalog {
+        let state = &mut self.state;
+        state.next_group = state.next_group.saturating_add(ID_GAP).max(now);
+        state.next_subscription += SUBSCRIPTION_GAP;
+        state.forgotten.extend(std::mem::take(&mut state.brokers).keys().copied());
+        state.forgotten = state.forgotten.skip(state.forgotten.len().saturating_sub(MAX_FORGOTTEN));
+        state.leaving = OrdMap::new();
+
+        let mut groups = BTreeMap::new();
+        for (old, placement) in std::mem::take(&mut state.groups) {
+            let mut new = old;
+            if !matches!(placement.kind, Kind::Queue { .. }) {
+                new = GroupId(state.next_group);
+                state.next_group += 1;
+            }
+            groups.insert(old, new);
+            state.groups.insert(new, Arc::new(placed_on(node, &placement)));
+        }
+        self.update_resources(&groups);
+        RestoredCatalog { snapshot: self.snapshot()(), groups }
+    }
+
+    /// Applies the new group ids. Also raises every settings version, so that a group that the
+    /// backup captured with newer settings than the catalog accepts those of the catalog.
+    fn update_resources(&mut self, groups: &BTreeMap<GroupId, GroupId>) {
+        let renumber = |ids: &mut Vec<GroupId>| {
+            for id in ids {
+                *id = groups.get(id).copied().unwrap_or(*id);
+            }
+        };
+        let state = &mut self.state;
+        for (name, mut topic) in std::mem::take(&mut state.topics) {
+            let entry = Arc::make_mut(&mut topic);
+            renumber(&mut entry.partitions);
+            entry.version += ID_GAP;
+            for subscription in entry.subscriptions.values_mut() {
+                subscription.version += ID_GAP;
+            }
+            state.topics.insert(name, topic);
+        }
+        for (name, mut queue) in std::mem::take(&mut state.queues) {
+            Arc::make_mut(&mut queue).version += ID_GAP;
+            state.queues.insert(name, queue);
+        }
+        if let Some(streams) = &mut state.streams {
+            renumber(&mut Arc::make_mut(streams).groups);
+        }
+    }
+}
+
+/// A placement with one replica. It keeps the desired count, so it grows when brokers join.
+fn placed_on(node: NodeId, placement: &Placement) -> Placement {
+    Placement {
+        kind: placement.kind.clone(),
+        wanted: placement.wanted,
+        founders: vec![node],
+        replicas: vec![Replica { node, since: 0, damaged: false }],
+        preferred: node,
+        move_: None,
+        generation: 0,
+        left: Vec::new(),
+    }
+}

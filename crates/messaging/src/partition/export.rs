@@ -1,0 +1,88 @@
+//! A partition in a backup: its subscriptions at one moment, and its messages at a later one.
+
+use std::collections::BTreeMap;
+
+use super::Partition;
+use crate::export::Export;
+use crate::ids::{Offset, SubscriptionId};
+use crate::snapshot::{VERSION, WITH_MORE};
+use crate::subscription::Subscription;
+
+/// The subscriptions of a partition when an export started.
+#[derive(Debug)]
+pub struct PartitionDraft(BTreeMap<SubscriptionId, Subscription>);
+
+impl Partition {
+    /// Starts an export from the current positions of the subscriptions.
+    #[must_use]
+    pub fn draft(&self) -> PartitionDraft {
+        PartitionDraft(self.state.subscriptions.clone())
+    }
+
+    /// The current state, with the subscriptions at their positions in `draft`.
+    #[must_use]
+    pub fn export(&self, draft: PartitionDraft) -> Export {
+        let mut state = self.state.clone();
+        for (id, mut earlier) in draft.0 {
+            if let Some(subscription) = state.subscriptions.get_mut(&id) {
+                earlier.drop_missing(self.offsets());
+                *subscription = earlier;
+            }
+        }
+        let keyed = self.keyed.as_ref().map(|keyed| keyed.messages());
+        let entries = match &keyed {
+            Some(_) => self.retained(),
+            None => {
+                let last = state.spans.at(Offset(state.spans.next().0.saturating_sub(1)));
+                let ends = state.spans.first_index().zip(last);
+                ends.map(|(first, last)| first..=last.last_index).into_iter().collect()
+            }
+        };
+        Export::new(entries, move |writer| match keyed {
+            Some(keyed) => writer.serialize(&(WITH_MORE, state, keyed)),
+            None => writer.serialize(&(VERSION, state)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use consensus::Index;
+
+    use super::*;
+    use crate::config::SubscriptionConfig;
+    use crate::frame::{self, Envelope, Records};
+    use crate::partition::PartitionCommand;
+    use crate::subscription::{Position, Settle, Why};
+
+    #[test]
+    fn export_has_later_publishes_and_earlier_positions() {
+        let id = SubscriptionId(1);
+        let mut records = Records::default();
+        records.push(&Envelope::default(), b"body");
+        let publish =
+            PartitionCommand::Publish { idempotency_key: None, sizes: records.sizes.clone() };
+        let subscribe = PartitionCommand::PutSubscription {
+            id,
+            name: "s".parse().unwrap(),
+            version: 1,
+            config: SubscriptionConfig::default(),
+            start: Position::Earliest,
+        };
+        let settle = Settle { generation: 0, why: Why::DeadLettered, items: vec![(0, 1)] };
+        let mut partition = Partition::new();
+        partition.apply(Index(1), &frame::encode(1, &subscribe, &Records::default()));
+        partition.apply(Index(2), &frame::encode(1, &publish, &records));
+        let draft = partition.draft();
+        partition.apply(Index(3), &frame::encode(1, &publish, &records));
+        let settle = PartitionCommand::Settle { id, settle };
+        partition.apply(Index(4), &frame::encode(1, &settle, &Records::default()));
+        assert_eq!(partition.lag(id), Some(1));
+
+        let export = partition.export(draft);
+        assert_eq!(export.entries(), [Index(2)..=Index(3)]);
+        let mut restored = Partition::new();
+        restored.restore(&export.restored(1)).unwrap();
+        assert_eq!((restored.messages(), restored.lag(id)), (2, Some(2)));
+    }
+}
