@@ -6,6 +6,7 @@
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+mod backup;
 mod cluster;
 mod dry_run;
 mod messages;
@@ -17,6 +18,9 @@ mod settle;
 mod subscriptions;
 mod topics;
 
+pub use backup::{
+    BACKUP_MAGIC, BACKUP_MISSING, BACKUP_STALE, BackupSummary, MAX_BACKUP_SUMMARY_BYTES,
+};
 pub use cluster::{
     Broker, BrokerAddRequest, BrokerAdded, Cluster, GroupMove, GroupStayed, GroupView, Groups,
     TransferRequest, Transferred,
@@ -46,6 +50,8 @@ pub use subscriptions::{
 };
 pub use topics::{PartitionView, Retention, TopicList, TopicSpec, TopicView};
 
+/// A backup of the whole cluster.
+pub const SNAPSHOT: &str = "/v1/snapshot";
 /// The brokers.
 pub const CLUSTER: &str = "/v1/cluster";
 /// Where partitions and queues live.

@@ -14,6 +14,7 @@ use tokio::sync::{RwLock, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::backup::Sessions;
 use crate::cluster::Member;
 use crate::config::{Cluster, Config, Limits};
 use crate::directory::Directory;
@@ -55,6 +56,8 @@ pub(crate) struct Shared {
     pub(crate) behind: watch::Sender<Option<String>>,
     /// Copies here that belong to nothing in the catalog.
     pub(crate) orphans: AtomicUsize,
+    /// The replicas that running backups hold on this broker.
+    pub(crate) backups: Sessions,
     pub(crate) limits: Limits,
     pub(crate) clock: Clock,
     /// What commands are stamped with.
@@ -94,6 +97,7 @@ impl Broker {
             catalog_lock: RwLock::new(()),
             behind: watch::Sender::new(None),
             orphans: AtomicUsize::new(0),
+            backups: Sessions::default(),
             limits: context.config.broker.clone(),
             clock: context.clock.clone(),
             time: member.time.clone(),

@@ -145,6 +145,10 @@ impl ServiceConfig for Config {
     const SERVICE: &'static str = "broker";
     const RULES: &'static [Rule] = crate::handlers::RULES;
 
+    fn subcommands() -> Vec<clap::Command> {
+        vec![crate::backup::restore::command()]
+    }
+
     fn base(&self) -> &Base {
         &self.base
     }

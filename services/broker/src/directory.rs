@@ -213,6 +213,15 @@ impl Home {
         }
     }
 
+    /// Whether this broker has a replica that is corrupt.
+    pub(crate) fn is_damaged(&self) -> bool {
+        match self {
+            Self::Partition(partition) => partition.port.is_damaged(),
+            Self::Queue(queue) => queue.port.is_damaged(),
+            Self::Streams(streams) => streams.port.is_damaged(),
+        }
+    }
+
     /// Its group.
     pub(crate) fn id(&self) -> GroupId {
         match self {

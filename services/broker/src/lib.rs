@@ -59,6 +59,7 @@ mod replies;
 mod trace;
 mod transfer;
 
+mod backup;
 mod cluster;
 mod host;
 mod route;
@@ -68,7 +69,7 @@ mod handlers;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
-use chassis::{Context, Service, StartError};
+use chassis::{Context, Given, Service, StartError};
 
 pub use config::{Cluster, Config, Limits};
 pub use raft_node::InitialState;
@@ -81,7 +82,11 @@ use crate::route::Late;
 /// Runs `quartet-broker`. It is in the library so that the start future is compiled only once.
 #[must_use]
 pub fn run() -> ExitCode {
-    chassis::run(start)
+    let given = Given::to_process();
+    if given.arguments.get(1).is_some_and(|first| first == "restore") {
+        return backup::restore::run(given.arguments);
+    }
+    chassis::run_given(given, start)
 }
 
 /// Opens the log, serves what the catalog says, and hands over the router.
@@ -92,6 +97,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
 async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError> {
     // First of all, since calls are refused from the start.
     handlers::faces(&context.faces);
+    context.bounds.set(handlers::BOUNDS);
     let pushing = Pushing::new(&context.config)?;
     let late = Late::default();
     let member = Member::open(&context, &late).await?;

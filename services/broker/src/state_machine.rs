@@ -13,6 +13,7 @@ use messaging::stream::{StreamReply, Streams};
 use raft_node::{Encode, Entry, RestoreError, StateMachine};
 use tokio::sync::Notify;
 
+use crate::backup::Captures;
 use crate::streams::Bells;
 
 /// What exists.
@@ -21,17 +22,18 @@ pub(crate) struct CatalogMachine(pub Catalog);
 
 /// One partition of a topic.
 #[derive(Debug, Default)]
-pub(crate) struct PartitionMachine(pub Partition, Alarm);
+pub(crate) struct PartitionMachine(pub Partition, Alarm, pub Captures);
 
 /// One queue.
 #[derive(Debug, Default)]
-pub(crate) struct QueueMachine(pub Queue, pub Waiters, Alarm);
+pub(crate) struct QueueMachine(pub Queue, pub Waiters, Alarm, pub Captures);
 
 /// The streams of one group, and who waits for them on this node.
 #[derive(Debug, Default)]
 pub(crate) struct StreamsMachine {
     pub streams: Streams,
     pub bells: Bells,
+    pub captures: Captures,
 }
 
 /// Wakes the keeper of a group that is led here. It sleeps until something is due, and entries bring
@@ -94,7 +96,7 @@ impl StateMachine for PartitionMachine {
     }
 
     fn retained(&self) -> Vec<RangeInclusive<Index>> {
-        self.0.retained()
+        self.2.pin(self.0.retained())
     }
 }
 
@@ -117,6 +119,7 @@ impl StateMachine for QueueMachine {
         let due = self.0.dispatcher().next_due();
         let reply = self.0.apply(entry.index, &entry.payload);
         self.2.hear(due, self.0.dispatcher().next_due());
+        self.3.observe(entry, &reply);
         for answered in self.0.take_answered() {
             self.1.wake(answered);
         }
@@ -129,11 +132,12 @@ impl StateMachine for QueueMachine {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.3.interrupt();
         self.0.restore(snapshot).map_err(unreadable)
     }
 
     fn retained(&self) -> Vec<RangeInclusive<Index>> {
-        self.0.retained()
+        self.3.pin(self.0.retained())
     }
 }
 
@@ -171,7 +175,7 @@ impl StateMachine for StreamsMachine {
     }
 
     fn retained(&self) -> Vec<RangeInclusive<Index>> {
-        self.streams.retained()
+        self.captures.pin(self.streams.retained())
     }
 }
 

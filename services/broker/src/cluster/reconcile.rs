@@ -13,6 +13,7 @@ use futures_util::{StreamExt as _, stream};
 use messaging::catalog::{Catalog, CatalogCommand, Duty, Placement, Topic, Touched};
 use messaging::ids::Name;
 use raft_node::{Beginning, Group, StartError};
+use storage::SubmitError;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -40,11 +41,14 @@ pub(crate) struct Reconcile {
     again: BTreeSet<GroupId>,
     /// Of those, the ones that an old catalog had started here once more.
     stray: BTreeSet<GroupId>,
+    /// Groups whose replicas are removed once a backup has read them.
+    deferred: BTreeSet<GroupId>,
 }
 
 impl Reconcile {
     pub(crate) fn new(broker: &Broker) -> Self {
-        Self { broker: broker.clone(), again: BTreeSet::new(), stray: BTreeSet::new() }
+        let (again, stray, deferred) = Default::default();
+        Self { broker: broker.clone(), again, stray, deferred }
     }
 
     /// Follows the catalog for as long as the process lives.
@@ -58,7 +62,7 @@ impl Reconcile {
                 tracing::debug!(%error, "cannot apply the catalog yet");
             }
             let retry = tokio::time::sleep(RETRY);
-            let is_behind = result.is_err() || !self.again.is_empty();
+            let is_behind = result.is_err() || !self.again.is_empty() || !self.deferred.is_empty();
             tokio::select! {
                 () = shared.stop.cancelled() => return,
                 () = retry, if is_behind => (),
@@ -92,6 +96,7 @@ impl Reconcile {
         let mut directory = Directory::clone(&before);
         let mut touched = touched(&catalog, &before);
         touched.extend(std::mem::take(&mut self.again).into_iter().map(Touched::Group));
+        touched.extend(std::mem::take(&mut self.deferred).into_iter().map(Touched::Group));
         for touched in &touched {
             match touched {
                 Touched::Broker(node) => self.broker(&catalog, *node),
@@ -300,6 +305,10 @@ impl Reconcile {
                 if let Some(home) = known {
                     home.leave();
                 }
+                if !is_stray && self.is_kept_for_backup(id) {
+                    self.deferred.insert(id);
+                    continue;
+                }
                 let groups = &self.broker.shared.groups;
                 let removed = match placement {
                     // This node may get another copy later.
@@ -328,6 +337,16 @@ impl Reconcile {
         let started = stream::iter(starting).buffer_unordered(STARTING);
         self.again.extend(started.filter_map(std::future::ready).collect::<Vec<_>>().await);
         self.say_left(left).await
+    }
+
+    /// A backup delays the removal of a replica, unless the disk is full and needs the space.
+    fn is_kept_for_backup(&self, group: GroupId) -> bool {
+        let shared = &self.broker.shared;
+        shared.backups.needs(group)
+            && !matches!(
+                shared.groups.wal().room_for(START_BYTES, false),
+                Err(SubmitError::DiskFull)
+            )
     }
 
     /// Starts a copy, unless it runs. What it answers is to be tried again.

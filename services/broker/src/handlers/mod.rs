@@ -19,6 +19,7 @@ mod push;
 mod queues;
 mod redrives;
 mod requests;
+mod snapshot;
 mod sqs;
 mod streams;
 mod subjects;
@@ -29,6 +30,7 @@ pub(crate) use embed::embed;
 pub(crate) use incoming::is_json;
 pub(crate) use outgoing::rfc3339;
 pub(crate) use rules::RULES;
+pub(crate) use snapshot::BOUNDS;
 
 use api::broker::{PULL, QUEUE_ACK, QUEUE_MESSAGES, RECEIVE, SUBSCRIPTION_ACK, TOPIC_MESSAGES};
 use axum::Router;
@@ -63,7 +65,7 @@ const TAGS: [(&str, &str); 6] = [
     ("queues", "Work queues with priorities, delays, dead letters and request-reply."),
     ("sqs", "The Amazon SQS JSON protocol, served from the same queues."),
     ("streams", "The Durable Streams protocol: append-only byte or JSON streams at any path."),
-    ("cluster", "Broker membership, replica placement and leadership."),
+    ("cluster", "Broker membership, replica placement, leadership and backups."),
 ];
 
 /// Every path that users reach.
@@ -82,6 +84,7 @@ pub(crate) fn router(broker: Broker) -> Router {
         .merge(sqs::router())
         .merge(streams::router(&broker))
         .merge(cluster::router())
+        .merge(snapshot::router())
         .layer(layer_fn(peers::name_who_answered))
         .with_state(broker)
 }
@@ -121,6 +124,7 @@ pub(crate) fn openapi() -> OpenApi {
     document.merge(sqs::Api::openapi());
     document.merge(streams::Api::openapi());
     document.merge(cluster::Api::openapi());
+    document.merge(snapshot::Api::openapi());
     document.info.title = "Quartet broker".to_owned();
     document.info.description = Some(DESCRIPTION.to_owned());
     let tag =

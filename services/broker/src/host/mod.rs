@@ -31,7 +31,7 @@ use crate::state_machine::Hosted;
 
 pub(crate) use sleep::Next;
 use whole::say_damaged;
-pub(crate) use whole::{HasWhole, Whole, report_damaged};
+pub(crate) use whole::{HasWhole, Whole, is_whole, report_damaged};
 
 /// Before a copy that is not fit to lead looks again whether it is.
 const UNFIT: Duration = Duration::from_secs(1);
@@ -134,7 +134,7 @@ async fn lead<H: Keep>(at: impl FnOnce(Led) -> At<H>, term: Term) {
         status.membership.members().into_iter().eq([me]) && !status.membership.is_joint()
     });
     // Whoever is alone has what there is.
-    while !is_alone && !whole::is_whole(&at.group).await.unwrap_or(true) {
+    while !is_alone && !is_whole(&at.group).await.unwrap_or(true) {
         let (group, title) = (at.group.id().0, at.handle.port().title());
         tracing::error!(group, title, "replica is missing messages and cannot lead");
         say_damaged(&at.broker, at.group.id(), &at.handle.port().placement()).await;

@@ -110,6 +110,7 @@ pub(crate) enum Kind {
     PushLook,
     OldestLook,
     WriteCatalog,
+    Backup,
 }
 
 /// Who can carry out an operation.

@@ -164,6 +164,11 @@ impl<M> Port<M> {
         Some(MessageError::from(error).in_group(self))
     }
 
+    /// Whether this broker has a replica that is corrupt.
+    pub(crate) fn is_damaged(&self) -> bool {
+        matches!(&*self.here.borrow(), Here::Unserved(Unserved::Damaged(_)))
+    }
+
     /// It may start at the next attempt.
     pub(crate) fn is_to_start(&self) -> bool {
         matches!(&*self.here.borrow(), Here::Unserved(Unserved::NotYet(_)))

@@ -12,6 +12,7 @@ use super::propose::Propose;
 use super::pulse::Now;
 use super::wire::{self, Head};
 use super::{At, By, Handle as _, Kind, Late, Op, Route, run_here};
+use crate::backup::SourceRequest;
 use crate::broker::Broker;
 use crate::cluster::CatalogWrite;
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
@@ -71,6 +72,7 @@ pub(crate) async fn serve(late: &Late, body: &[u8]) -> Result<Vec<u8>, Problem> 
         Kind::PushLook => run::<push::PushLook>(broker, group, op).await,
         Kind::OldestLook => run::<stats::OldestLook>(broker, group, op).await,
         Kind::WriteCatalog => write_catalog(broker, op).await,
+        Kind::Backup => backup(broker, group, op).await,
     };
     answer.ok_or_else(|| {
         refused("cannot decode the peer operation; the brokers may run different releases")
@@ -111,6 +113,12 @@ async fn run<O: Op>(broker: &Broker, group: GroupId, op: &[u8]) -> Option<Vec<u8
 async fn write_catalog(broker: &Broker, write: &[u8]) -> Option<Vec<u8>> {
     let write: CatalogWrite = wire::decode(write)?;
     Some(wire::encode_answer(&write.execute(broker).await))
+}
+
+async fn backup(broker: &Broker, group: GroupId, request: &[u8]) -> Option<Vec<u8>> {
+    let request: SourceRequest = wire::decode(request)?;
+    let reply = Box::pin(request.execute(broker, group)).await;
+    Some(wire::encode_answer(&Ok::<_, MessageError>(reply)))
 }
 
 async fn carry_out<O: Op>(

@@ -21,7 +21,7 @@ impl Broker {
         Self::start_in(tempfile::tempdir().unwrap(), config).await
     }
 
-    async fn start_in(dir: TempDir, mut config: Config) -> Self {
+    pub(crate) async fn start_in(dir: TempDir, mut config: Config) -> Self {
         config.base.data_dir = dir.path().to_owned();
         config.broker.max_message_bytes = 100_000;
         config.broker.max_batch_messages = 1_000;

@@ -114,6 +114,11 @@ impl Trio {
         Self::start_of(nodes).await
     }
 
+    /// One broker on an existing data directory, which others can join.
+    pub(crate) async fn start_alone_in(dir: TempDir) -> Self {
+        Self::start_of(vec![Node { dir, ..Node::new(1) }]).await
+    }
+
     async fn start_of(mut nodes: Vec<Node>) -> Self {
         let peers: BTreeMap<_, _> =
             nodes.iter().map(|node| (node.name.clone(), node.peer_url())).collect();

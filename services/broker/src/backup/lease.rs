@@ -1,0 +1,112 @@
+//! One backup's connection to the brokers whose replicas it reads.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use consensus::{GroupId, NodeId};
+use futures_util::future::join_all;
+use messaging::catalog::CATALOG;
+use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::SourceError;
+use super::sessions::RENEW_INTERVAL;
+use super::source::{SourceReply, SourceRequest, Step};
+use crate::broker::Broker;
+use crate::error::MessageError;
+
+/// Pause between two attempts at a step.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Renews the backup's session on every broker that it has called, and releases them when dropped.
+pub(super) struct Lease {
+    caller: Arc<Caller>,
+    _release: DropGuard,
+}
+
+struct Caller {
+    broker: Broker,
+    backup: u64,
+    called: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Lease {
+    pub(super) fn new(broker: &Broker) -> Self {
+        let (backup, called) = (rand::random(), Mutex::default());
+        let caller = Arc::new(Caller { broker: broker.clone(), backup, called });
+        let dropped = CancellationToken::new();
+        let keep = Arc::clone(&caller).keep_alive(dropped.clone());
+        broker.shared.tasks.spawn(broker.shared.stop.clone().run_until_cancelled_owned(keep));
+        Self { caller, _release: dropped.drop_guard() }
+    }
+
+    pub(super) fn broker(&self) -> &Broker {
+        &self.caller.broker
+    }
+
+    /// Executes a step on the first of `nodes` that can. Tries each at least once, and retries
+    /// transient failures until `timeout` has passed.
+    pub(super) async fn call(
+        &self,
+        nodes: &[NodeId],
+        group: GroupId,
+        step: Step,
+        timeout: Duration,
+    ) -> Result<(NodeId, SourceReply), SourceError> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let (mut first_error, mut is_transient) = (None, false);
+            for &node in nodes {
+                self.caller.called.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
+                match self.caller.call(node, group, step.clone()).await {
+                    Ok(reply) => return Ok((node, reply)),
+                    Err(error) => {
+                        is_transient |= matches!(error, SourceError::Unavailable(_));
+                        first_error.get_or_insert(error);
+                    }
+                }
+            }
+            if !is_transient || Instant::now() >= deadline {
+                return Err(first_error.unwrap_or_else(SourceError::no_replica));
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+impl Caller {
+    async fn call(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        step: Step,
+    ) -> Result<SourceReply, SourceError> {
+        let (broker, request) = (&self.broker, SourceRequest { backup: self.backup, step });
+        if node == broker.node() {
+            return request.execute(broker, group).await;
+        }
+        match Box::pin(broker.shared.peers.call(broker, node, (group, &request))).await {
+            Ok(reply) => reply,
+            Err(MessageError::Log(error, _)) => Err(error.into()),
+            Err(error) => Err(SourceError::Unavailable(error.to_string())),
+        }
+    }
+
+    async fn keep_alive(self: Arc<Self>, dropped: CancellationToken) {
+        let renew = async {
+            loop {
+                tokio::time::sleep(RENEW_INTERVAL).await;
+                self.broadcast(Step::Renew).await;
+            }
+        };
+        dropped.run_until_cancelled(renew).await;
+        self.broadcast(Step::Release).await;
+    }
+
+    /// Failures are ignored: an unreachable broker lets the session expire.
+    async fn broadcast(&self, step: Step) {
+        let nodes = self.called.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        join_all(nodes.into_iter().map(|node| self.call(node, CATALOG, step.clone()))).await;
+    }
+}

@@ -1,0 +1,99 @@
+//! Online backup of a whole cluster, and its restore. `docs/design/broker-backup.md` has the design.
+//!
+//! ```text
+//! GET /v1/snapshot ─▶ plan ─────── Open, Seal ─▶ source (on a broker with a replica) ─▶ capture
+//!                  ─▶ download ─── Read ───────▶ source ─▶ format ─▶ WAL
+//! restore ─▶ format ─▶ raft_node::Importer
+//! ```
+//!
+//! **Invariant:** every group is opened before any group is sealed. A backup has the removals until
+//! the first step and the messages until the second, so a message that moves between groups is in
+//! at least one of them.
+//! **Invariant:** the log entries of a captured state stay on disk until the backup has read them.
+//! **Invariant:** an interrupted backup never looks complete: it has no checksum, and its response
+//! body is aborted.
+
+mod capture;
+mod download;
+mod format;
+mod lease;
+mod plan;
+pub(crate) mod restore;
+mod sessions;
+mod source;
+
+use chassis::problem::chain;
+use serde::{Deserialize, Serialize};
+
+use crate::error::LogError;
+
+pub(crate) use capture::Captures;
+pub(crate) use plan::Freshness;
+pub(crate) use sessions::Sessions;
+pub(crate) use source::SourceRequest;
+
+/// Why a backup did not start, or was aborted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    #[error("this broker is already streaming {max} backups; retry when one has finished")]
+    TooMany { max: usize },
+    #[error(
+        "this broker cannot confirm that it is up to date, because the catalog has no leader that \
+         it can reach; use another broker, or request a stale backup with `?stale=true` (`--stale`)"
+    )]
+    NoQuorum,
+    #[error("cannot read the catalog: {0}; use another broker")]
+    Catalog(SourceError),
+    #[error(
+        "cannot back up {group}: {cause}; retry, or request a stale backup of what is available \
+         with `?stale=true` (`--stale`)"
+    )]
+    Group { group: String, cause: SourceError },
+    #[error("topics or queues were created or deleted faster than they could be captured; retry")]
+    Unstable,
+    #[error("the client disconnected or stopped reading")]
+    ClientGone,
+    #[error("this broker is shutting down")]
+    Draining,
+}
+
+/// Why a broker cannot provide its replica of a group. Brokers send it to each other.
+#[derive(Debug, thiserror::Error, Serialize, Deserialize)]
+pub(crate) enum SourceError {
+    /// A retry, or another replica, may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("its replica was restarted, moved or replaced during the backup")]
+    Lost,
+    #[error("its replica is unreadable ({0})")]
+    Unreadable(String),
+}
+
+impl SourceError {
+    fn unreadable(error: impl std::error::Error + 'static) -> Self {
+        Self::Unreadable(chain(&error))
+    }
+
+    fn no_replica() -> Self {
+        Self::Unavailable("no complete replica is available".to_owned())
+    }
+}
+
+impl From<LogError> for SourceError {
+    fn from(error: LogError) -> Self {
+        match error {
+            LogError::NoLeader { .. } => Self::Unavailable("it has no leader".to_owned()),
+            LogError::OutOfReach { reason } => {
+                Self::Unavailable(format!("no replica is reachable ({reason})"))
+            }
+            LogError::Damaged { reason } => Self::Unreadable(reason),
+            _ => Self::no_replica(),
+        }
+    }
+}
+
+impl From<raft_node::QueryError> for SourceError {
+    fn from(error: raft_node::QueryError) -> Self {
+        LogError::from(error).into()
+    }
+}

@@ -1,0 +1,109 @@
+//! The replicas that this broker holds for running backups.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use consensus::GroupId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use super::BackupError;
+use super::capture::Capture;
+use super::source::Source;
+use crate::broker::Broker;
+
+/// A session that is not renewed for this long is dropped, because its backup has died.
+const SESSION_TTL: Duration = Duration::from_secs(60);
+/// Interval of renewals, and of checks for expiry.
+pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+/// Backups that one broker streams to clients concurrently.
+const MAX_DOWNLOADS: usize = 4;
+
+/// The sessions of all backups that read from this broker, by backup id.
+pub(crate) struct Sessions {
+    sessions: Mutex<BTreeMap<u64, Session>>,
+    downloads: Arc<Semaphore>,
+}
+
+struct Session {
+    renewed: Instant,
+    groups: BTreeMap<GroupId, HeldReplica>,
+}
+
+struct HeldReplica {
+    /// Alive until the last entry has been read.
+    capture: Weak<Capture>,
+    source: Arc<tokio::sync::Mutex<Source>>,
+}
+
+impl Default for Sessions {
+    fn default() -> Self {
+        Self { sessions: Mutex::default(), downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)) }
+    }
+}
+
+impl Sessions {
+    /// Whether a backup has yet to read this broker's replica of `group`.
+    pub(crate) fn needs(&self, group: GroupId) -> bool {
+        let sessions = self.lock();
+        let mut replicas = sessions.values().filter_map(|session| session.groups.get(&group));
+        replicas.any(|replica| replica.capture.strong_count() > 0)
+    }
+
+    pub(super) fn admit_download(&self) -> Result<OwnedSemaphorePermit, BackupError> {
+        let permit = Arc::clone(&self.downloads).try_acquire_owned();
+        permit.map_err(|_| BackupError::TooMany { max: MAX_DOWNLOADS })
+    }
+
+    /// Adds or replaces the source of a group, and starts the session if it is new.
+    pub(super) fn insert(broker: &Broker, backup: u64, group: GroupId, source: Source) {
+        let capture = source.capture();
+        let replica = HeldReplica { capture, source: Arc::new(tokio::sync::Mutex::new(source)) };
+        let mut sessions = broker.shared.backups.lock();
+        let session = sessions.entry(backup).or_insert_with(|| {
+            broker.shared.tasks.spawn(expire(broker.clone(), backup));
+            Session { renewed: Instant::now(), groups: BTreeMap::new() }
+        });
+        session.groups.insert(group, replica);
+    }
+
+    pub(super) fn get(
+        &self,
+        backup: u64,
+        group: GroupId,
+    ) -> Option<Arc<tokio::sync::Mutex<Source>>> {
+        Some(Arc::clone(&self.lock().get(&backup)?.groups.get(&group)?.source))
+    }
+
+    pub(super) fn renew(&self, backup: u64) {
+        if let Some(session) = self.lock().get_mut(&backup) {
+            session.renewed = Instant::now();
+        }
+    }
+
+    pub(super) fn release(&self, backup: u64) {
+        let session = self.lock().remove(&backup);
+        // Freeing large states must not hold the lock.
+        drop(session);
+    }
+
+    fn is_alive(&self, backup: u64) -> bool {
+        self.lock().get(&backup).is_some_and(|session| session.renewed.elapsed() < SESSION_TTL)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Session>> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn expire(broker: Broker, backup: u64) {
+    let sessions = &broker.shared.backups;
+    let alive = async {
+        while sessions.is_alive(backup) {
+            tokio::time::sleep(RENEW_INTERVAL).await;
+        }
+    };
+    broker.shared.stop.run_until_cancelled(alive).await;
+    sessions.release(backup);
+}

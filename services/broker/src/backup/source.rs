@@ -1,0 +1,287 @@
+//! Serves this broker's replicas to a backup that this or another broker coordinates.
+//!
+//! Every step is idempotent, so the coordinating broker retries a step whose reply was lost.
+
+use std::io::{self, Write};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use consensus::{GroupId, Index, Term};
+use messaging::catalog::Kind as GroupKind;
+use messaging::export::Export;
+use raft_node::{Group, Groups};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use super::capture::{Capturable, Capture};
+use super::{Sessions, SourceError, format};
+use crate::broker::Broker;
+use crate::directory::Home;
+use crate::host::is_whole;
+use crate::route::{Call, Kind, Port, Route};
+use crate::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
+
+/// Maximum size of a chunk.
+const CHUNK_BYTES: usize = 256 << 10;
+/// Chunks that are read ahead.
+const READ_AHEAD: usize = 2;
+
+/// One step of a backup for one group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SourceRequest {
+    pub(super) backup: u64,
+    pub(super) step: Step,
+}
+
+/// Variants are only ever added at the end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Step {
+    /// Catches up with the leader and opens a capture.
+    Open,
+    /// Catches up with the leader and seals the capture.
+    Seal,
+    /// Selects the replica's log as it is on disk, which needs no leader.
+    OpenLog(GroupKind),
+    /// Returns the chunk with this number, counted from 0.
+    Read(u64),
+    /// Keeps all sources of the backup alive.
+    Renew,
+    /// Drops all sources of the backup.
+    Release,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum SourceReply {
+    Done,
+    Opened {
+        has_moved_messages: bool,
+    },
+    /// The position of the last entry.
+    LogOpened {
+        term: Term,
+        index: Index,
+    },
+    /// Bytes of the backup file. A chunk without bytes is the last of its group.
+    Chunk(Bytes),
+}
+
+impl Call for SourceRequest {
+    const KIND: Kind = Kind::Backup;
+    const MAY_REPEAT: bool = true;
+    type Answer = Result<SourceReply, SourceError>;
+
+    fn wait_ms(&self) -> u64 {
+        0
+    }
+}
+
+/// The progress of one group in one backup.
+pub(super) enum Source {
+    Open(Arc<Capture>),
+    Sealed(Arc<Capture>, Content),
+    Reading(ChunkReader),
+    Failed,
+}
+
+pub(super) enum Content {
+    Captured(Export),
+    /// Replayed when it is read, so that only one such state is in memory at a time.
+    Log(GroupKind),
+}
+
+impl Source {
+    pub(super) fn capture(&self) -> Weak<Capture> {
+        match self {
+            Self::Open(capture) | Self::Sealed(capture, _) => Arc::downgrade(capture),
+            Self::Reading(_) | Self::Failed => Weak::new(),
+        }
+    }
+}
+
+impl SourceRequest {
+    pub(crate) async fn execute(
+        &self,
+        broker: &Broker,
+        group: GroupId,
+    ) -> Result<SourceReply, SourceError> {
+        match &self.step {
+            Step::Open | Step::Seal => {
+                let home = broker.directory().groups.get(&group).cloned();
+                match home.ok_or_else(SourceError::no_replica)? {
+                    Home::Partition(partition) => self.capture(broker, &partition.port).await,
+                    Home::Queue(queue) => self.capture(broker, &queue.port).await,
+                    Home::Streams(streams) => self.capture(broker, &streams.port).await,
+                }
+            }
+            Step::OpenLog(kind) => self.open_log(broker, group, kind),
+            Step::Read(number) => self.read(broker, group, *number).await,
+            Step::Renew => {
+                broker.shared.backups.renew(self.backup);
+                Ok(SourceReply::Done)
+            }
+            Step::Release => {
+                broker.shared.backups.release(self.backup);
+                Ok(SourceReply::Done)
+            }
+        }
+    }
+
+    async fn capture<M: Capturable>(
+        &self,
+        broker: &Broker,
+        port: &Port<M>,
+    ) -> Result<SourceReply, SourceError> {
+        let (Route::Leading { group, .. } | Route::Member { group, .. }) = port.route()? else {
+            return Err(SourceError::no_replica());
+        };
+        group.barrier().await?;
+        if matches!(self.step, Step::Seal) {
+            return self.seal(broker, &group).await;
+        }
+        if !is_whole(&group).await? {
+            return Err(SourceError::no_replica());
+        }
+        let open = |machine: &mut M| (machine.open(), machine.has_moved_messages());
+        let (capture, has_moved_messages) = group.local(open).await?;
+        Sessions::insert(broker, self.backup, port.id, Source::Open(capture));
+        Ok(SourceReply::Opened { has_moved_messages })
+    }
+
+    async fn seal<M: Capturable>(
+        &self,
+        broker: &Broker,
+        group: &Group<M>,
+    ) -> Result<SourceReply, SourceError> {
+        let source = broker.shared.backups.get(self.backup, group.id()).ok_or(SourceError::Lost)?;
+        let mut source = source.lock().await;
+        if let Source::Open(capture) = &*source {
+            let (capture, open) = (Arc::clone(capture), Arc::clone(capture));
+            let export = group.local(move |machine| machine.seal(&open)).await?;
+            *source = Source::Sealed(capture, Content::Captured(export.ok_or(SourceError::Lost)?));
+        }
+        Ok(SourceReply::Done)
+    }
+
+    fn open_log(
+        &self,
+        broker: &Broker,
+        group: GroupId,
+        kind: &GroupKind,
+    ) -> Result<SourceReply, SourceError> {
+        let is_damaged = broker.directory().groups.get(&group).is_some_and(Home::is_damaged);
+        let log = broker.shared.groups.wal().group(group);
+        let log = log
+            .filter(|log| log.last > Index::ZERO && !log.filling)
+            .filter(|log| log.faulty.is_none() && !is_damaged)
+            .ok_or_else(SourceError::no_replica)?;
+        let source = Source::Sealed(Arc::default(), Content::Log(kind.clone()));
+        Sessions::insert(broker, self.backup, group, source);
+        Ok(SourceReply::LogOpened { term: log.last_term, index: log.last })
+    }
+
+    async fn read(
+        &self,
+        broker: &Broker,
+        group: GroupId,
+        number: u64,
+    ) -> Result<SourceReply, SourceError> {
+        let source = broker.shared.backups.get(self.backup, group).ok_or(SourceError::Lost)?;
+        let mut source = source.lock().await;
+        *source = match std::mem::replace(&mut *source, Source::Failed) {
+            Source::Sealed(capture, content) => {
+                Source::Reading(ChunkReader::start(broker, group, capture, content))
+            }
+            other => other,
+        };
+        let Source::Reading(reader) = &mut *source else { return Err(SourceError::Lost) };
+        reader.read(number).await.map(SourceReply::Chunk)
+    }
+}
+
+/// Receives the records of a group from the thread that encodes them.
+pub(super) struct ChunkReader {
+    chunks: mpsc::Receiver<Result<Bytes, SourceError>>,
+    next: u64,
+    /// Kept for a retry.
+    previous: Bytes,
+}
+
+impl ChunkReader {
+    fn start(broker: &Broker, group: GroupId, capture: Arc<Capture>, content: Content) -> Self {
+        let (sender, chunks) = mpsc::channel(READ_AHEAD);
+        let groups = broker.shared.groups.clone();
+        broker.shared.tasks.spawn_blocking(move || {
+            let mut output = ChunkWriter { buffer: Vec::new(), sender };
+            let written = content.write(&mut output, &groups, group).and_then(|()| output.flush());
+            drop(capture);
+            let last = written.map(|()| Bytes::new()).map_err(SourceError::unreadable);
+            // The backup may have been released.
+            let _ = output.sender.blocking_send(last);
+        });
+        Self { chunks, next: 0, previous: Bytes::new() }
+    }
+
+    async fn read(&mut self, number: u64) -> Result<Bytes, SourceError> {
+        if number == self.next {
+            self.previous = self.chunks.recv().await.ok_or(SourceError::Lost)??;
+            self.next += 1;
+        }
+        let is_available = self.next.checked_sub(1) == Some(number);
+        is_available.then(|| self.previous.clone()).ok_or(SourceError::Lost)
+    }
+}
+
+impl Content {
+    fn write(self, output: &mut dyn Write, groups: &Groups, group: GroupId) -> io::Result<()> {
+        match self {
+            Self::Captured(export) => format::write_group(output, group, export, groups.wal()),
+            Self::Log(GroupKind::Partition { .. }) => {
+                write_log::<PartitionMachine>(output, groups, group)
+            }
+            Self::Log(GroupKind::Queue { .. }) => write_log::<QueueMachine>(output, groups, group),
+            Self::Log(GroupKind::Streams { .. }) => {
+                write_log::<StreamsMachine>(output, groups, group)
+            }
+        }
+    }
+}
+
+fn write_log<M: Capturable>(
+    output: &mut dyn Write,
+    groups: &Groups,
+    group: GroupId,
+) -> io::Result<()> {
+    let mut machine = M::default();
+    let term = groups.replay(group, &mut machine).map_err(io::Error::other)?;
+    format::write_group(output, group, machine.into_export(), groups.wal())?;
+    // Only the leader of a later term can have replaced uncommitted entries since the replay.
+    if groups.wal().group(group).is_none_or(|log| log.last_term != term) {
+        return Err(io::Error::other("the group elected a leader during the stale backup"));
+    }
+    Ok(())
+}
+
+struct ChunkWriter {
+    buffer: Vec<u8>,
+    sender: mpsc::Sender<Result<Bytes, SourceError>>,
+}
+
+impl Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.buffer.len() == CHUNK_BYTES {
+            self.flush()?;
+            self.buffer.reserve_exact(CHUNK_BYTES);
+        }
+        let len = bytes.len().min(CHUNK_BYTES - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..len]);
+        Ok(len)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let chunk = Ok(std::mem::take(&mut self.buffer).into());
+        self.sender.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}

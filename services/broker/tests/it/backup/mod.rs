@@ -1,0 +1,52 @@
+//! Backup and restore, with the real `restore` command.
+
+mod cluster;
+mod concurrent;
+mod content;
+mod files;
+
+use std::path::Path;
+use std::process::Command;
+
+use broker::Config;
+use reqwest::{Method, Response};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::server::{Broker, data};
+
+const SNAPSHOT: &str = "/v1/snapshot";
+
+async fn start_download(broker: &Broker) -> Response {
+    broker.request(Method::GET, SNAPSHOT).send().await.unwrap().error_for_status().unwrap()
+}
+
+async fn download(broker: &Broker) -> Vec<u8> {
+    start_download(broker).await.bytes().await.unwrap().to_vec()
+}
+
+/// Runs `quartet-broker restore`. Both results hold its stderr.
+fn restore_into(backup: &[u8], data_dir: &Path) -> Result<String, String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), backup).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quartet-broker"));
+    command.args(["restore", "--from"]).arg(file.path()).arg("--data-dir").arg(data_dir);
+    let output = command.output().unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    if output.status.success() { Ok(stderr) } else { Err(stderr) }
+}
+
+fn restore(backup: &[u8]) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    restore_into(backup, dir.path()).unwrap();
+    dir
+}
+
+async fn start_restored(backup: &[u8]) -> Broker {
+    Broker::start_in(restore(backup), Config::default()).await
+}
+
+/// The payloads in the response of a read or a peek.
+fn payloads(page: &Value) -> Vec<&str> {
+    data(page["messages"].as_array().unwrap())
+}
