@@ -1,4 +1,8 @@
-//! `quartet broker`: the brokers of a cluster, and where groups live.
+//! `quartet broker`: the brokers of a cluster, where groups live, and backups.
+
+mod snapshot;
+
+use std::path::PathBuf;
 
 use api::broker::{
     BrokerAddRequest, BrokerAdded, Cluster, GroupView, Groups, TransferRequest, Transferred,
@@ -66,6 +70,18 @@ pub(crate) enum BrokerCommand {
         /// Broker name or ID.
         broker: Segment,
     },
+    /// Save a backup of all topics, subscriptions, queues and streams of the cluster.
+    ///
+    /// Restore it with `quartet-broker restore`.
+    Snapshot {
+        /// Output file, or - for stdout. An existing file is replaced only by a complete, verified
+        /// snapshot.
+        file: PathBuf,
+        /// Save what is reachable even without a quorum. The snapshot may lack acknowledged writes,
+        /// and the command lists the partitions and queues of which it has no messages.
+        #[arg(long)]
+        stale: bool,
+    },
 }
 
 pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Result<()> {
@@ -92,6 +108,7 @@ pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Re
             let body = TransferRequest { topic, partition, queue, streams, from, to };
             transfer(session, Request::post(url("/transfer")).json(&body)).await
         }
+        BrokerCommand::Snapshot { file, stale } => snapshot::save(session, &file, stale).await,
         BrokerCommand::Drain { broker } => {
             let request = Request::post(url(&format!("/members/{}/drain", broker.encoded())));
             session.tell(request, &format!("draining broker {broker}")).await

@@ -3,6 +3,7 @@
 //! **Invariant:** the target file is replaced only by a backup that is complete, verified and
 //! durable. A download that fails or is interrupted leaves the target and its directory unchanged.
 
+mod checksum;
 mod destination;
 
 use std::path::Path;
@@ -12,6 +13,7 @@ use client::http::Streaming;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
+pub(super) use self::checksum::ChecksumVerifier;
 use self::destination::Destination;
 use super::Session;
 use crate::http::Request;
