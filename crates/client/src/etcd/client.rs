@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderValue, Method};
-use resilience::balance::Strategy;
-use resilience::retry::Repeat;
+use futures_util::future::BoxFuture;
+use http::HeaderValue;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
 use url::Url;
 
+use super::failover::{Exchange, Failover, Request, Resend, Served};
 use super::kv::{
     DeleteRequest, DeleteResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     TxnRequest, TxnResponse,
@@ -18,17 +17,15 @@ use super::kv::{
 use super::lease::{GrantReply, KeepaliveReply, Lease, LeaseId, LeaseRequest};
 use super::session::{self, Credentials, Session};
 use super::watch::{WatchRequest, WatchStream};
+use super::watchdog::{Baseline, Watchdog};
 use super::{Header, kv};
-use crate::http::{Call, Client, Config, Dialect};
+use crate::http::{Call, Config};
 use crate::{Error, Trust};
-
-/// How long one unary call may take, unless told otherwise: less than the shortest useful lease.
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Calls the nodes of one coordinator, or of one etcd. Clones share connections.
 #[derive(Clone, Debug)]
 pub struct Etcd {
-    http: Client,
+    failover: Arc<Failover>,
     session: Option<Session>,
 }
 
@@ -53,16 +50,7 @@ impl Etcd {
         trust: Arc<Trust>,
         authorization: Option<HeaderValue>,
     ) -> Result<Self, Error> {
-        let nodes: Vec<Url> = nodes.into_iter().collect();
-        if nodes.is_empty() {
-            return Err(Error::invalid("no coordinator URL was given"));
-        }
         let config = Config {
-            timeout: TIMEOUT,
-            // Not in turns: a node whose machine is gone would get a part of whatever takes several calls.
-            strategy: Strategy::LeastLatency,
-            // The next node may lead when this one does not.
-            retry: resilience::retry::Policy { retries_max: 3, ..Default::default() },
             breaker: resilience::breaker::Config {
                 open_max: Duration::from_secs(2),
                 ramp: Duration::from_millis(500),
@@ -74,14 +62,14 @@ impl Etcd {
             authorization,
             ..Config::default()
         };
-        let (_, source) = watch::channel(Arc::new(nodes));
-        Ok(Self { http: Client::with_dialect(config, source, Dialect::Etcd)?, session: None })
+        let failover = Failover::new(nodes.into_iter().collect(), &config)?;
+        Ok(Self { failover: Arc::new(failover), session: None })
     }
 
     /// The same client, acting for a user where authentication is on. Where it is off, nobody asks.
     #[must_use]
     pub fn acting_for(self, user: Credentials) -> Self {
-        Self { session: Some(Session::new(self.http.clone(), user)), ..self }
+        Self { session: Some(Session::new(Arc::clone(&self.failover), user)), ..self }
     }
 
     /// Reads keys.
@@ -90,7 +78,7 @@ impl Etcd {
     ///
     /// When no node answers, or the answer is no.
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        self.unary("/v3/kv/range", request, Repeat::Safe).await
+        self.unary("/v3/kv/range", request, Resend::Hedged).await
     }
 
     /// The newest value of one key.
@@ -109,7 +97,7 @@ impl Etcd {
     ///
     /// As [`Etcd::range`]; code 5 when the lease is gone.
     pub async fn put(&self, request: &PutRequest) -> Result<Header, Error> {
-        let reply: PutResponse = self.unary("/v3/kv/put", request, Repeat::Safe).await?;
+        let reply: PutResponse = self.unary("/v3/kv/put", request, Resend::AfterFailure).await?;
         Ok(reply.header)
     }
 
@@ -119,7 +107,7 @@ impl Etcd {
     ///
     /// As [`Etcd::range`].
     pub async fn delete(&self, request: &DeleteRequest) -> Result<DeleteResponse, Error> {
-        self.unary("/v3/kv/deleterange", request, Repeat::Safe).await
+        self.unary("/v3/kv/deleterange", request, Resend::AfterFailure).await
     }
 
     /// Compares, and carries out one of two branches. Never sent again once it may have been
@@ -129,7 +117,7 @@ impl Etcd {
     ///
     /// As [`Etcd::range`].
     pub async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        self.unary("/v3/kv/txn", request, Repeat::Unsafe).await
+        self.unary("/v3/kv/txn", request, Resend::IfNotExecuted).await
     }
 
     /// Makes a lease. If the answer is lost, the lease that may exist ends by itself.
@@ -140,7 +128,7 @@ impl Etcd {
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
         let seconds = ttl.as_secs().max(1);
         let request = LeaseRequest { id: LeaseId(0), ttl: Some(seconds.to_string()) };
-        let reply: GrantReply = self.unary("/v3/lease/grant", &request, Repeat::Safe).await?;
+        let reply: GrantReply = self.unary("/v3/lease/grant", &request, Resend::Hedged).await?;
         reply.into_lease()
     }
 
@@ -151,10 +139,11 @@ impl Etcd {
     /// When no node answers.
     pub async fn keepalive(&self, id: LeaseId) -> Result<Option<Duration>, Error> {
         let request = LeaseRequest { id, ttl: None };
-        let call = self.call("/v3/lease/keepalive", &request, Repeat::Safe);
-        // It is a stream, so it may say no with a success.
-        let send = |call: Call| async { call.send().await?.json::<KeepaliveReply>()?.into_ttl() };
-        self.as_user(call, send).await
+        let request = Request::new("/v3/lease/keepalive", &request, Resend::Hedged)?;
+        // The response is a stream, so an error can arrive with status 200.
+        let exchange: Exchange<Option<Duration>> =
+            |call| Box::pin(async { call.send().await?.json::<KeepaliveReply>()?.into_ttl() });
+        Ok(self.as_user(request, exchange).await?.response)
     }
 
     /// Ends a lease and deletes its keys. A lease that is gone already is no error.
@@ -165,51 +154,90 @@ impl Etcd {
     pub async fn revoke(&self, id: LeaseId) -> Result<(), Error> {
         let request = LeaseRequest { id, ttl: None };
         let reply: Result<serde::de::IgnoredAny, Error> =
-            self.unary("/v3/lease/revoke", &request, Repeat::Safe).await;
+            self.unary("/v3/lease/revoke", &request, Resend::Hedged).await;
         match reply {
             Err(error) if error.etcd_code() == Some(5) => Ok(()),
             other => other.map(|_| ()),
         }
     }
 
-    /// Opens a watch. The stream ends when the connection breaks: see [`super::Mirror`] for one
-    /// that goes on.
+    /// Opens a watch. The stream fails when its connection breaks or its endpoint is partitioned or
+    /// unresponsive, and the next watch then uses another endpoint. [`super::Mirror`] reconnects
+    /// by itself.
     ///
     /// # Errors
     ///
     /// When no node answers.
     pub async fn watch(&self, request: &WatchRequest) -> Result<WatchStream, Error> {
-        let call = self.call("/v3/watch", &request.document(), Repeat::Safe);
-        self.as_user(call, Call::stream).await.map(WatchStream::new)
+        let header = Header { revision: request.previous_revision(), ..Header::default() };
+        self.watch_since(request, Baseline { header, count: None }).await
     }
 
-    async fn unary<T: DeserializeOwned>(
+    /// Opens a watch on a range whose state before the first event is `baseline`.
+    pub(super) async fn watch_since(
+        &self,
+        request: &WatchRequest,
+        baseline: Baseline,
+    ) -> Result<WatchStream, Error> {
+        let mut open = Request::new("/v3/watch", &request.document(), Resend::Hedged)?;
+        open.requires_leader = true;
+        let Served { endpoint, response } =
+            self.as_user(open, |call| Box::pin(call.stream())).await?;
+        let (etcd, request) = (self.clone(), request.clone());
+        let watchdog = Watchdog { etcd, endpoint, request, baseline, progress: Arc::default() };
+        Ok(WatchStream::new(response, watchdog))
+    }
+
+    /// Reads keys from one endpoint, which must have a leader.
+    pub(super) async fn range_at(
+        &self,
+        endpoint: usize,
+        request: &RangeRequest,
+    ) -> Result<RangeResponse, Error> {
+        let mut request = Request::new("/v3/kv/range", request, Resend::Hedged)?;
+        request.requires_leader = true;
+        request.pinned = Some(endpoint);
+        Ok(self.as_user(request, decode).await?.response)
+    }
+
+    pub(super) fn failover(&self) -> &Failover {
+        &self.failover
+    }
+
+    async fn unary<T: DeserializeOwned + 'static>(
         &self,
         path: &'static str,
         request: &impl Serialize,
-        repeat: Repeat,
+        resend: Resend,
     ) -> Result<T, Error> {
-        let call = self.call(path, request, repeat);
-        self.as_user(call, |call: Call| async { call.send().await?.json() }).await
+        let request = Request::new(path, request, resend)?;
+        Ok(self.as_user(request, decode).await?.response)
     }
 
-    fn call(&self, path: &'static str, request: &impl Serialize, repeat: Repeat) -> Call {
-        self.http.call(Method::POST, path).json(request).repeat(repeat)
-    }
-
-    /// Sends a call with the user's token; if that is refused, once more with a new one.
-    async fn as_user<T, F>(&self, call: Call, send: impl Fn(Call) -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        let Some(session) = &self.session else { return send(call).await };
+    /// Sends a request with the user's token, and once more with a new token if that is rejected.
+    async fn as_user<T>(
+        &self,
+        mut request: Request,
+        exchange: Exchange<T>,
+    ) -> Result<Served<T>, Error> {
+        let Some(session) = &self.session else {
+            return self.failover.send(&request, exchange).await;
+        };
         let token = session.token(None).await?;
-        match send(token.put_on(call.clone())).await {
+        token.put_on(&mut request);
+        match self.failover.send(&request, exchange).await {
             Err(error) if session::is_refused(&error) => {
-                let token = session.token(Some(&token)).await?;
-                send(token.put_on(call)).await
+                session.token(Some(&token)).await?.put_on(&mut request);
+                self.failover.send(&request, exchange).await
             }
             outcome => outcome,
         }
     }
+}
+
+/// Sends a call and decodes its JSON response.
+pub(super) fn decode<T: DeserializeOwned + 'static>(
+    call: Call,
+) -> BoxFuture<'static, Result<T, Error>> {
+    Box::pin(async { call.send().await?.json() })
 }

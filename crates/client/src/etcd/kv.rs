@@ -53,6 +53,8 @@ pub struct RangeRequest {
     keys_only: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     count_only: bool,
+    #[serde(skip_serializing_if = "is_zero")]
+    min_mod_revision: i64,
 }
 
 impl RangeRequest {
@@ -72,6 +74,17 @@ impl RangeRequest {
     #[must_use]
     pub fn prefix_from(prefix: &[u8], start: impl Into<Vec<u8>>) -> Self {
         Self { key: start.into(), range_end: prefix_end(prefix), ..Self::default() }
+    }
+
+    /// The keys from `key` up to `range_end`, or only `key` if that is empty.
+    pub(super) fn between(key: Vec<u8>, range_end: Vec<u8>) -> Self {
+        Self { key, range_end, ..Self::default() }
+    }
+
+    /// Returns only keys modified after `revision`. The count still covers the whole range.
+    pub(super) const fn modified_after(mut self, revision: i64) -> Self {
+        self.min_mod_revision = revision + 1;
+        self
     }
 
     /// At most so many.

@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use resilience::retry::Backoff;
-use resilience::system_random;
+use resilience::{Clock as _, SystemClock, system_random};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{Etcd, EventKind, KeyValue, RangeRequest, WatchEvent, WatchRequest, WatchStream};
+use super::watchdog::Baseline;
+use super::{
+    Etcd, EventKind, Header, KeyValue, RangeRequest, WatchEvent, WatchRequest, WatchStream,
+};
 use crate::Error;
 
 /// The keys of a prefix at one revision.
@@ -32,6 +35,8 @@ pub struct Mirror {
 
 /// Waits before asking again.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(50), cap: Duration::from_secs(2) };
+/// A watch that lasted this long resets the backoff.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// Keys read at once.
 const PAGE: i64 = 1000;
 
@@ -98,9 +103,16 @@ impl Owner {
     async fn run(mut self) {
         let mut failures = 0;
         loop {
-            let before = self.publish.borrow().revision;
-            match self.follow().await {
+            let started = SystemClock.now();
+            let result = self.follow().await;
+            let was_stable =
+                self.publish.borrow().connected && SystemClock.now() - started >= STABLE_AFTER;
+            match result {
                 Ok(()) => tracing::debug!("coordinator watch ended; restarting it"),
+                Err(error) if was_stable => {
+                    let prefix = String::from_utf8_lossy(&self.prefix);
+                    tracing::info!(%prefix, %error, "coordinator watch failed; reconnecting");
+                }
                 Err(error) => {
                     tracing::debug!(%error, "coordinator is unreachable; keeping the last known state");
                 }
@@ -112,34 +124,38 @@ impl Owner {
                 }
                 snapshot.connected = false;
             });
-            let progress = before < self.publish.borrow().revision;
-            failures = if progress { 0 } else { failures + 1 };
+            failures = if was_stable { 0 } else { failures + 1 };
             tokio::time::sleep(BACKOFF.delay(failures, system_random())).await;
         }
     }
 
-    /// Reads all, then follows the changes until the watch ends.
+    /// Reads the prefix, then applies changes until the watch ends.
+    ///
+    /// The read is linearizable, so a lagging member cannot return older data than the last
+    /// snapshot. It replaces that snapshot, so a restored coordinator needs no special case.
     async fn follow(&self) -> Result<(), Error> {
-        let (revision, entries) = self.read_all().await?;
+        let (header, entries) = self.read_all().await?;
+        let revision = header.revision;
         let request = WatchRequest::prefix(&self.prefix, revision + 1);
-        let mut watch = self.etcd.watch(&request).await?;
+        let baseline = Baseline { header, count: i64::try_from(entries.len()).ok() };
+        let mut watch = self.etcd.watch_since(&request, baseline).await?;
         self.publish(Snapshot { connected: true, revision, entries });
         self.apply_all(&mut watch).await
     }
 
     /// All pages at one revision.
-    async fn read_all(&self) -> Result<(i64, BTreeMap<Bytes, KeyValue>), Error> {
+    async fn read_all(&self) -> Result<(Header, BTreeMap<Bytes, KeyValue>), Error> {
         let mut page = self.etcd.range(&RangeRequest::prefix(&self.prefix).limit(PAGE)).await?;
-        let revision = page.header.revision;
+        let header = page.header;
         let mut entries = BTreeMap::new();
         loop {
             let last = page.kvs.last().map(|kv| kv.key.clone());
             entries.extend(page.kvs.drain(..).map(|kv| (kv.key.clone(), kv)));
-            let Some(last) = last.filter(|_| page.more) else { return Ok((revision, entries)) };
+            let Some(last) = last.filter(|_| page.more) else { return Ok((header, entries)) };
             // The first key after it is the same with a zero byte behind.
             let start = [&last[..], &[0]].concat();
             let next = RangeRequest::prefix_from(&self.prefix, start);
-            page = self.etcd.range(&next.limit(PAGE).revision(revision)).await?;
+            page = self.etcd.range(&next.limit(PAGE).revision(header.revision)).await?;
         }
     }
 

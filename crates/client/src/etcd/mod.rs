@@ -8,25 +8,37 @@
 //! and starts over whenever the watch ends. [`Registration`] keeps one key alive under a lease;
 //! [`Discovery`] turns the keys of all registrations into endpoint sets.
 //!
+//! The client moves to another endpoint when one is partitioned or unresponsive, and a watch on such
+//! an endpoint ends with an error. A registration is rejected if its name is taken or its cluster
+//! conflicts with the one that provides the service: see [`ClusterIdentity`].
+//!
 //! **Invariant:** code 14 means "ask another node", never "the answer is no".
 //! **Invariant:** a mirror shows the last state it knew for as long as nobody can tell it a newer
 //! one.
 
 mod client;
 mod documents;
+mod failover;
 mod kv;
 mod lease;
 mod session;
 mod watch;
+mod watchdog;
 mod wire;
 
+mod admission;
 mod discovery;
+mod identity;
 mod mirror;
+mod registrar;
 mod registration;
 
 pub use client::Etcd;
 pub use discovery::{Discovery, Endpoints, Instance, Services};
 pub use documents::Documents;
+pub use identity::{
+    CLUSTER_PREFIX, ClusterIdentity, ClusterKeys, ClusterRecord, Rejection, RejectionKind,
+};
 pub use kv::{
     Compare, DeleteRequest, DeleteResponse, KeyValue, Operand, PutRequest, RangeRequest,
     RangeResponse, Relation, TxnOp, TxnRequest, TxnResponse, TxnResult, prefix_end,

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use api::coordinator::{InstanceValue, SERVICE_PREFIX};
-use bytes::Bytes;
 use resilience::retry::Backoff;
-use resilience::system_random;
+use resilience::{Clock as _, SystemClock, system_random};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{Etcd, Lease, LeaseId, PutRequest};
+use super::admission::{Admission, Verdict};
+use super::registrar::Registrar;
+use super::{ClusterIdentity, Etcd, Lease, LeaseId, Rejection};
 use crate::Error;
 
 /// Who registers, and under which terms.
@@ -48,7 +49,7 @@ impl RegistrationConfig {
 /// How the registration is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegistrationState {
-    /// Not yet there, or the coordinator is away. With the last error, if there was one.
+    /// Not yet registered, rejected, or the coordinator is unavailable. With the reason, if known.
     Pending { error: Option<String> },
     /// The key is there, under this lease.
     Registered { lease: LeaseId },
@@ -60,6 +61,7 @@ pub enum RegistrationState {
 #[derive(Clone, Debug)]
 pub struct Registration {
     state: watch::Receiver<RegistrationState>,
+    rejection: watch::Receiver<Option<Rejection>>,
 }
 
 /// Waits before trying again.
@@ -68,6 +70,10 @@ const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Durati
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Registration {
+    /// Metadata key that identifies the listening socket, if the registered address does not.
+    /// It distinguishes a restart from a second process that advertises the same address.
+    pub const LISTENER_KEY: &str = "listener";
+
     /// Begins to register, on a task of `tasks`. `stop` deregisters: give it the token that is
     /// cancelled first in a drain, so that callers leave before the listener does.
     #[must_use]
@@ -77,9 +83,32 @@ impl Registration {
         tasks: &TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        let (publish, state) = watch::channel(RegistrationState::Pending { error: None });
-        tasks.spawn(Owner { etcd, config, publish, lease: None }.run(stop));
-        Self { state }
+        Self::spawn(Owner::new(etcd, config, None), tasks, stop)
+    }
+
+    /// Like [`Registration::start`], for a member of a cluster. The registration carries the
+    /// current `cluster_id`, and is rejected while a conflicting cluster provides the service.
+    #[must_use]
+    pub fn start_member(
+        etcd: Etcd,
+        config: RegistrationConfig,
+        cluster_id: watch::Receiver<Option<String>>,
+        tasks: &TaskTracker,
+        stop: CancellationToken,
+    ) -> Self {
+        Self::spawn(Owner::new(etcd, config, Some(cluster_id)), tasks, stop)
+    }
+
+    fn spawn(owner: Owner, tasks: &TaskTracker, stop: CancellationToken) -> Self {
+        let (state, rejection) = (owner.publish.subscribe(), owner.rejection.subscribe());
+        tasks.spawn(owner.run(stop));
+        Self { state, rejection }
+    }
+
+    /// Follows the reason for which the registration is rejected. The node keeps retrying.
+    #[must_use]
+    pub fn rejection(&self) -> watch::Receiver<Option<Rejection>> {
+        self.rejection.clone()
     }
 
     /// How it is, and every change of that.
@@ -102,10 +131,33 @@ struct Owner {
     etcd: Etcd,
     config: RegistrationConfig,
     publish: watch::Sender<RegistrationState>,
+    rejection: watch::Sender<Option<Rejection>>,
+    /// `None` for a stateless service.
+    cluster_id: Option<watch::Receiver<Option<String>>>,
+    admission: Admission,
     lease: Option<Lease>,
+    /// The current value has been written under the current lease.
+    is_written: bool,
 }
 
 impl Owner {
+    fn new(
+        etcd: Etcd,
+        config: RegistrationConfig,
+        cluster_id: Option<watch::Receiver<Option<String>>>,
+    ) -> Self {
+        Self {
+            etcd,
+            config,
+            publish: watch::Sender::new(RegistrationState::Pending { error: None }),
+            rejection: watch::Sender::new(None),
+            cluster_id,
+            admission: Admission::default(),
+            lease: None,
+            is_written: false,
+        }
+    }
+
     async fn run(mut self, stop: CancellationToken) {
         stop.run_until_cancelled(self.keep()).await;
         if let Some(lease) = self.lease.take() {
@@ -122,39 +174,75 @@ impl Owner {
     async fn keep(&mut self) {
         let mut failures = 0;
         loop {
-            let wait = match self.renew().await {
-                Ok(lease) => {
+            self.refresh_cluster_id();
+            let wait = match Box::pin(self.renew()).await {
+                Ok(wait) => {
                     failures = 0;
-                    self.set(RegistrationState::Registered { lease: lease.id });
-                    // Two renewals may fail before the lease runs out.
-                    lease.ttl / 3
+                    wait
                 }
                 Err(error) => {
                     tracing::debug!(%error, "service registration failed; retrying");
                     self.set(RegistrationState::Pending { error: Some(error.to_string()) });
+                    self.admission.handle_outage(SystemClock.now());
                     failures += 1;
                     BACKOFF.delay(failures, system_random())
                 }
             };
-            tokio::time::sleep(wait).await;
+            let _ = tokio::time::timeout(wait, self.cluster_id_changed()).await;
         }
     }
 
-    /// Brings the registration up to date: renews the lease, or begins with a new one.
-    async fn renew(&mut self) -> Result<Lease, Error> {
+    fn refresh_cluster_id(&mut self) {
+        let Some(source) = &mut self.cluster_id else { return };
+        let id = source.borrow_and_update().clone().unwrap_or_default();
+        let previous =
+            self.config.value.meta.insert(ClusterIdentity::ID_KEY.to_owned(), id.clone());
+        self.is_written &= previous == Some(id);
+    }
+
+    async fn cluster_id_changed(&mut self) {
+        if let Some(source) = &mut self.cluster_id
+            && source.changed().await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+
+    /// Renews the lease and registers if necessary. Returns the time until the next renewal.
+    async fn renew(&mut self) -> Result<Duration, Error> {
+        let lease = self.live_lease().await?;
+        if self.is_written && !self.is_ours(lease.id).await? {
+            tracing::info!(lease = %lease.id, "service registration was lost; registering again");
+            self.is_written = false;
+        }
+        if !self.is_written {
+            let registrar = Registrar { etcd: &self.etcd, node: &self.config, lease: lease.id };
+            let Some(verdict) = registrar.attempt(&mut self.admission).await? else {
+                return Ok(BACKOFF.delay(1, system_random()));
+            };
+            self.report(verdict);
+        }
+        if !self.is_written {
+            return Ok(lease.ttl / 10);
+        }
+        self.set(RegistrationState::Registered { lease: lease.id });
+        // Two renewals may fail before the lease expires.
+        Ok(lease.ttl / 3)
+    }
+
+    async fn live_lease(&mut self) -> Result<Lease, Error> {
         if let Some(lease) = self.lease {
-            if self.etcd.keepalive(lease.id).await?.is_some() && self.is_ours(lease.id).await? {
+            if self.etcd.keepalive(lease.id).await?.is_some() {
                 return Ok(lease);
             }
-            // The lease ran out while nobody could be reached, the store was replaced, or someone
-            // took the key. What is left of the lease ends by itself.
+            // The lease expired during an outage, or the coordinator was replaced.
             tracing::info!(lease = %lease.id, "service registration was lost; registering again");
-            self.lease = None;
+            self.admission.handle_outage(SystemClock.now());
+            (self.lease, self.is_written) = (None, false);
         }
         let lease = self.etcd.grant(self.config.ttl).await?;
-        // Kept before the put: should that fail, the next round repeats it under this lease.
         self.lease = Some(lease);
-        self.put(lease.id).await?;
         Ok(lease)
     }
 
@@ -163,12 +251,32 @@ impl Owner {
         Ok(self.etcd.get(key.as_bytes()).await?.is_some_and(|kv| kv.lease == lease))
     }
 
-    async fn put(&self, lease: LeaseId) -> Result<(), Error> {
-        let value = serde_json::to_vec(&self.config.value).map_err(|error| {
-            Error::invalid("cannot serialize the service registration").because(error)
-        })?;
-        let request = PutRequest::new(self.config.key(), Bytes::from(value)).lease(lease);
-        self.etcd.put(&request).await.map(|_| ())
+    fn report(&mut self, verdict: Verdict) {
+        let rejection = match verdict {
+            Verdict::Admit => {
+                self.is_written = true;
+                None
+            }
+            Verdict::AwaitExpiry => {
+                let reason = "waiting for the previous registration of this name to expire";
+                self.set(RegistrationState::Pending { error: Some(reason.to_owned()) });
+                // A process that was found to be a duplicate remains one until it is admitted.
+                return;
+            }
+            Verdict::Reject(rejection) => {
+                self.set(RegistrationState::Pending { error: Some(rejection.to_string()) });
+                Some(rejection)
+            }
+        };
+        if *self.rejection.borrow() == rejection {
+            return;
+        }
+        if let Some(reason) = &rejection {
+            tracing::error!(%reason, remedy = reason.kind.remedy(), "service registration rejected");
+        } else {
+            tracing::info!("service registration accepted");
+        }
+        self.rejection.send_replace(rejection);
     }
 
     fn set(&self, state: RegistrationState) {

@@ -12,12 +12,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use http::{HeaderValue, Method};
-use resilience::retry::Repeat;
+use http::HeaderValue;
 use serde::{Deserialize, Serialize};
 
+use super::client::decode;
+use super::failover::{Failover, Request, Resend};
 use crate::Error;
-use crate::http::{Call, Client};
 
 /// Name and password of a user.
 #[derive(Clone, PartialEq, Eq, Serialize)]
@@ -48,12 +48,9 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// The call of this token's user.
-    pub(super) fn put_on(&self, call: Call) -> Call {
-        match &self.value {
-            Some(value) => call.authorization(value.clone()),
-            None => call,
-        }
+    /// Adds the token to a request.
+    pub(super) fn put_on(&self, request: &mut Request) {
+        request.authorization.clone_from(&self.value);
     }
 }
 
@@ -63,7 +60,7 @@ type Login = Shared<BoxFuture<'static, Result<Token, Arc<Error>>>>;
 /// A user's way in. Clones share their token.
 #[derive(Clone)]
 pub(super) struct Session {
-    http: Client,
+    failover: Arc<Failover>,
     credentials: Arc<Credentials>,
     /// The number of logins, and the last one. Held for a look only.
     last: Arc<Mutex<(u64, Option<Login>)>>,
@@ -76,8 +73,8 @@ impl fmt::Debug for Session {
 }
 
 impl Session {
-    pub(super) fn new(http: Client, credentials: Credentials) -> Self {
-        Self { http, credentials: Arc::new(credentials), last: Arc::default() }
+    pub(super) fn new(failover: Arc<Failover>, credentials: Credentials) -> Self {
+        Self { failover, credentials: Arc::new(credentials), last: Arc::default() }
     }
 
     /// A token, but not the one that was refused.
@@ -99,7 +96,7 @@ impl Session {
             return login.clone();
         }
         *count += 1;
-        let next = log_in(self.http.clone(), Arc::clone(&self.credentials), *count);
+        let next = log_in(Arc::clone(&self.failover), Arc::clone(&self.credentials), *count);
         let next = next.boxed().shared();
         *login = Some(next.clone());
         next
@@ -113,13 +110,13 @@ struct Reply {
 }
 
 async fn log_in(
-    http: Client,
+    failover: Arc<Failover>,
     credentials: Arc<Credentials>,
     login: u64,
 ) -> Result<Token, Arc<Error>> {
-    let call = http.call(Method::POST, "/v3/auth/authenticate").json(&*credentials);
-    let reply = match call.repeat(Repeat::Safe).send().await {
-        Ok(reply) => reply.json::<Reply>(),
+    let request = Request::new("/v3/auth/authenticate", &*credentials, Resend::Hedged)?;
+    let reply = match failover.send(&request, decode::<Reply>).await {
+        Ok(served) => Ok(served.response),
         // Nobody asks yet. Once somebody does, the next call is refused.
         Err(error) if error.etcd_code() == Some(9) => return Ok(Token { login, value: None }),
         Err(error) => Err(error),

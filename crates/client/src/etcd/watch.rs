@@ -1,7 +1,11 @@
 //! One watch, for as long as its connection lasts.
 
+use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -9,7 +13,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::documents::Documents;
-use super::kv::{KeyValue, prefix_end};
+use super::kv::{KeyValue, RangeRequest, prefix_end};
+use super::watchdog::{Progress, Watchdog};
 use super::wire::{Header, Status, signed};
 use crate::Error;
 use crate::http::Streaming;
@@ -37,6 +42,21 @@ impl WatchRequest {
     #[must_use]
     pub fn key(key: &[u8], start_revision: i64) -> Self {
         Self { key: key.to_vec(), range_end: Vec::new(), start_revision }
+    }
+
+    /// The revision before the first event; zero if the watch starts at the current revision.
+    pub(super) fn previous_revision(&self) -> i64 {
+        self.start_revision.max(1) - 1
+    }
+
+    /// A read of the watched range.
+    pub(super) fn range(&self) -> RangeRequest {
+        RangeRequest::between(self.key.clone(), self.range_end.clone())
+    }
+
+    /// A read of one key, which needs no permission that the watch does not need.
+    pub(super) fn first_key(&self) -> RangeRequest {
+        RangeRequest::key(self.key.clone())
     }
 
     pub(super) fn document(&self) -> Value {
@@ -93,31 +113,58 @@ struct Document {
 }
 
 /// The messages of one watch.
-#[derive(Debug)]
 pub struct WatchStream {
     body: Streaming,
     documents: Documents,
+    progress: Arc<Progress>,
+    /// `None` once it has failed the stream. The mutex is never locked: it keeps the stream `Sync`.
+    watchdog: Mutex<Option<BoxFuture<'static, Error>>>,
+}
+
+impl fmt::Debug for WatchStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WatchStream").field("progress", &self.progress).finish_non_exhaustive()
+    }
 }
 
 impl WatchStream {
-    pub(super) fn new(body: Streaming) -> Self {
-        Self { body: body.idle_timeout(IDLE_TIMEOUT), documents: Documents::default() }
+    pub(super) fn new(body: Streaming, watchdog: Watchdog) -> Self {
+        Self {
+            body: body.idle_timeout(IDLE_TIMEOUT),
+            documents: Documents::default(),
+            progress: Arc::clone(&watchdog.progress),
+            watchdog: Mutex::new(Some(Box::pin(watchdog.run()))),
+        }
     }
 
     /// The next message; `None` when the stream ended. Safe to drop while it waits.
     ///
     /// # Errors
     ///
-    /// When the stream broke, or the server ended it with an error.
+    /// When the stream broke, the server ended it with an error, or its endpoint is partitioned or
+    /// unresponsive. Open a new watch from the revision after the last event.
     pub async fn next(&mut self) -> Result<Option<WatchMessage>, Error> {
         loop {
             if let Some(document) = self.documents.take()? {
-                return read(&document).map(Some);
+                let message = read(&document)?;
+                if let Some(event) = message.events.last() {
+                    self.progress.revision.fetch_max(event.kv.mod_revision, Relaxed);
+                }
+                return Ok(Some(message));
             }
-            match self.body.chunk().await? {
-                Some(chunk) => self.documents.push(&chunk),
-                None => return Ok(None),
-            }
+            let slot = self.watchdog.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let Some(watchdog) = slot.as_mut() else { return Ok(None) };
+            let chunk = tokio::select! {
+                biased;
+                chunk = self.body.chunk() => chunk?,
+                error = watchdog => {
+                    *slot = None;
+                    return Err(error);
+                }
+            };
+            let Some(chunk) = chunk else { return Ok(None) };
+            self.progress.chunks.fetch_add(1, Relaxed);
+            self.documents.push(&chunk);
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The same questions to a real etcd and to our coordinator. Who is not installed is not asked.
 
 mod auth;
+mod conflicts;
+mod failover;
 mod mirror;
 mod server;
 
@@ -49,7 +51,15 @@ ask! {
     a_lost_registration_comes_back
     a_user_is_let_in_again_whenever_its_token_is_refused
     a_registration_outlives_its_token
+    concurrent_clusters_register_exactly_one
+    rejected_nodes_leave_incumbent_registration_unchanged
+    unresponsive_endpoint_is_abandoned
 }
+
+use conflicts::{
+    concurrent_clusters_register_exactly_one, rejected_nodes_leave_incumbent_registration_unchanged,
+};
+use failover::unresponsive_endpoint_is_abandoned;
 
 use auth::{
     a_registration_outlives_its_token, a_user_is_let_in_again_whenever_its_token_is_refused,
