@@ -54,7 +54,7 @@ pub use front::Front;
 pub use layers::route;
 pub use listen::{is_secure, peer_address, quietly};
 pub use process::{Given, run, run_given};
-pub use register::{bearer, coordinator};
+pub use register::{bearer, coordinator, is_registration_rejected};
 
 /// The version of everything in this workspace.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,6 +1,7 @@
 //! Registration: a leased key in the coordinator says where this node is reached.
 //!
 //! The coordinator may be away, now or later: the node serves all the same, and tries again.
+//! If the registration is rejected, a stateful node is not ready and a gateway shows a notice.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,7 +14,11 @@ use http::HeaderValue;
 
 use crate::config::{Coordinator, ServiceInfo};
 use crate::context::{Context, StartError};
+use crate::health::Health;
 use crate::text_file::read_text;
+
+/// Name of the readiness check that reports a rejected registration.
+const CHECK: &str = "registration";
 
 /// Begins to register, if a coordinator is configured. The registration ends with the drain, so
 /// that callers leave before the listener does.
@@ -30,10 +35,44 @@ pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registra
     if base.tls.is_on() {
         meta.insert(api::gateway::SCHEME.to_owned(), "https".to_owned());
     }
+    if !base.advertise.is_empty() {
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let listener = format!("{}/{}", host.trim(), context.listen);
+        meta.insert(Registration::LISTENER_KEY.to_owned(), listener);
+    }
     let value = InstanceValue { address, port, tags: Vec::new(), meta, check: None, status: None };
     let config = RegistrationConfig::new(context.config.service, &context.node, value);
     let (tasks, stop) = (&context.tasks, context.draining.clone());
-    Ok(Some(Registration::start(etcd, config, tasks, stop)))
+    let registration = match context.config.is_stateful {
+        true => Registration::start_member(etcd, config, context.members.cluster_id(), tasks, stop),
+        false => Registration::start(etcd, config, tasks, stop),
+    };
+    report_rejection(&registration, context);
+    Ok(Some(registration))
+}
+
+fn report_rejection(registration: &Registration, context: &Context<ServiceInfo>) {
+    let help = "1 while the node's registration is rejected because of a conflicting cluster or a duplicate name, otherwise 0";
+    let gauge = context.metrics.gauge("registration_rejected", help);
+    let rejection = registration.rejection();
+    context.metrics.before_encoding(move || gauge.set_count(rejection.borrow().is_some().into()));
+    let rejection = registration.rejection();
+    let probe = move || match &*rejection.borrow() {
+        Some(rejection) => Err(format!("{rejection}. {}", rejection.kind.remedy())),
+        None => Ok(()),
+    };
+    if context.config.is_stateful {
+        context.health.probe(CHECK, probe);
+    } else {
+        // A stateless node with a duplicate name still serves requests correctly.
+        context.health.notice(CHECK, probe);
+    }
+}
+
+/// Returns true while this node's registration in the coordinator is rejected.
+#[must_use]
+pub fn is_registration_rejected(health: &Health) -> bool {
+    health.findings().iter().any(|finding| finding.name == CHECK && finding.failure.is_some())
 }
 
 /// A client of the configured coordinator; `None` if a node runs alone.

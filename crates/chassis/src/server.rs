@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::Router;
 use client::Trust;
-use client::etcd::Registration;
+use client::etcd::{ClusterIdentity, Registration};
 use futures_util::future::BoxFuture;
 use telemetry::ServerLayer;
 use telemetry::metrics::Registry;
@@ -258,6 +258,9 @@ impl House {
                 node: node.as_str().into(),
                 health: context.health.clone(),
                 metrics: context.metrics.clone(),
+                identity: (context.config.is_stateful)
+                    .then(|| Arc::new(ClusterIdentity::from_meta(&context.config.meta))),
+                cluster_id: context.members.cluster_id(),
             },
             edge: Arc::new(
                 Edge::new(node, limits.clone(), clock, closing)

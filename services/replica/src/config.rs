@@ -322,6 +322,10 @@ impl ServiceConfig for Config {
     fn meta(&self) -> BTreeMap<String, String> {
         let entry = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let mut meta = BTreeMap::from([entry("group", &self.replication.group)]);
+        if !self.replication.groups.is_empty() {
+            let names: Vec<_> = self.replication.groups.iter().map(|it| it.name.as_str()).collect();
+            meta.extend([entry(client::etcd::ClusterIdentity::GROUPS_KEY, &names.join(","))]);
+        }
         // What members choose changes, and this does not: any of them passes writes on.
         if !self.replication.elects() {
             let role = match self.replication.role {

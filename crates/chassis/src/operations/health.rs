@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderMap, StatusCode, header};
+use client::etcd::ClusterIdentity;
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::json;
 
 use super::Operations;
@@ -18,8 +19,17 @@ pub(super) struct Options {
     verbose: Option<String>,
 }
 
-pub(super) async fn livez() -> &'static str {
-    "ok\n"
+/// A stateful node adds its cluster identity, with which gateways tell clusters apart.
+pub(super) async fn livez(State(operations): State<Operations>) -> Response {
+    let mut response = "ok\n".into_response();
+    if let Some(identity) = operations.identity.as_deref() {
+        let identity = identity.clone().with_id(operations.cluster_id.borrow().clone());
+        let json = serde_json::to_vec(&identity).unwrap_or_default();
+        if let Ok(value) = HeaderValue::from_bytes(&json) {
+            response.headers_mut().insert(ClusterIdentity::HEADER, value);
+        }
+    }
+    response
 }
 
 pub(super) async fn readyz(

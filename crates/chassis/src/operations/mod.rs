@@ -12,9 +12,11 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
+use client::etcd::ClusterIdentity;
 use http::{HeaderMap, header};
 use serde_json::json;
 use telemetry::metrics::{Format, Registry};
+use tokio::sync::watch;
 use utoipa::openapi::OpenApi;
 
 use crate::extract::JsonBytes;
@@ -27,6 +29,9 @@ pub(crate) struct Operations {
     pub(crate) node: Arc<str>,
     pub(crate) health: Health,
     pub(crate) metrics: Registry,
+    /// The configured part of the cluster identity; `None` for a stateless service.
+    pub(crate) identity: Option<Arc<ClusterIdentity>>,
+    pub(crate) cluster_id: watch::Receiver<Option<String>>,
 }
 
 impl Operations {
