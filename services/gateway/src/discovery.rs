@@ -12,11 +12,12 @@ use std::time::Duration;
 use api::coordinator::InstanceStatus;
 use api::gateway::{BreakerSpec, EndpointSource, HEALTH_PATH, PROTOCOL, Protocol, RouteSpec, ZONE};
 use chassis::ServiceConfig as _;
-use client::etcd::{Instance, Services};
+use client::etcd::{ClusterIdentity, Instance, Services};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::address::{Address, InvalidEndpoint, address_of, name_of};
+use crate::clusters::ClusterFilter;
 use crate::config::{Config, Endpoints};
 use crate::file::Known;
 use crate::gateway::Gateway;
@@ -41,6 +42,7 @@ pub(crate) struct Sources {
     /// Where this gateway is.
     pub zone: String,
     pub shares: Shares,
+    pub clusters: ClusterFilter,
 }
 
 /// Endpoints by hand.
@@ -90,11 +92,13 @@ impl Fixed {
             let found = known.get(&name.authority).into_iter().flatten();
             found.map(|found| Address { authority: found.clone(), tls: name.tls.clone() })
         });
-        let endpoints = self.addresses.iter().cloned().chain(named).map(|address| {
+        let endpoints = self.addresses.iter().cloned().chain(named).enumerate();
+        let endpoints = endpoints.map(|(position, address)| {
             let key = EndpointKey { address, protocol: self.protocol, incarnation: 0 };
             let health_path = self.health_path.clone();
             let (source, instance) = (EndpointSource::Static, None);
-            (key, Origin { source, instance, health_path, is_far: false })
+            let identity = ClusterIdentity::default();
+            (key, Origin { source, instance, health_path, is_far: false, position, identity })
         });
         endpoints.collect()
     }
@@ -118,13 +122,14 @@ pub(crate) async fn run(gateway: Gateway, mut sources: Sources, stop: Cancellati
                 () = changed(Some(&mut sources.routes)) => break,
                 () = changed(Some(&mut sources.file)) => break,
                 () = changed(Some(&mut sources.names.found)) => break,
+                () = sources.clusters.changed() => break,
             }
         }
     }
 }
 
 /// Waits for a change; forever when there is nobody who could make one.
-async fn changed<T>(source: Option<&mut watch::Receiver<T>>) {
+pub(crate) async fn changed<T>(source: Option<&mut watch::Receiver<T>>) {
     if let Some(source) = source
         && source.changed().await.is_ok()
     {
@@ -149,7 +154,8 @@ impl Sources {
         self.names
             .want(fixed().filter_map(|(_, fixed)| Some(fixed.name.clone()?.authority)).collect());
         let addresses = self.names.found.borrow_and_update().clone();
-        let wanted = wanted(fixed(), (services.as_deref(), &self.zone), &addresses);
+        let mut wanted = wanted(fixed(), (services.as_deref(), &self.zone), &addresses);
+        self.clusters.apply(&mut wanted);
         gateway.upstreams().replace(&wanted);
         let has_answered = |services: &Arc<Services>| 0 < services.revision && 0 < stored.revision;
         let mut table = Table::new(&gateway.shared.table.load(), &routes);
@@ -232,6 +238,8 @@ fn discovered(name: &str, instance: &Instance, zone: &str) -> Option<(EndpointKe
         instance: Some(name.to_owned()),
         health_path: health_path.cloned(),
         is_far: instance.value.meta.get(ZONE).is_some_and(|its| !zone.is_empty() && its != zone),
+        position: 0,
+        identity: ClusterIdentity::from_meta(&instance.value.meta),
     };
     Some((key, origin))
 }

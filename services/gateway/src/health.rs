@@ -10,14 +10,16 @@ use std::time::Duration;
 
 use chassis::problem::chain;
 use http::header::{HOST, USER_AGENT};
+use http::response::Parts;
 use http::{HeaderValue, Request};
 use resilience::{Clock, SystemClock};
 use tokio_util::sync::CancellationToken;
 
+use crate::address::Address;
 use crate::content::Content;
 use crate::gateway::Gateway;
 use crate::headers::text;
-use crate::pool::Want;
+use crate::pool::{Pool, Want};
 use crate::streams;
 use crate::upstream::Endpoint;
 
@@ -77,26 +79,36 @@ async fn check(endpoint: &Arc<Endpoint>, path: &str) {
 }
 
 async fn ask(endpoint: &Endpoint, path: &str) -> Result<(), String> {
-    let checkout = endpoint.value.pool.checkout(Want::Any, SystemClock.now()).await;
-    let mut connection = checkout.map_err(|error| chain(&error))?;
-    let body = Content::NOTHING.attempt().ok_or("cannot build the health check request")?;
-    let mut request = Request::new(body);
-    *request.uri_mut() = path.parse().map_err(|_| format!("invalid health_path `{path}`"))?;
-    request.headers_mut().insert(HOST, text(&endpoint.key.address.authority));
-    if connection.is_http2() {
-        request = streams::addressed(request, &endpoint.key.address);
-    }
-    let agent = HeaderValue::from_static("quartet-gateway health check");
-    request.headers_mut().insert(USER_AGENT, agent);
-    let answer = connection.send(request).await;
-    let mut answer = answer.map_err(|error| chain(&error.into_error()))?;
-    let status = answer.status();
-    while let Some(frame) = poll_fn(|cx| connection.poll_frame(answer.body_mut(), cx)).await {
-        frame.map_err(|error| chain(&error))?;
-    }
-    connection.give_back(SystemClock.now());
+    let agent = "quartet-gateway health check";
+    let status = get(&endpoint.value.pool, &endpoint.key.address, path, agent).await?.status;
     match status.is_success() || status.is_redirection() {
         true => Ok(()),
         false => Err(format!("health check GET {path} returned {status}")),
     }
+}
+
+/// Sends a `GET` request past the balancer and the breaker, and discards the response body.
+pub(crate) async fn get(
+    pool: &Pool,
+    address: &Address,
+    path: &str,
+    user_agent: &'static str,
+) -> Result<Parts, String> {
+    let checkout = pool.checkout(Want::Any, SystemClock.now()).await;
+    let mut connection = checkout.map_err(|error| chain(&error))?;
+    let body = Content::NOTHING.attempt().ok_or("cannot build the health check request")?;
+    let mut request = Request::new(body);
+    *request.uri_mut() = path.parse().map_err(|_| format!("invalid health_path `{path}`"))?;
+    request.headers_mut().insert(HOST, text(&address.authority));
+    if connection.is_http2() {
+        request = streams::addressed(request, address);
+    }
+    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(user_agent));
+    let answer = connection.send(request).await;
+    let mut answer = answer.map_err(|error| chain(&error.into_error()))?;
+    while let Some(frame) = poll_fn(|cx| connection.poll_frame(answer.body_mut(), cx)).await {
+        frame.map_err(|error| chain(&error))?;
+    }
+    connection.give_back(SystemClock.now());
+    Ok(answer.into_parts().0)
 }

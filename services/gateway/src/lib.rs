@@ -51,6 +51,7 @@ mod upgrade;
 
 mod address;
 mod availability;
+mod clusters;
 mod discovery;
 mod file;
 mod health;
@@ -61,6 +62,7 @@ mod registry;
 mod routes;
 mod rpc;
 mod share;
+mod staleness;
 mod upstream;
 
 mod metrics;

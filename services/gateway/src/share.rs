@@ -12,6 +12,7 @@ use std::time::Duration;
 use api::coordinator::SERVICE_PREFIX;
 use api::gateway::{RateLimitSpec, WANT_KEYS};
 use chassis::ServiceConfig as _;
+use chassis::health::Health;
 use client::Error;
 use client::etcd::{Etcd, PutRequest, Snapshot};
 use resilience::share::{Share, divide};
@@ -133,6 +134,7 @@ fn key(gateway: &str) -> String {
 pub(crate) async fn tell(
     gateway: Gateway,
     etcd: Etcd,
+    health: Health,
     (node, said): (String, watch::Receiver<Arc<Snapshot>>),
 ) {
     loop {
@@ -141,7 +143,9 @@ pub(crate) async fn tell(
         let wants: Wants =
             table.parts().map(|(route, part)| (route.to_owned(), part.take_want(ROUND))).collect();
         let last = wants_of(&said.borrow(), &node);
+        // A gateway with a duplicate name must not overwrite the demand of the registered one.
         if last.unwrap_or_default() != wants
+            && !chassis::is_registration_rejected(&health)
             && let Err(error) = say(&etcd, &node, &wants).await
         {
             tracing::debug!(%error, "cannot publish the demand for shared rate limits");

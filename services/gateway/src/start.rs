@@ -11,7 +11,7 @@ use api::gateway::{METHOD_KEYS, MethodSpec, ROUTE_KEYS, RouteSpec, SERVICE_KEYS,
 use chassis::faces::Render;
 use chassis::{Context, Service, StartError};
 use client::Trust;
-use client::etcd::{Discovery, Etcd, Mirror, Services};
+use client::etcd::{CLUSTER_PREFIX, Discovery, Etcd, Mirror, Services};
 use client::webhook::{Caller, Reach};
 use tokio::sync::watch;
 use utoipa::OpenApi as _;
@@ -19,6 +19,7 @@ use utoipa::OpenApi as _;
 use crate::access_log::AccessLog;
 use crate::address::address_of;
 use crate::availability::Availability;
+use crate::clusters::{ClusterFilter, Prober};
 use crate::config::{Callbacks, Config};
 use crate::discovery::{self, Fixed, Sources};
 use crate::file::{Known, RoutesFile};
@@ -37,6 +38,7 @@ use crate::registry::Registry;
 use crate::rpc::Rpc;
 use crate::rpc::schema::Schemas;
 use crate::share::{self, Shares};
+use crate::staleness;
 use crate::table::SERVICES;
 use crate::upstream::{Parts, Upstreams};
 
@@ -57,15 +59,19 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let config = &context.config;
     let etcd = chassis::coordinator(&config.base.coordinator)?;
     let (tasks, stop) = (&context.tasks, &context.stop);
-    let services = mirror(etcd.as_ref(), SERVICE_KEYS, &context);
+    let prefixes = [SERVICE_KEYS, METHOD_KEYS, ROUTE_KEYS, CLUSTER_PREFIX];
+    let mirrors = prefixes.map(|prefix| mirror(etcd.as_ref(), prefix, &context));
+    staleness::start(mirrors.iter().flatten().map(Mirror::watch).collect(), &context);
+    let [services, methods, routes, clusters] = mirrors;
     let services = services.map(|mirror| discover(&mirror, &context));
-    let (methods, routes) = documents(etcd.as_ref(), &context);
+    let (methods, routes) = documents(etcd.as_ref(), methods, routes, &context);
+    let (clusters, prober) = ClusterFilter::new(clusters.as_ref().map(Mirror::watch), &context);
 
     let gateway = gateway(&context)?;
     let file = follow(&config.routes_file, &context)?;
     let (names, looking) = Names::new();
     tasks.spawn(stop.clone().run_until_cancelled_owned(looking));
-    let mut sources = Sources {
+    let sources = Sources {
         configured: configured(config)?,
         services: services.clone(),
         routes: routes.watch(),
@@ -73,11 +79,9 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
         names,
         zone: config.base.zone.clone(),
         shares: share(&gateway, etcd, &context),
+        clusters,
     };
-    // Before the first request, so that configured endpoints are there for it.
-    sources.apply(&gateway);
-    tasks.spawn(discovery::run(gateway.clone(), sources, stop.clone()));
-    tasks.spawn(health::run(gateway.clone(), stop.clone()));
+    maintain_upstreams(&gateway, sources, prober, &context).await;
     let availability = Availability::open(&config.base.data_dir);
     let clock = context.clock.clone();
     tasks.spawn(availability.clone().run(gateway.clone(), clock.clone(), stop.clone()));
@@ -120,6 +124,23 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     })
 }
 
+/// Starts the tasks that keep the upstreams current. When this returns, the configured endpoints
+/// are in place and have been asked for their cluster.
+async fn maintain_upstreams(
+    gateway: &Gateway,
+    mut sources: Sources,
+    mut prober: Prober,
+    context: &Context<Config>,
+) {
+    let (tasks, stop) = (&context.tasks, &context.stop);
+    sources.apply(gateway);
+    prober.probe_all(gateway).await;
+    sources.apply(gateway);
+    tasks.spawn(stop.clone().run_until_cancelled_owned(prober.run(gateway.clone())));
+    tasks.spawn(discovery::run(gateway.clone(), sources, stop.clone()));
+    tasks.spawn(health::run(gateway.clone(), stop.clone()));
+}
+
 /// Validates every file that [`start`] opens, for `check-config`.
 pub(crate) fn check_files(config: &Config) -> Result<(), StartError> {
     trust("pool.ca_file", &config.pool.ca_file)?;
@@ -140,17 +161,18 @@ fn mirror(etcd: Option<&Etcd>, prefix: &'static str, context: &Context<Config>) 
 /// Methods and routes.
 fn documents(
     etcd: Option<&Etcd>,
+    method_mirror: Option<Mirror>,
+    route_mirror: Option<Mirror>,
     context: &Context<Config>,
 ) -> (Registry<MethodSpec>, Registry<RouteSpec>) {
     let help = "Routes or methods in the coordinator that this gateway rejected as invalid";
     let refused = context.metrics.gauges("gateway_documents_refused", help, &["kind"]);
-    let from = |prefix| (etcd.cloned(), mirror(etcd, prefix, context));
     let (tasks, stop) = (&context.tasks, &context.stop);
     let methods = (METHOD_KEYS, refused.with(&["methods"]));
     let routes = (ROUTE_KEYS, refused.with(&["routes"]));
     (
-        Registry::start(from(METHOD_KEYS), methods, tasks, stop),
-        Registry::start(from(ROUTE_KEYS), routes, tasks, stop),
+        Registry::start((etcd.cloned(), method_mirror), methods, tasks, stop),
+        Registry::start((etcd.cloned(), route_mirror), routes, tasks, stop),
     )
 }
 
@@ -176,7 +198,9 @@ fn share(gateway: &Gateway, etcd: Option<Etcd>, context: &Context<Config>) -> Sh
     let said = etcd.map(|etcd| {
         let (tasks, stop) = (&context.tasks, context.stop.clone());
         let said = Mirror::start(etcd.clone(), WANT_KEYS, tasks, stop.clone()).watch();
-        let telling = share::tell(gateway.clone(), etcd, (context.node.clone(), said.clone()));
+        let health = context.health.clone();
+        let telling =
+            share::tell(gateway.clone(), etcd, health, (context.node.clone(), said.clone()));
         tasks.spawn(async move {
             stop.run_until_cancelled(telling).await;
         });

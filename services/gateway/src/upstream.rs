@@ -14,6 +14,7 @@ use api::gateway::{
 };
 use arc_swap::ArcSwap;
 use client::Trust;
+use client::etcd::ClusterIdentity;
 use resilience::balance::{self, EndpointSet, Member, PickError, Picked, Strategy, Tried, hash_of};
 use resilience::breaker::{self, State};
 use resilience::budget::BudgetHandle;
@@ -60,13 +61,8 @@ pub(crate) struct Remote {
 impl Remote {
     fn new(key: &EndpointKey, parts: &Parts) -> Self {
         let (host, port) = host_and_port(&key.address.authority);
-        let dialer = Dialer {
-            address: key.address.clone(),
-            protocol: key.protocol,
-            trust: Arc::clone(&parts.trust),
-        };
         Self {
-            pool: Pool::new(dialer, parts.pool.clone(), parts.tasks.clone()),
+            pool: parts.pool(key),
             peer: Peer::new(host, port),
             in_flight: Arc::default(),
             requests: AtomicU64::new(0),
@@ -122,6 +118,40 @@ pub(crate) struct Origin {
     pub health_path: Option<String>,
     /// It is in another zone than this gateway.
     pub is_far: bool,
+    /// Position among the static endpoints of its upstream.
+    pub position: usize,
+    /// Cluster identity in its registration.
+    pub identity: ClusterIdentity,
+}
+
+/// A node that is listed with an upstream but receives no traffic.
+#[derive(Clone, Debug)]
+pub(crate) struct Excluded {
+    pub endpoint: String,
+    pub instance: Option<String>,
+    pub source: EndpointSource,
+    pub reason: String,
+    /// False if the node has only not been identified yet.
+    pub is_conflict: bool,
+}
+
+impl Excluded {
+    fn view(&self) -> EndpointView {
+        EndpointView {
+            endpoint: self.endpoint.clone(),
+            instance: self.instance.clone(),
+            source: self.source,
+            health: EndpointHealth::Ejected,
+            breaker: BreakerState::Closed,
+            retry_after_ms: None,
+            in_flight: 0,
+            latency_ewma_ms: None,
+            requests: 0,
+            failures: 0,
+            last_failure: Some(self.reason.clone()),
+            pool: PoolView::default(),
+        }
+    }
 }
 
 /// One service, or one route with its own endpoints.
@@ -131,6 +161,7 @@ pub(crate) struct Upstream {
     breaker: BreakerSpec,
     endpoints: EndpointSet<EndpointKey, Remote>,
     origins: ArcSwap<BTreeMap<EndpointKey, Origin>>,
+    excluded: ArcSwap<Vec<Excluded>>,
     budget: BudgetHandle,
     hedges: HedgeHandle,
     /// For requests that have no answer yet.
@@ -151,6 +182,17 @@ pub(crate) struct Parts {
     pub tasks: Tasks,
 }
 
+impl Parts {
+    fn pool(&self, key: &EndpointKey) -> Pool {
+        let dialer = Dialer {
+            address: key.address.clone(),
+            protocol: key.protocol,
+            trust: Arc::clone(&self.trust),
+        };
+        Pool::new(dialer, self.pool.clone(), self.tasks.clone())
+    }
+}
+
 impl Upstream {
     fn new(name: String, breaker: BreakerSpec, parts: &Parts) -> Self {
         let budget = BudgetHandle::new(parts.budget, SystemClock);
@@ -162,6 +204,7 @@ impl Upstream {
                 ..balance::Config::default()
             }),
             origins: ArcSwap::default(),
+            excluded: ArcSwap::default(),
             hedges: HedgeHandle::new(hedge::Config::default(), budget.clone(), SystemClock),
             places: Places::new(parts.max_in_flight),
             calls: Calls::default(),
@@ -252,11 +295,13 @@ impl Upstream {
             let ejected_for = self.endpoints.ejected_for(endpoint);
             view(endpoint, origins.get(&endpoint.key), ejected_for)
         };
+        let mut views: Vec<_> = endpoints.iter().map(view).collect();
+        views.extend(self.excluded.load().iter().map(Excluded::view));
         api::gateway::UpstreamView {
             service: self.name.clone(),
             budget_left: self.budget.left(),
             hedge_after_ms: self.hedges.delay().map(|delay| delay.as_secs_f64() * 1000.0),
-            endpoints: endpoints.iter().map(view).collect(),
+            endpoints: views,
         }
     }
 }
@@ -315,6 +360,7 @@ pub(crate) struct Upstreams {
 #[derive(Debug, Default)]
 pub(crate) struct Members {
     pub endpoints: BTreeMap<EndpointKey, Origin>,
+    pub excluded: Vec<Excluded>,
     pub breaker: BreakerSpec,
 }
 
@@ -335,6 +381,11 @@ impl Upstreams {
         &self.parts.tasks
     }
 
+    /// Creates a connection pool that belongs to no upstream.
+    pub(crate) fn new_pool(&self, key: &EndpointKey) -> Pool {
+        self.parts.pool(key)
+    }
+
     pub(crate) fn all(&self) -> Vec<Arc<Upstream>> {
         self.by_name.load().values().cloned().collect()
     }
@@ -345,13 +396,14 @@ impl Upstreams {
     pub(crate) fn replace(&self, wanted: &Wanted) {
         let known = self.by_name.load_full();
         let mut next = BTreeMap::new();
-        for (name, Members { endpoints, breaker }) in wanted {
+        for (name, Members { endpoints, excluded, breaker }) in wanted {
             // With other breakers it begins anew.
             let known = known.get(name).filter(|known| known.breaker == *breaker);
             let upstream = known
                 .cloned()
                 .unwrap_or_else(|| Arc::new(Upstream::new(name.clone(), *breaker, &self.parts)));
             upstream.replace(endpoints, &self.parts);
+            upstream.excluded.store(Arc::new(excluded.clone()));
             next.insert(name.clone(), upstream);
         }
         self.by_name.store(Arc::new(next));

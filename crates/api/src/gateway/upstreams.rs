@@ -7,7 +7,8 @@ use utoipa::ToSchema;
 ///
 /// An endpoint is `ejected` if its circuit breaker is open or half-open, its health check fails, or
 /// it is an outlier. While fewer than half of a service's endpoints are healthy, only the breaker
-/// withholds traffic.
+/// withholds traffic. A node of a conflicting cluster, or with a duplicate name, is also `ejected`
+/// and never receives traffic; `last_failure` has the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum EndpointHealth {

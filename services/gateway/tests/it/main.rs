@@ -10,6 +10,7 @@ mod balance;
 mod bodies;
 mod causes;
 mod check_config;
+mod clusters;
 mod control;
 mod discovery;
 mod file;

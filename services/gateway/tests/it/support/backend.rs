@@ -1,8 +1,9 @@
 //! An upstream that records the exact bytes it gets and answers with exact bytes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
+use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -72,6 +73,7 @@ pub(crate) struct Backend {
     pub(crate) address: std::net::SocketAddr,
     seen: Arc<Mutex<Vec<Seen>>>,
     connections: Arc<AtomicUsize>,
+    cluster_id: Arc<OnceLock<&'static str>>,
     end: CancellationToken,
 }
 
@@ -127,12 +129,14 @@ impl Backend {
             address,
             seen: Arc::default(),
             connections: Arc::default(),
+            cluster_id: Arc::default(),
             end: CancellationToken::new(),
         };
         let served = Served {
             respond: Arc::new(respond),
             seen: Arc::clone(&backend.seen),
             connections: Arc::clone(&backend.connections),
+            cluster_id: Arc::clone(&backend.cluster_id),
             end: backend.end.clone(),
             read_body,
         };
@@ -140,7 +144,12 @@ impl Backend {
         backend
     }
 
-    /// Every request so far.
+    /// Sets the cluster that the gateway's identity probes are told.
+    pub(crate) fn set_cluster_id(&self, id: &'static str) {
+        self.cluster_id.set(id).unwrap();
+    }
+
+    /// Every request so far, except identity probes.
     pub(crate) fn seen(&self) -> Vec<Seen> {
         self.seen.lock().unwrap().clone()
     }
@@ -174,6 +183,7 @@ struct Served {
     respond: Respond,
     seen: Arc<Mutex<Vec<Seen>>>,
     connections: Arc<AtomicUsize>,
+    cluster_id: Arc<OnceLock<&'static str>>,
     end: CancellationToken,
     read_body: bool,
 }
@@ -202,6 +212,14 @@ impl Served {
         let mut buffer = Vec::new();
         loop {
             let head = read_head(&mut stream, &mut buffer).await?;
+            if head.contains("identity probe") {
+                let identity = self.cluster_id.get().map(|id| json!({ "cluster_id": id }));
+                let header = identity.map(|it| format!("x-quartet-cluster: {it}\r\n"));
+                let header = header.unwrap_or_default();
+                let reply = format!("HTTP/1.1 200 OK\r\n{header}content-length: 0\r\n\r\n");
+                stream.write_all(reply.as_bytes()).await.ok()?;
+                continue;
+            }
             let body = match self.read_body {
                 true => read_body(&mut stream, &mut buffer, &head).await?,
                 false => Vec::new(),
