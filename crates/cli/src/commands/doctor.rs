@@ -3,12 +3,13 @@
 //! It asks through the gateway, and then each node that the gateway knows. What nodes find themselves, such as
 //! a clock that is wrong or a full disk, they say with their readiness.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
 use api::gateway::{AvailabilityList, EndpointHealth, EndpointView, UpstreamList};
-use api::replica::{ReplicationStatus, Verification};
+use api::replica::{ReplicationStatus, Role, Verification};
 use api::{broker, coordinator};
+use client::etcd::RejectionKind;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,10 @@ const FULL_PERCENT: u64 = 90;
 const FORGOTTEN_SECONDS: f64 = 600.0;
 /// A replica further behind than this loses more than anybody expects, in milliseconds.
 const LAG_MS: u64 = 10_000;
+
+/// Remedy for a gateway whose watch on the coordinator is lost.
+const STALE_REMEDY: &str = "Restore the coordinator's quorum, and check coordinator.endpoints and \
+                            the network between the gateway and the coordinators.";
 
 /// Something that is not as it should be.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -50,16 +55,22 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let discovered: Vec<_> = endpoints(&upstreams).map(|(service, _)| service).collect();
     let mut findings = of_availability(&session.http.json(seen).await?, &discovered);
     findings.extend(of_upstreams(&upstreams));
+    findings.extend(of_gateway(session).await);
     findings.extend(of_nodes(session, &upstreams).await);
     findings.extend(look(session, "/coordinator/v1/cluster", of_coordinators).await);
     findings.extend(look(session, "/broker/v1/cluster", of_brokers).await);
     findings.extend(look(session, "/broker/v1/queues", of_queues).await);
     findings.extend(look(session, "/broker/v1/topics", of_topics).await);
     // Only the primary knows of all.
-    for node in endpoints(&upstreams).filter(|(service, _)| *service == "replica") {
-        let status = session.http.json(Request::get(format!("{}/v1/replication", node.1))).await;
-        findings.extend(status.as_ref().map(of_replica).unwrap_or_default());
+    let mut replicas: Vec<(&str, ReplicationStatus)> = Vec::new();
+    for (_, node) in endpoints(&upstreams).filter(|(service, _)| *service == "replica") {
+        if let Ok(status) = session.http.json(Request::get(format!("{node}/v1/replication"))).await
+        {
+            findings.extend(of_replica(&status));
+            replicas.push((node, status));
+        }
     }
+    findings.extend(of_primaries(&replicas));
     findings.extend(look(session, "/replica/v1/replication/verify", of_digests).await);
     findings.sort_by_key(|finding| !finding.grave);
     report(session.output, &findings)?;
@@ -135,18 +146,31 @@ fn of_upstreams(list: &UpstreamList) -> Vec<Finding> {
     let finding = |endpoint: &EndpointView| {
         let why = endpoint.last_failure.as_deref().unwrap_or("requests failed");
         let what = format!("the gateway ejected {}: {why}", endpoint.endpoint);
-        grave(what, "Start that node, or check its log. Traffic resumes automatically.")
+        match conflict_kind(why) {
+            Some(kind) => grave(what, kind.remedy()),
+            None => {
+                grave(what, "Start that node, or check its log. Traffic resumes automatically.")
+            }
+        }
     };
     ejected.map(finding).collect()
+}
+
+/// Classifies a reason that a node or the gateway has reported.
+fn conflict_kind(reason: &str) -> Option<RejectionKind> {
+    let kinds = [RejectionKind::ConflictingCluster, RejectionKind::DuplicateName];
+    kinds.into_iter().find(|kind| reason.contains(kind.title()))
 }
 
 /// The nodes of services, without what only routes lead to.
 fn endpoints(list: &UpstreamList) -> impl Iterator<Item = (&str, &str)> {
     let services = list.upstreams.iter().filter(|upstream| !upstream.service.contains(':'));
-    services.flat_map(|upstream| {
+    let nodes = services.flat_map(|upstream| {
         let endpoints = upstream.endpoints.iter();
         endpoints.map(|endpoint| (upstream.service.as_str(), endpoint.endpoint.as_str()))
-    })
+    });
+    // A node is listed twice if it is both configured and rejected.
+    nodes.collect::<BTreeSet<_>>().into_iter()
 }
 
 /// `/readyz` in JSON.
@@ -168,19 +192,35 @@ struct Version {
     version: String,
 }
 
+async fn readiness(session: &Session, url: String) -> Option<Readiness> {
+    let request = Request::get(url).header("accept", "application/json");
+    // A 503 has the same body as a 200.
+    match session.http.send(request).await {
+        Ok(answer) => answer.parse().ok(),
+        Err(error) => error.answer.and_then(|body| serde_json::from_slice(&body).ok()),
+    }
+}
+
+/// Checks the gateway in use, which a stale or empty registry may not list.
+async fn of_gateway(session: &Session) -> Option<Finding> {
+    let readiness = readiness(session, session.url(Service::Gateway, "/readyz?verbose")).await?;
+    let mut checks = readiness.checks.into_iter();
+    let stale = checks.find(|check| check.name == "coordinator_watch" && !check.ok)?;
+    Some(grave(format!("gateway: {}", stale.reason.unwrap_or_default()), STALE_REMEDY))
+}
+
 async fn of_nodes(session: &Session, list: &UpstreamList) -> Vec<Finding> {
+    let listed = list.upstreams.iter().flat_map(|upstream| &upstream.endpoints);
+    let conflicts: Vec<&str> = listed
+        .filter_map(|endpoint| endpoint.last_failure.as_deref())
+        .filter(|reason| conflict_kind(reason).is_some())
+        .collect();
     let asked = endpoints(list).map(async |(_, node)| {
-        let ready =
-            Request::get(format!("{node}/readyz?verbose")).header("accept", "application/json");
-        // A 503 has the same answer as a 200.
-        let answer = match session.http.send(ready).await {
-            Ok(answer) => answer.parse().ok(),
-            Err(error) => error.answer.and_then(|body| serde_json::from_slice(&body).ok()),
-        };
+        let answer = readiness(session, format!("{node}/readyz?verbose")).await;
         let version: Option<Version> =
             session.http.json(Request::get(format!("{node}/version"))).await.ok();
-        let mut findings =
-            answer.map_or_else(Vec::new, |answer: Readiness| of_readiness(node, answer));
+        let mut findings = answer
+            .map_or_else(Vec::new, |answer: Readiness| of_readiness(node, answer, &conflicts));
         findings.extend(is_open(node).await);
         (findings, version)
     });
@@ -194,14 +234,24 @@ async fn of_nodes(session: &Session, list: &UpstreamList) -> Vec<Finding> {
     findings.into_iter().flatten().chain(mixed).collect()
 }
 
-fn of_readiness(node: &str, readiness: Readiness) -> Vec<Finding> {
-    let told = readiness.checks.into_iter().filter(|check| !check.ok);
-    let finding = |Check { name, reason, notice, .. }: Check| Finding {
-        grave: !notice,
-        what: format!("{node}, {name}: {}", reason.unwrap_or_default()),
-        then: "Fix the reported cause; the node's log has details.".to_owned(),
+/// Omits checks that repeat one of `conflicts`, which [`of_upstreams`] reports.
+fn of_readiness(node: &str, readiness: Readiness, conflicts: &[&str]) -> Vec<Finding> {
+    let is_listed = |check: &Check| {
+        conflicts.iter().any(|it| check.reason.as_ref().is_some_and(|reason| reason.contains(it)))
     };
-    told.map(finding).collect()
+    let failed = readiness.checks.into_iter().filter(|check| !check.ok && !is_listed(check));
+    let finding = |Check { name, reason, notice, .. }: Check| {
+        let what = format!("{node}, {name}: {}", reason.unwrap_or_default());
+        if let Some(kind) = conflict_kind(&what) {
+            return grave(what, kind.remedy());
+        }
+        match name.as_str() {
+            "coordinator_watch" => grave(what, STALE_REMEDY),
+            _ if notice => hint(what, "Fix the reported cause; the node's log has details."),
+            _ => grave(what, "Fix the reported cause; the node's log has details."),
+        }
+    };
+    failed.map(finding).collect()
 }
 
 /// Whether whoever reaches a node from elsewhere may do everything there.
@@ -335,6 +385,22 @@ fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
     findings
 }
 
+/// Reports groups in which more than one node acts as the primary.
+fn of_primaries(replicas: &[(&str, ReplicationStatus)]) -> Vec<Finding> {
+    let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (url, status) in replicas.iter().filter(|(_, status)| status.role == Role::Primary) {
+        groups.entry(&status.group).or_default().push(format!("{} at {url}", status.node));
+    }
+    let finding = |(group, nodes): (&str, Vec<String>)| {
+        grave(
+            format!("replica group {group} has {} primaries: {}", nodes.len(), nodes.join(", ")),
+            "Keep the primary that has your data. Stop the others, and keep their data \
+             directories; see docs/operations/conflicting-clusters.md.",
+        )
+    };
+    groups.into_iter().filter(|(_, nodes)| nodes.len() > 1).map(finding).collect()
+}
+
 fn of_digests(verified: &Verification) -> Vec<Finding> {
     let said: BTreeSet<_> = verified.nodes.iter().filter_map(|node| node.digest.as_ref()).collect();
     if said.len() < 2 {
@@ -441,6 +507,26 @@ mod tests {
                 (false, "queue old has 3 messages and no active consumer"),
             ],
         );
+    }
+
+    #[test]
+    fn rejections_and_stale_gateway_data_are_errors_with_their_own_remedy() {
+        let notice =
+            |name, reason| json!({ "name": name, "ok": false, "reason": reason, "notice": true });
+        let checks = json!({ "checks": [
+            notice("clusters", "broker http://b: conflicting cluster: listed"),
+            notice("coordinator_watch", "stale since noon"),
+            notice("registration", "duplicate node name: gateway-1"),
+        ] });
+        let readiness = serde_json::from_value(checks).unwrap();
+        let expected = [
+            grave("g, coordinator_watch: stale since noon", STALE_REMEDY),
+            grave(
+                "g, registration: duplicate node name: gateway-1",
+                RejectionKind::DuplicateName.remedy(),
+            ),
+        ];
+        assert_eq!(of_readiness("g", readiness, &["conflicting cluster: listed"]), expected);
     }
 
     #[test]
