@@ -198,6 +198,31 @@ tests:
               summary: a holds 7 writes that were discarded in a failover
               description: "These writes had not reached a quorum, as can happen with ack=async or semi. List them with GET /v1/replication/discarded."
 
+  - name: stale gateway and cluster conflict alert after one minute
+    interval: 1m
+    input_series:
+      - series: gateway_coordinator_stale_seconds{service="gateway",instance="a"}
+        values: 0 30 90
+      - series: gateway_conflicting_nodes{service="gateway",instance="a",upstream="replica"}
+        values: 0 1 1
+    alert_rule_test:
+      - { eval_time: 1m, alertname: QuartetGatewayStale }
+      - { eval_time: 1m, alertname: QuartetClusterConflict }
+      - eval_time: 2m
+        alertname: QuartetGatewayStale
+        exp_alerts:
+          - exp_labels: { severity: page, service: gateway, instance: a }
+            exp_annotations:
+              summary: The gateway at a has no current view of the coordinator
+              description: "The gateway serves its last known routes and instances. Check the coordinator's quorum and the network path to it."
+      - eval_time: 2m
+        alertname: QuartetClusterConflict
+        exp_alerts:
+          - exp_labels: { severity: ticket, upstream: replica }
+            exp_annotations:
+              summary: A replica node is excluded because of a conflict
+              description: "A node belongs to another cluster or has a duplicate name. Run `quartet doctor`, and see docs/operations/conflicting-clusters.md."
+
   - name: p99 latency is computed from histogram buckets
     interval: 1m
     input_series:

@@ -45,6 +45,21 @@ groups:
           summary: "{{ $value | humanizePercentage }} of {{ $labels.service }} responses are 5xx errors"
           description: "Take the x-trace-id header of a failed response and run `quartet trace ID` to find the failing hop."
 
+      - alert: QuartetGatewayStale
+        expr: gateway_coordinator_stale_seconds > 60
+        labels: { severity: page }
+        annotations:
+          summary: "The gateway at {{ $labels.instance }} has no current view of the coordinator"
+          description: "The gateway serves its last known routes and instances. Check the coordinator's quorum and the network path to it."
+
+      - alert: QuartetClusterConflict
+        expr: max by (upstream) (gateway_conflicting_nodes) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "A {{ $labels.upstream }} node is excluded because of a conflict"
+          description: "A node belongs to another cluster or has a duplicate name. Run `quartet doctor`, and see docs/operations/conflicting-clusters.md."
+
       - alert: QuartetLeaderChangesOften
         expr: increase(raft_leader_changes_total[15m]) > 5
         labels: { severity: ticket }
