@@ -59,6 +59,9 @@ pub trait ServiceConfig:
     /// The service needs `peer_listen` and a writable `data_dir` to start.
     const STATEFUL: bool = true;
 
+    /// The service has the top-level setting `force_new_cluster`, which `--force-new-cluster` sets.
+    const FORCE_NEW_CLUSTER: bool = false;
+
     /// Subcommands that the service handles before it calls [`crate::run_given`]. They are listed in
     /// `--help`, the man page and the shell completions.
     #[must_use]

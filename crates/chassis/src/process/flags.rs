@@ -39,6 +39,9 @@ const KEYS: [(&str, &str, &str, &str); 4] = [
     ("node", "node", "NAME", "Node name, unique among the nodes of this service"),
 ];
 
+/// Flag of the services that have the setting `force_new_cluster`.
+const FORCE_NEW_CLUSTER: &str = "force-new-cluster";
+
 const NOTES: &str = "\
 Without arguments, the service runs as a single node on 127.0.0.1 and stores its data under ./data.
 
@@ -114,6 +117,20 @@ pub(super) fn command(service: &'static str, help: &str, subcommands: Vec<Comman
         .subcommand(Command::new("man").about("Print the man page in roff format"))
 }
 
+/// Adds `--force-new-cluster` to every command that reads the settings.
+pub(super) fn with_force_new_cluster(command: Command) -> Command {
+    let flag = Arg::new(FORCE_NEW_CLUSTER).long(FORCE_NEW_CLUSTER).action(ArgAction::SetTrue).help(
+        "After the permanent loss of a majority, continue with this node's data as the only \
+         member. Writes that did not reach this node are lost",
+    );
+    command
+        .mut_subcommands(|subcommand| match subcommand.get_name() {
+            "check-config" | "healthcheck" => subcommand.arg(flag.clone()),
+            _ => subcommand,
+        })
+        .arg(flag)
+}
+
 /// These are not clap's global arguments, which would apply to every subcommand and would drop a
 /// `--set` before the subcommand if another one follows it.
 fn setting_flags() -> Vec<Arg> {
@@ -156,6 +173,9 @@ fn add_flags(sources: &mut Sources, matches: &ArgMatches) {
     }
     if matches.get_flag("insecure") {
         sources.flags.push(("insecure", "true".to_owned(), "insecure"));
+    }
+    if matches!(matches.try_get_one::<bool>(FORCE_NEW_CLUSTER), Ok(Some(true))) {
+        sources.flags.push(("force_new_cluster", "true".to_owned(), FORCE_NEW_CLUSTER));
     }
     sources.assignments.extend(matches.get_many::<String>("set").into_iter().flatten().cloned());
 }

@@ -76,7 +76,10 @@ where
     Fut: Future<Output = Result<Service, StartError>>,
 {
     let Given { arguments, environment } = given;
-    let command = flags::command(C::SERVICE, C::HELP, C::subcommands());
+    let mut command = flags::command(C::SERVICE, C::HELP, C::subcommands());
+    if C::FORCE_NEW_CLUSTER {
+        command = flags::with_force_new_cluster(command);
+    }
     let (task, sources) = match parse_or_finish(command, arguments, &environment) {
         ControlFlow::Continue(parsed) => parsed,
         ControlFlow::Break(code) => return code,
