@@ -1,6 +1,6 @@
 //! `manifest.json`: the owner and the required parts of a data directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -32,6 +32,9 @@ pub struct Manifest {
     /// Files and non-empty subdirectories that must exist, relative to the data directory.
     #[serde(default)]
     pub parts: BTreeSet<String>,
+    /// Further facts that only this service interprets.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub attributes: BTreeMap<String, String>,
 }
 
 /// The only field that every format version has.
@@ -51,6 +54,7 @@ impl Manifest {
             cluster: None,
             members: BTreeSet::new(),
             parts: BTreeSet::new(),
+            attributes: BTreeMap::new(),
         }
     }
 
