@@ -90,8 +90,8 @@ pub enum Fault {
     #[error(
         "the primary's log diverges from this node's after index {common}, but this node has \
          committed entries up to index {commit} and may hold the only copy of acknowledged \
-         writes. Save them with GET /v1/snapshot on this node, then check that the right node is \
-         the primary"
+         writes. Save them with GET /v1/snapshot?stale=true on this node, then check that the \
+         right node is the primary. If it is, move this node's data directory aside and restart it"
     )]
     WouldLoseCommitted {
         /// The last common index.
@@ -101,10 +101,11 @@ pub enum Fault {
     },
     /// Another history of the same name.
     #[error(
-        "the primary has a different history under the same group name: it was started with an \
-         empty data directory or restored from a backup. This node may hold the only copy of \
-         acknowledged writes. Save them with GET /v1/snapshot on this node, then check that the \
-         right node is the primary"
+        "the primary has a different history under the same group name: one of the two nodes was \
+         restored from a backup, lost its data or has another group's data directory. This node \
+         may hold the only copy of acknowledged writes. Save them with GET \
+         /v1/snapshot?stale=true on this node, then check that the right node is the primary. If \
+         it is, move this node's data directory aside and restart it"
     )]
     ForeignHistory,
 }

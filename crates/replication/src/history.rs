@@ -165,6 +165,12 @@ impl Epochs {
         self.0.retain(|(_, first)| *first <= last);
     }
 
+    /// Returns the newest `count` epochs.
+    #[must_use]
+    pub fn newest(&self, count: usize) -> Self {
+        Self(self.0[self.0.len().saturating_sub(count)..].to_vec())
+    }
+
     /// The epoch of the entry at `index`, if the index is not older than what is remembered.
     #[must_use]
     pub fn at(&self, index: Index) -> Option<Epoch> {

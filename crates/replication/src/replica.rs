@@ -8,7 +8,8 @@ use crate::promotion::{Mandate, Word};
 use crate::tokens::{Counters, Tokens};
 use crate::wire::FromPrimary;
 use crate::{
-    Effect, Entry, Epoch, Epochs, Fault, Hash, Head, Index, IoToken, MemberId, Primary, Recovered,
+    Effect, Entry, Epoch, Epochs, Fault, Hash, Head, Index, IoToken, MemberId, Position, Primary,
+    Recovered,
 };
 
 /// Who this replica is.
@@ -123,7 +124,27 @@ impl Replica {
         nonce: u128,
     ) -> Primary {
         assert!(self.may_lead(mandate), "an epoch newer than {} has started", mandate.epoch());
-        assert_eq!(self.durable, self.head.index(), "the log is durable before the promise is");
+        self.into_primary(replicas, nonce)
+    }
+
+    /// Becomes the primary without an election, as in `static` mode, in an epoch that is newer than
+    /// `after` and than every epoch that this node has seen.
+    ///
+    /// # Panics
+    ///
+    /// If part of the log is not durable yet.
+    #[must_use]
+    pub fn appoint(
+        self,
+        after: Epoch,
+        replicas: impl IntoIterator<Item = MemberId>,
+        nonce: u128,
+    ) -> Primary {
+        Self { epoch: self.epoch.max(after).next(), ..self }.into_primary(replicas, nonce)
+    }
+
+    fn into_primary(self, replicas: impl IntoIterator<Item = MemberId>, nonce: u128) -> Primary {
+        assert_eq!(self.durable, self.head.index(), "the log is durable before an epoch starts");
         let Self { epoch, head, commit, epochs, tokens, sessions, filling, .. } = self;
         let is_filling = !filling.is_over();
         let recovered = Recovered { epoch, head, commit, epochs, is_filling };
@@ -143,6 +164,33 @@ impl Replica {
             base: self.base,
             commit: self.commit,
         }
+    }
+
+    /// Returns the fault with which [`Self::handle`] would halt on `message`. A caller that checks this
+    /// first can drop the connection instead and look for another primary.
+    #[must_use]
+    pub fn conflict(&self, message: &FromPrimary) -> Option<Fault> {
+        let common = match message {
+            FromPrimary::Refused(Refusal::ForeignHistory) => return Some(Fault::ForeignHistory),
+            FromPrimary::Welcome { epoch, plan, at } if *epoch >= self.epoch => match plan {
+                Plan::Log => return None,
+                Plan::TruncateTo(_) if mutants::is(Mutant::TruncatesCommitted) => return None,
+                Plan::TruncateTo(common) => *common,
+                Plan::Snapshot => at.index(),
+            },
+            _ => return None,
+        };
+        (common < self.commit).then_some(Fault::WouldLoseCommitted { common, commit: self.commit })
+    }
+
+    /// Returns a fault if a snapshot with these `epochs` lacks this node's last committed entry.
+    #[must_use]
+    pub fn snapshot_conflict(&self, epochs: &Epochs) -> Option<Fault> {
+        let committed = Position { epoch: self.epochs.at(self.commit)?, index: self.commit };
+        (epochs.at(self.commit)? != committed.epoch).then(|| Fault::WouldLoseCommitted {
+            common: epochs.common(committed).index,
+            commit: self.commit,
+        })
     }
 
     /// Takes what the primary says, in the order in which it was sent.
