@@ -85,19 +85,21 @@ impl Comparison {
 
     /// Answers another member.
     pub(crate) async fn answer(&self, asked: Asked) -> Told {
+        let survey = &self.replica.shared.survey;
+        if let Some(reply) = survey.screen(&asked).await {
+            return reply;
+        }
         let question = asked.question;
         let (at, count) = match question {
-            _ if asked.group != self.members.group => {
-                let detail =
-                    format!("the node belongs to replication group `{}`", self.members.group);
-                return Told::Failed { detail };
-            }
             Question::Digest { at, count } => (at, count),
             Question::Compare => {
                 self.called.notify_one();
                 return Told::Done;
             }
-            _ => return self.promotion.answer(asked).await,
+            _ => {
+                let history = asked.sender.as_ref().and_then(|it| it.log.committed_history());
+                return survey.discount_other_history(history, self.promotion.answer(asked).await);
+            }
         };
         let until = self.replica.shared.clock.now() + question.patience() / 2;
         match self.own(from_wire(at), count, until).await {

@@ -21,6 +21,8 @@ pub struct Config {
     /// What all services share.
     #[serde(flatten)]
     pub base: Base,
+    /// Continue with this node's data as the only member, after the permanent loss of a majority.
+    pub force_new_cluster: bool,
     /// Who may do what.
     pub auth: Auth,
     /// The replication group of this node.
@@ -143,6 +145,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             base: Base::new("replica", 6300, 6301),
+            force_new_cluster: false,
             auth: Auth::default(),
             replication: Replication::default(),
             store: Store::default(),
@@ -304,6 +307,7 @@ fn is_base_url(url: &str) -> bool {
 
 impl ServiceConfig for Config {
     const SERVICE: &'static str = "replica";
+    const FORCE_NEW_CLUSTER: bool = true;
     const RULES: &'static [Rule] = crate::handlers::RULES;
 
     fn subcommands() -> Vec<clap::Command> {

@@ -2,9 +2,10 @@
 //! to look at.
 //!
 //! `discarded/entries` in the data directory holds the entries as they stood in the log, framed as
-//! peers send them. When it is full it becomes `discarded/older`, in the place of the one before.
+//! peers send them. When it is full, it is renamed to `discarded/older`, or to `older-2`, `older-3` and
+//! so on. The service never removes these files, because they may be the only copy of the writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -12,10 +13,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::BytesMut;
-use replication::{Entry, Position, discarded, wire};
+use replication::{Entry, Hash, Position, discarded, wire};
 
-/// Bytes of one of the two files.
+/// Size at which a new file is started.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Size of the commands in one page, beyond its first position.
+const PAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// One page of discarded entries, in the order of their positions.
+pub(crate) struct Page {
+    pub(crate) entries: Vec<Entry>,
+    /// The cursor of the next page, if there is one.
+    pub(crate) next: Option<Position>,
+}
 
 /// The files. Clones share them; only the owner task writes.
 #[derive(Clone, Debug)]
@@ -27,8 +37,10 @@ pub(crate) struct Discarded {
 impl Discarded {
     pub(crate) fn open(data_dir: &Path) -> io::Result<Self> {
         let discarded = Self { dir: data_dir.join("discarded"), count: Arc::default() };
-        let found = discarded.read()?.len() as u64;
-        discarded.count.store(found, Ordering::Relaxed);
+        for path in discarded.files()? {
+            let hashes: BTreeSet<_> = load(&path)?.0.iter().map(|entry| entry.hash).collect();
+            discarded.count.fetch_add(hashes.len() as u64, Ordering::Relaxed);
+        }
         let path = discarded.dir.join("entries");
         if path.exists() {
             // A crash may have cut the last one short: it is still in the log, and comes again.
@@ -55,7 +67,7 @@ impl Discarded {
         std::fs::create_dir_all(&self.dir)?;
         let path = self.dir.join("entries");
         if path.metadata().is_ok_and(|file| FILE_BYTES_MAX <= file.len()) {
-            std::fs::rename(&path, self.dir.join("older"))?;
+            std::fs::rename(&path, self.unused_archive_name())?;
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
         for entry in &kept {
@@ -72,19 +84,53 @@ impl Discarded {
         Ok(())
     }
 
-    /// All of them, in the order of their positions. A crash may have kept one twice.
-    pub(crate) fn read(&self) -> io::Result<BTreeMap<Position, Entry>> {
-        let mut entries = BTreeMap::new();
-        for name in ["older", "entries"] {
-            match load(&self.dir.join(name)) {
-                Ok((found, _)) => {
-                    entries.extend(found.into_iter().map(|entry| (entry.position, entry)));
+    fn unused_archive_name(&self) -> PathBuf {
+        let mut path = self.dir.join("older");
+        let mut number = 1;
+        while path.exists() {
+            number += 1;
+            path = self.dir.join(format!("older-{number}"));
+        }
+        path
+    }
+
+    fn files(&self) -> io::Result<Vec<PathBuf>> {
+        let listing = match std::fs::read_dir(&self.dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            listing => listing?.collect::<io::Result<Vec<_>>>()?,
+        };
+        let is_ours = |name: &str| name == "entries" || name.starts_with("older");
+        let files = listing.iter().filter(|file| file.file_name().to_str().is_some_and(is_ours));
+        Ok(files.map(std::fs::DirEntry::path).collect())
+    }
+
+    /// Returns the entries of at most `limit` positions after `after`. Reads one file at a time.
+    ///
+    /// A crash may have saved an entry twice, and two dropped histories may share a position.
+    pub(crate) fn page(&self, after: Option<Position>, limit: usize) -> io::Result<Page> {
+        let mut found = BTreeMap::<Position, BTreeMap<Hash, Entry>>::new();
+        let mut bytes = 0;
+        // The lowest position that did not fit.
+        let mut end: Option<Position> = None;
+        for path in self.files()? {
+            for entry in load(&path)?.0 {
+                let (position, size) = (entry.position, entry.command.len());
+                if Some(position) <= after || end.is_some_and(|end| position >= end) {
+                    continue;
                 }
-                Err(error) if error.kind() == io::ErrorKind::NotFound => (),
-                Err(error) => return Err(error),
+                if found.entry(position).or_default().insert(entry.hash, entry).is_none() {
+                    bytes += size;
+                }
+                while (found.len() > limit || (bytes > PAGE_BYTES_MAX && found.len() > 1))
+                    && let Some((last, dropped)) = found.pop_last()
+                {
+                    bytes -= dropped.values().map(|entry| entry.command.len()).sum::<usize>();
+                    end = Some(last);
+                }
             }
         }
-        Ok(entries)
+        let next = end.and_then(|_| found.keys().next_back().copied());
+        Ok(Page { entries: found.into_values().flat_map(BTreeMap::into_values).collect(), next })
     }
 }
 
@@ -126,6 +172,27 @@ mod tests {
         let again = Discarded::open(dir.path()).unwrap();
         again.keep([&entry].into_iter()).unwrap();
         assert_eq!(load(&path).unwrap().0.len(), 3);
-        assert_eq!(again.read().unwrap().into_values().collect::<Vec<_>>(), [entry]);
+        assert_eq!(again.page(None, 10).unwrap().entries, [entry]);
+    }
+
+    #[test]
+    fn third_full_file_does_not_overwrite_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let discarded = Discarded::open(dir.path()).unwrap();
+        let delete = Change::Delete { key: Space::User.key(b"a") };
+        let delete = Command::Write { changes: vec![delete] }.encode();
+        let (mut head, mut entries) = (Head::genesis("g"), Vec::new());
+        for _ in 0..3 {
+            let entry = head.extend(Epoch(1), delete.clone());
+            discarded.keep([&entry].into_iter()).unwrap();
+            let file = OpenOptions::new().write(true).open(dir.path().join("discarded/entries"));
+            file.unwrap().set_len(FILE_BYTES_MAX).unwrap();
+            head = entry.head();
+            entries.push(entry);
+        }
+        let first = discarded.page(None, 2).unwrap();
+        assert_eq!(first.entries, entries[..2]);
+        let second = discarded.page(first.next, 2).unwrap();
+        assert_eq!((&second.entries[..], second.next), (&entries[2..], None));
     }
 }

@@ -27,12 +27,14 @@ mod promotion;
 mod read;
 mod slots;
 mod status;
+mod survey;
 mod write;
 
 mod driver;
 
 mod apply;
 mod comparison;
+mod data_dir;
 mod digest;
 mod discarded;
 mod engine;
@@ -72,6 +74,7 @@ use peer::serve::Server;
 use promotion::Promotion;
 use replica::{ReplicaHandle, Shared};
 use slots::Groups;
+use survey::{Survey, SurveyTask};
 use view::{Side, View};
 
 /// `main` of `quartet-replica`.
@@ -85,57 +88,28 @@ pub fn run() -> ExitCode {
 }
 
 /// Opens what is on disk and starts serving it.
-pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
+pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> {
+    let (tasks, trust) = (context.tasks.clone(), Arc::clone(&context.peer_trust));
+    let ways = Ways { tasks, trust, instance: rand::random() };
+    // Before `prepare` narrows the member list: old members must get through to learn of their fencing.
+    let hosts = context.config.replication.hosts();
+    context.members.set(move |is| hosts.iter().any(|host| is(host)));
+    let mut dir = data_dir::prepare(&mut context, &ways).await?;
     let (config, node) = (Arc::clone(&context.config), context.node.clone());
     let clock = context.clock.clone();
-    let opening = tokio::task::spawn_blocking(move || open::open(config, node, clock)).await;
-    let parts = opening.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
-    let (log, digests) = (parts.log.clone(), parts.digests.clone());
-    let (marks, urgent) = (parts.marks.clone(), parts.urgent.subscribe());
-    let (room, generations) = (parts.room.clone(), parts.generations.clone());
-    let (time, holds) = (parts.time.clone(), parts.holds.clone());
-    let (recent, writes) = (parts.recent.clone(), parts.to_writes.clone());
-    let (discarded, led) = (parts.discarded.clone(), parts.led);
-    let (driver, inbox, view) = Driver::new(parts);
-    let replication = &context.config.replication;
-    let ways = Ways { tasks: context.tasks.clone(), trust: Arc::clone(&context.peer_trust) };
-    let hosts = replication.hosts();
-    context.members.set(move |is| hosts.iter().any(|host| is(host)));
-    let forward = Forward::new(&context.node, replication, &context.trust)?;
-    let members = Members::new(replication, &context.node, ways.clone())?;
-    let groups = Groups::new(&context)?;
-    let metrics = Metrics::new(&context.metrics);
-    let promotion =
-        Promotion::new(members.clone(), inbox.clone(), view.clone(), (&context, &metrics));
-    let (keeper, lease) = Keeper::configured(&context, &promotion, &view)?.unzip();
-    let replica = ReplicaHandle {
-        shared: Arc::new(Shared {
-            config: Arc::clone(&context.config),
-            node: context.node.clone(),
-            clock: context.clock.clone(),
-            time,
-            holds,
-            inbox,
-            writes,
-            view: view.clone(),
-            urgent,
-            log,
-            digests,
-            marks,
-            forward,
-            groups,
-            metrics: metrics.clone(),
-            room,
-            discarded,
-            promotion: promotion.clone(),
-            lease,
-        }),
-    };
-    metrics.watch(replica.clone(), &context.metrics);
-    ready::checks(&context.health, &replica);
+    let open = move || open::open(config, node, clock, &mut dir).map(|parts| (parts, dir));
+    let opened = tokio::task::spawn_blocking(open).await;
+    let (parts, dir) =
+        opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
+    let (recent, generations, led) = (parts.recent.clone(), parts.generations.clone(), parts.led);
+    let Assembled { driver, replica, members, keeper } = assemble(&context, parts, &ways)?;
+    let Shared { view, inbox, survey, promotion, .. } = &*replica.shared;
+    let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, led);
     let mut failed = run_owner(driver, &context);
-    begun(view, &mut failed).await?;
-    look_after_the_primary(&context, keeper, &promotion, led);
+    let fenced = survey_task.spawn(&context).await;
+    begun(view.clone(), &mut failed).await?;
+    survey::publish_cluster_id(&context, view.clone());
+    look_after_the_primary(&context, keeper, promotion, led);
     if context.config.replication.may_follow() {
         let follower = Follower::new(&replica, generations.clone(), ways.clone());
         context.tasks.spawn(follower.run(context.stop.clone()));
@@ -152,8 +126,72 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
         public: handlers::public(replica, comparison.clone(), context.draining.clone()),
         peer: Some(handlers::peer(server, context.tasks.clone(), comparison).merge(others)),
         openapi: handlers::openapi(),
-        failed: Box::pin(async move { failed.await.unwrap_or_else(|_| "stopped".to_owned()) }),
+        failed: Box::pin(async move {
+            tokio::select! {
+                Ok(reason) = fenced => reason,
+                failure = failed => failure.unwrap_or_else(|_| "stopped".to_owned()),
+            }
+        }),
     })
+}
+
+/// The components of a node, before any of its tasks runs.
+struct Assembled {
+    driver: Driver,
+    replica: ReplicaHandle,
+    members: Members,
+    keeper: Option<Keeper>,
+}
+
+/// Connects the components, and registers their metrics and readiness checks.
+fn assemble(
+    context: &Context<Config>,
+    parts: driver::Parts,
+    ways: &Ways,
+) -> Result<Assembled, StartError> {
+    let (log, digests) = (parts.log.clone(), parts.digests.clone());
+    let (marks, urgent) = (parts.marks.clone(), parts.urgent.subscribe());
+    let (room, discarded) = (parts.room.clone(), parts.discarded.clone());
+    let (time, holds) = (parts.time.clone(), parts.holds.clone());
+    let writes = parts.to_writes.clone();
+    let (driver, inbox, view) = Driver::new(parts);
+    let replication = &context.config.replication;
+    let forward = Forward::new(&context.node, replication, &context.trust)?;
+    let members =
+        Members::new(replication, &context.node, ways.clone())?.with_profile(view.clone());
+    let survey = Survey::new(Arc::clone(&context.config), members.clone(), view.clone());
+    let groups = Groups::new(context)?;
+    let metrics = Metrics::new(&context.metrics);
+    let promotion =
+        Promotion::new(members.clone(), inbox.clone(), view.clone(), (context, &metrics));
+    let (keeper, lease) = Keeper::configured(context, &promotion, &view)?.unzip();
+    let replica = ReplicaHandle {
+        shared: Arc::new(Shared {
+            config: Arc::clone(&context.config),
+            node: context.node.clone(),
+            clock: context.clock.clone(),
+            time,
+            holds,
+            inbox,
+            writes,
+            view,
+            urgent,
+            log,
+            digests,
+            marks,
+            forward,
+            groups,
+            metrics: metrics.clone(),
+            room,
+            discarded,
+            promotion,
+            survey,
+            lease,
+        }),
+    };
+    metrics.watch(replica.clone(), &context.metrics);
+    ready::checks(&context.health, &replica);
+    Ok(Assembled { driver, replica, members, keeper })
 }
 
 /// Starts what sees to it that the group has a primary, where its members choose it.

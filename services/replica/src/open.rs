@@ -12,8 +12,9 @@ use tokio::sync::{mpsc, watch};
 
 use crate::apply::{Apply, Digests};
 use crate::config::{Config, Role};
+use crate::data_dir::{self, Contents, DataDir};
 use crate::discarded::Discarded;
-use crate::driver::{Core, INBOX_MAX, Parts, Slots, decode};
+use crate::driver::{Core, INBOX_MAX, Parts, Slots, decode, owned_slots};
 use crate::engine::generations::Generations;
 use crate::engine::{Applied, Engine, Step};
 use crate::holds::Holds;
@@ -28,27 +29,33 @@ use crate::view::Doubt;
 /// Entries read at once.
 const READ_BYTES: usize = 4 * 1024 * 1024;
 
-/// Opens log and engine and brings them together.
-pub(crate) fn open(config: Arc<Config>, node: String, clock: Clock) -> Result<Parts, StartError> {
-    let role = match config.replication.elects() {
-        // Whoever leads is found out when everybody runs.
-        true => Role::Replica,
-        false => config.replication.role,
-    };
-    let others = config.replication.others(&node).len() as u32;
-    let (log, generations, engine) = open_stores(&config, role == Role::Replica && others != 0)?;
+/// Opens the log and the engine, reconciles them, and records the configuration in `dir`.
+pub(crate) fn open(
+    config: Arc<Config>,
+    node: String,
+    clock: Clock,
+    dir: &mut DataDir,
+) -> Result<Parts, StartError> {
+    let is_alone = config.replication.others(&node).is_empty();
+    let can_resync = config.replication.may_follow() && !is_alone;
+    let (log, generations, engine) = open_stores(&config, can_resync)?;
     let applied = engine.applied();
-    let state = reconcile(&log, &applied, role)?;
-    let (recovered, tail) = replay(&log, &applied, &state)?;
-    let group = config.replication.group.clone();
-    let core = match role {
-        Role::Primary => Core::Primary(Primary::start(others, recovered, nonce())),
-        Role::Replica => {
-            let first = tail.head_at(Index(1)).map(|head| head.hash);
-            let birth = applied.birth.or(first);
-            let base = log.base(applied.head);
-            Core::Replica(Replica::new((group, node.clone()), recovered, birth, base))
-        }
+    let state = reconcile(&log, &applied, if can_resync { Role::Replica } else { Role::Primary })?;
+    let (mut recovered, tail) = replay(&log, &applied, &state)?;
+    let birth = applied.birth.or_else(|| tail.head_at(Index(1)).map(|head| head.hash));
+    let contents = Contents {
+        last: recovered.head.index(),
+        history: birth.filter(|_| recovered.commit != Index::ZERO),
+        last_role: last_role(&state.hard_state),
+        owned_slots: owned_slots(&engine),
+    };
+    recovered.is_filling |= dir.adopt(&config, &contents)?;
+    // In a group, an election or the survey decides whether this node becomes the primary.
+    let core = if is_alone && !config.replication.may_follow() {
+        Core::Primary(Primary::start(0, recovered, nonce()))
+    } else {
+        let me = (config.replication.group.clone(), node.clone());
+        Core::Replica(Replica::new(me, recovered, birth, log.base(applied.head)))
     };
     let tail = begin(tail, &core);
     let slots = Slots::open(&config.replication, &engine, &tail)
@@ -95,6 +102,36 @@ pub(crate) fn open(config: Arc<Config>, node: String, clock: Clock) -> Result<Pa
     })
 }
 
+fn last_role(hard_state: &HardState) -> Option<Role> {
+    let role = if hard_state.voted_for.is_some() { Role::Primary } else { Role::Replica };
+    (hard_state.term.0 != 0).then_some(role)
+}
+
+/// The data from which `--force-new-cluster` continues.
+pub(crate) struct Survivor {
+    pub(crate) log: Log,
+    pub(crate) engine: Store,
+    /// Log entries that the engine has not applied, committed or not.
+    pub(crate) tail: Tail,
+    /// The highest epoch that the node has recorded.
+    pub(crate) epoch: Epoch,
+}
+
+/// Opens the stores for `--force-new-cluster`. If the log is missing, the state alone is used.
+pub(crate) fn open_survivor(config: &Config) -> Result<Survivor, StartError> {
+    let (log, _, engine) = open_stores(config, false)?;
+    let applied = engine.applied();
+    let state = log.wal().group(GROUP).unwrap_or_else(empty);
+    let epoch = Epoch(state.hard_state.term.0);
+    if state.faulty.is_none() && state.last < applied.head.index() {
+        tracing::warn!("the WAL is missing or incomplete; continuing from the stored state");
+        return Ok(Survivor { log, engine, tail: Tail::default(), epoch });
+    }
+    let state = reconcile(&log, &applied, Role::Primary)?;
+    let (_, tail) = replay(&log, &applied, &state)?;
+    Ok(Survivor { log, engine, tail, epoch })
+}
+
 /// Reads entries that were carried out once already.
 fn again(
     log: Log,
@@ -133,8 +170,10 @@ fn open_stores(config: &Config, may_copy: bool) -> Result<(Log, Generations, Sto
         tracing::error!(%damage, "WAL is corrupt");
     }
     let group = &config.replication.group;
+    let log = Log::new(wal, group);
+    data_dir::check_group(config, &log)?;
     let cache_bytes = config.store.cache_bytes;
-    let has_all = wal.group(GROUP).is_none_or(|state| state.first == Index(1));
+    let has_all = log.wal().group(GROUP).is_none_or(|state| state.first == Index(1));
     let (generations, store) = match Generations::open(dir.join("state"), group, cache_bytes) {
         Err(error) if error.is_damage() && (has_all || may_copy) => {
             let error = crate::chain(&error);
@@ -150,7 +189,7 @@ fn open_stores(config: &Config, may_copy: bool) -> Result<(Log, Generations, Sto
         true => StartError::with_source(DAMAGED, error),
         false => StartError::with_source("cannot open the storage engine", error),
     })?;
-    Ok((Log::new(wal, group), generations, store))
+    Ok((log, generations, store))
 }
 
 fn open_log(dir: &Path) -> Result<(Wal, storage::Recovery), StartError> {
@@ -179,8 +218,10 @@ fn reconcile(log: &Log, applied: &Applied, role: Role) -> Result<GroupState, Sta
     let Some(problem) = problem else { return mark_empty(log, state, role) };
     if role == Role::Primary {
         return Err(StartError::new(format!(
-            "{problem}; this node cannot be the primary. Make another member the primary and \
-             start this node as its replica, or restore a backup into a new data directory"
+            "{problem}; part of the data directory is missing or corrupt, so this node cannot be \
+             the primary. Keep the directory. Make another member the primary and start this node \
+             as its replica, or restore a backup into a new directory. If neither is possible and \
+             `state` is intact, move `log` aside and start with --force-new-cluster"
         )));
     }
     tracing::warn!(

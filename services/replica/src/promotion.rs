@@ -49,12 +49,13 @@ pub(crate) enum PromotionError {
     #[error(
         "only {answered} of {members} members responded; a promotion requires a majority, or all \
          members while the group is new or a member is recovering from a lost disk. Start the \
-         other members and retry"
+         other members and retry; GET /v1/replication shows members that reject this node. If a \
+         majority is permanently lost, see --force-new-cluster"
     )]
     NoMajority { answered: usize, members: usize },
     #[error(
-        "this node's log is new or was corrupt, so it must learn the latest epoch from every \
-         other member; it is waiting for `{unheard}`. Start the missing members (one that has \
+        "this node's log is new, a copy or was corrupt, so it must learn the latest epoch from \
+         every other member; it is waiting for `{unheard}`. Start the missing members (one that has \
          lost its disk can start with a new data directory)"
     )]
     Forgotten { unheard: String },
@@ -279,7 +280,7 @@ impl Promotion {
         PromotionError::Behind { member: self.members.name(member).to_owned(), position }
     }
 
-    const fn no_majority(&self, others: usize) -> PromotionError {
+    fn no_majority(&self, others: usize) -> PromotionError {
         let members = self.members.others() + 1;
         PromotionError::NoMajority { answered: others + 1, members }
     }
@@ -363,7 +364,7 @@ impl Promotion {
         match begun {
             Ok(Ok(begun)) if begun == epoch => {
                 // They would find out, one after the other.
-                drop(self.members.ask_all(Question::Follow));
+                self.members.announce_primary();
                 self.promotions.inc();
                 Ok(epoch)
             }
@@ -379,13 +380,11 @@ impl Promotion {
     /// Answers another member.
     pub(crate) async fn answer(&self, asked: Asked) -> Told {
         let failed = |detail: String| Told::Failed { detail };
-        if asked.group != self.members.group || !self.elects() {
+        if !self.elects() && !matches!(asked.question, Question::Follow) {
             return failed(format!(
-                "node `{}` belongs to group `{}` (elections enabled: {}); use the same \
-                 replication.group and replication.failover on every member",
-                self.members.node,
-                self.members.group,
-                self.elects()
+                "node `{}` takes no part in elections; use the same replication.failover on every \
+                 member",
+                self.members.node
             ));
         }
         let until = |wait_ms| self.clock.now() + Duration::from_millis(wait_ms);

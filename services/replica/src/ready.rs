@@ -21,8 +21,20 @@ pub(crate) fn checks(health: &Health, replica: &ReplicaHandle) {
         let slots = replica.clone();
         health.notice("slots", move || in_order(&slots));
     }
+    if !replica.names().is_empty() {
+        let survey = replica.shared.survey.clone();
+        health.notice("members", move || match survey.warnings().as_slice() {
+            [] => Ok(()),
+            warnings => Err(warnings.join(". ")),
+        });
+    }
     let replica = replica.clone();
-    health.probe("replication", move || replicating(&replica));
+    health.probe("replication", move || {
+        replicating(&replica).map_err(|symptom| match replica.shared.survey.fault() {
+            Some(cause) if replica.view().fault.is_none() => cause,
+            Some(_) | None => symptom,
+        })
+    });
 }
 
 /// The group goes on without a lease, but somebody should know.

@@ -46,6 +46,7 @@ pub(crate) struct Shared {
     pub(crate) room: crate::room::Room,
     pub(crate) discarded: crate::discarded::Discarded,
     pub(crate) promotion: crate::promotion::Promotion,
+    pub(crate) survey: crate::survey::Survey,
     /// With `failover = "lease"`.
     pub(crate) lease: Option<crate::lease::Lease>,
 }

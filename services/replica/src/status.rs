@@ -4,13 +4,35 @@ use api::replica::{
     FollowerStatus, LeaseStatus, PrimaryStatus, ReplicaStatus, ReplicationStatus, Role,
 };
 use replication::Index;
+use serde::Serialize;
 
 use crate::config;
 use crate::marks::Lag;
 use crate::replica::ReplicaHandle;
 use crate::view::{Side, View};
 
+/// Replication status of one node, with the identity of its group.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+pub(crate) struct ReplicationStatusResponse {
+    #[serde(flatten)]
+    status: ReplicationStatus,
+    /// Identity of the group's history, as 32 hex digits; null until this node knows of a committed
+    /// entry. It is equal on all members and followers, and changes with a restore and with
+    /// `--force-new-cluster`.
+    cluster_id: Option<String>,
+    /// Conflicts with the configuration or data of other members, and the unreachable members if they
+    /// are a majority; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
 impl ReplicaHandle {
+    /// The body of `GET /v1/replication`.
+    pub(crate) fn status_response(&self) -> ReplicationStatusResponse {
+        let (cluster_id, warnings) = (self.view().cluster_id(), self.shared.survey.warnings());
+        ReplicationStatusResponse { status: self.status(), cluster_id, warnings }
+    }
+
     /// The names of the configured replicas, as the primary numbers them.
     pub(crate) fn names(&self) -> Vec<String> {
         let Self { shared } = self;
@@ -46,7 +68,7 @@ impl ReplicaHandle {
             commit_index: view.commit.0,
             applied_index: applied.index().0,
             digest: digest.unwrap_or_else(|| view.engine.root()).to_string(),
-            fault: fault(&view),
+            fault: fault(&view).or_else(|| self.shared.survey.fault()),
             primary: self.primary(&view, now_ms),
             replicas: self.replicas(&view, now_ms),
             lease: self.lease_status(),
@@ -71,7 +93,9 @@ impl ReplicaHandle {
         let status = |(member, progress): &(replication::MemberId, replication::Progress)| {
             let confirmed = progress.confirmed;
             let durable = confirmed.map(|confirmed| confirmed.durable);
-            let lag = durable.and_then(|durable| match durable < head {
+            // A disconnected replica may have lost what it acknowledged, so its lag is never 0.
+            let lag_from = durable.filter(|durable| progress.connected || *durable < head);
+            let lag = lag_from.and_then(|durable| match durable < head {
                 true => self.shared.marks.lag(durable, now_ms),
                 // There may be more by now than in this view.
                 false => Some(Lag::default()),
@@ -84,7 +108,7 @@ impl ReplicaHandle {
                 received_index: confirmed.map(|confirmed| confirmed.received.0),
                 durable_index: durable.map(|index| index.0),
                 applied_index: progress.applied.map(|index| index.0),
-                lag_entries: durable.map(|durable| head.0.saturating_sub(durable.0)),
+                lag_entries: lag_from.map(|durable| head.0.saturating_sub(durable.0)),
                 lag_bytes: lag.map(|lag| lag.bytes),
                 lag_ms: lag.map(|lag| lag.ms),
             }

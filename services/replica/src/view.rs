@@ -9,7 +9,7 @@ use replication::ack::Confirmed;
 use replication::command::Record;
 use replication::consistency::Freshness;
 use replication::slots::{Slot, Table};
-use replication::{Epoch, Epochs, Head, Index, MemberId, Position, Progress};
+use replication::{Epoch, Epochs, Hash, Head, Index, MemberId, Position, Progress};
 
 use crate::config::Role;
 use crate::engine::{Engine, EngineError};
@@ -24,6 +24,8 @@ pub(crate) struct View {
     pub(crate) epoch: Epoch,
     /// Where the log ends, durable or not.
     pub(crate) head: Head,
+    /// Hash of the log's first entry, until the engine has applied it. See [`View::history`].
+    pub(crate) first_hash: Option<Hash>,
     /// Where it begins.
     pub(crate) first: Index,
     /// The last entry readers may see: durable here.
@@ -158,6 +160,16 @@ impl Page {
 }
 
 impl View {
+    /// Identity of this node's history: the hash of its first entry. `None` while the log is empty.
+    pub(crate) fn history(&self) -> Option<Hash> {
+        self.engine.applied().birth.or(self.first_hash)
+    }
+
+    /// Identity of the group, once an entry of its history is known to be committed.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.history().filter(|_| self.commit != Index::ZERO).map(|hash| hash.to_string())
+    }
+
     /// Whether a user's key, with its space, is this group's.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         let Some(table) = &self.slots else { return true };

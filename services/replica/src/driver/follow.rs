@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use replication::consistency::LagClock;
-use replication::handshake::{Hello, Plan};
+use replication::handshake::{Hello, Plan, Refusal};
 use replication::wire::{self, FromPrimary, FromReplica, Stamp};
 use replication::{Head, Index, Replica};
 use tokio::sync::oneshot;
@@ -29,6 +29,11 @@ pub(super) struct Following {
 impl Following {
     fn is(&self, connection: u64) -> bool {
         self.connection.as_ref().is_some_and(|it| it.number == connection)
+    }
+
+    /// The member at the other end of the connection.
+    fn member(&self) -> Option<Arc<str>> {
+        self.connection.as_ref().map(|connection| Arc::clone(&connection.member))
     }
 
     /// Ends the connection; its task looks for the primary anew.
@@ -116,7 +121,7 @@ impl Driver {
     }
 
     pub(super) fn handle_from_primary(&mut self, connection: u64, message: FromPrimary) {
-        if !self.following.is(connection) {
+        if !self.following.is(connection) || self.is_conflict(&message) {
             return;
         }
         let Some(replica) = self.core.replica() else { return };
@@ -130,7 +135,7 @@ impl Driver {
             self.following.lag.told(*now_ms, local_ms);
         }
         if let FromPrimary::Welcome { plan, epoch, .. } = &message {
-            let member = self.following.connection.as_ref().map(|it| Arc::clone(&it.member));
+            let member = self.following.member();
             tracing::info!(member = member.as_deref(), %epoch, ?plan, "connected to the log source");
             if !relayed {
                 self.following.primary = member;
@@ -149,6 +154,25 @@ impl Driver {
         replica.handle(message);
     }
 
+    /// Rejects a handshake that would drop committed entries, and forgets a resolved conflict.
+    fn is_conflict(&mut self, message: &FromPrimary) -> bool {
+        let fault = self.core.replica().and_then(|replica| replica.conflict(message));
+        match (fault, message) {
+            (Some(fault), _) => {
+                self.reject_primary(self.following.member().unwrap_or_default(), &fault);
+                return true;
+            }
+            (None, FromPrimary::Entries { .. } | FromPrimary::Heartbeat { .. }) => {
+                self.conflict = None;
+            }
+            (None, FromPrimary::Refused(Refusal::NotPrimary)) => {
+                self.clear_conflict_with(&self.following.member().unwrap_or_default());
+            }
+            (None, _) => (),
+        }
+        false
+    }
+
     /// Switches to a snapshot: first the engine, then the log. A crash in between leaves a log
     /// that does not reach the engine's state, which `open` repairs in the same way.
     pub(super) fn handle_installed(
@@ -157,6 +181,10 @@ impl Driver {
         installed: Installed,
     ) -> Result<(), Failure> {
         let Installed { name, engine, applied } = installed;
+        let fault = self.core.replica().and_then(|it| it.snapshot_conflict(&applied.epochs));
+        if let Some(fault) = fault.filter(|_| self.following.is(connection)) {
+            self.reject_primary(self.following.member().unwrap_or_default(), &fault);
+        }
         // A promise that is not durable yet (the epoch) must not be overtaken by a report.
         let settled = self.tokens.is_empty();
         if !self.following.is(connection) || !settled {

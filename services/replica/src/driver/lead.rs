@@ -379,17 +379,22 @@ impl Driver {
         let Some(member) = member else {
             return Err(JoinRefusal::UnknownMember { member: hello.member.clone() });
         };
+        let first = self.tail.head_at(Index(1)).map(|head| head.hash);
+        let birth = applied.birth.or(first);
+        // The epochs of another history say nothing about this one, so they must not fence it.
+        if hello.commit != Index::ZERO && hello.birth.is_some() && hello.birth != birth {
+            return Err(JoinRefusal::ForeignHistory);
+        }
         primary.observe(hello.epoch);
         if !primary.is_open() || primary.fenced_by().is_some() {
             return Err(JoinRefusal::NotPrimary);
         }
-        let first = self.tail.head_at(Index(1)).map(|head| head.hash);
         Ok(Joined {
             member: MemberId(member as u32),
             local: Local {
                 group,
                 epoch: primary.epoch(),
-                birth: applied.birth.or(first),
+                birth,
                 // Not the core's: the log may yet refuse what it has not taken.
                 head: self.logged,
                 base: self.log.base(applied.head),

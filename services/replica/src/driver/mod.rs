@@ -4,6 +4,7 @@
 //! [`View`] that it publishes.
 //! **Invariant:** what is visible in a view is durable in the log.
 
+mod conflict;
 mod core;
 mod doubt;
 mod follow;
@@ -46,7 +47,7 @@ use self::follow::Following;
 pub(crate) use self::input::{Connection, Input, Installed, Joined, Placing, Session};
 use self::lead::{Leading, refusal};
 pub(crate) use self::roles::{HandOver, RoleChange};
-pub(crate) use self::slots::{Order, Slots, table_key};
+pub(crate) use self::slots::{Order, Slots, owned_slots, table_key};
 use self::upkeep::Upkeep;
 
 /// Inputs that may wait for the owner before callers are told to back off.
@@ -145,6 +146,7 @@ pub(crate) struct Driver {
     upkeep: Upkeep,
     epochs: Arc<Epochs>,
     fault: Option<Arc<str>>,
+    conflict: Option<conflict::Conflict>,
     doubt: Option<Doubt>,
     /// The engine is damaged and nobody has what it lacks: it is read as it is, and takes nothing more.
     is_stuck: bool,
@@ -178,6 +180,7 @@ impl Driver {
             upkeep: Upkeep::new(parts.core.head().index(), &parts.log, parts.marks),
             epochs,
             fault: None,
+            conflict: None,
             doubt: parts.doubt,
             is_stuck: false,
             rebuilding: None,
@@ -487,6 +490,7 @@ impl Driver {
             slots: self.slots.as_mut().map(|slots| slots.visible(durable, commit)),
             epoch: self.core.epoch(),
             head: self.core.head(),
+            first_hash: self.tail.head_at(Index(1)).map(|head| head.hash),
             first: self.upkeep.first,
             visible: visible(self.core.durable(), &self.epochs),
             is_filling,
@@ -494,7 +498,7 @@ impl Driver {
             epochs: Arc::clone(&self.epochs),
             engine: Arc::clone(&self.engine),
             overlay: self.tail.overlay(),
-            fault: self.fault.clone(),
+            fault: self.fault.clone().or_else(|| self.conflict_reason()),
             doubt: self.doubt,
             side: self.side(),
             resyncs: self.resyncs,
@@ -554,6 +558,7 @@ fn first_view(parts: &mut Parts, epochs: Arc<Epochs>) -> View {
         slots: parts.slots.as_mut().map(|slots| slots.visible(Index::ZERO, Index::ZERO)),
         epoch: parts.core.epoch(),
         head: parts.core.head(),
+        first_hash: None,
         first: Index::ZERO,
         visible: visible(parts.core.durable(), &epochs),
         is_filling: parts.core.is_filling(),

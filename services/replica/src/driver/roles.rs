@@ -27,6 +27,13 @@ pub(crate) enum RoleChange {
         reply: oneshot::Sender<bool>,
     },
     HandOver(HandOver),
+    /// Become the static primary in an epoch after this one. The reply is false if the caller must retry.
+    Appoint {
+        after: Epoch,
+        reply: oneshot::Sender<bool>,
+    },
+    /// Stop being the static primary.
+    StepDown,
     /// A member has promised this epoch. If it is newer than that of a primary, its time is over.
     Observe(Epoch),
 }
@@ -81,6 +88,10 @@ impl Driver {
                     let _ = reply.send(self.lead(&mandate));
                 }
                 RoleChange::HandOver(hand_over) => self.begin_hand_over(hand_over),
+                RoleChange::Appoint { after, reply } => {
+                    let _ = reply.send(self.appoint(after));
+                }
+                RoleChange::StepDown => self.demote(),
                 RoleChange::Observe(epoch) => {
                     if self.core.is_primary() && self.core.epoch() < epoch {
                         self.demote();
@@ -141,14 +152,38 @@ impl Driver {
             Core::Replica(replica) => Core::Primary(replica.promote(mandate, replicas, nonce())),
             primary @ Core::Primary(_) => primary,
         });
+        self.begin_epoch();
+        true
+    }
+
+    fn appoint(&mut self, after: Epoch) -> bool {
+        if !self.tokens.is_empty() {
+            return false;
+        }
+        let fenced_by = self.core.primary().and_then(|primary| primary.fenced_by());
+        if self.core.is_primary() {
+            self.demote();
+        }
+        let after = after.max(fenced_by.unwrap_or_default());
+        let replicas = (0..self.leading.replicas.len()).map(|id| MemberId(id as u32));
+        self.core.change(|core| match core {
+            Core::Replica(replica) => Core::Primary(replica.appoint(after, replicas, nonce())),
+            primary @ Core::Primary(_) => primary,
+        });
+        self.begin_epoch();
+        true
+    }
+
+    /// Resets the driver's state after the core has become the primary.
+    fn begin_epoch(&mut self) {
+        self.conflict = None;
         self.following.forget();
         self.following.leave();
         self.recent.clear();
         // The epoch's first entry changes nothing, but has to be passed on its way to the engine.
         let step = Step { head: self.core.head(), mutations: Vec::new(), check: None };
         self.tail.push(step, 0);
-        tracing::info!(epoch = %mandate.epoch(), "promoted to primary");
-        true
+        tracing::info!(epoch = %self.core.epoch(), "promoted to primary");
     }
 
     fn begin_hand_over(&mut self, HandOver { to, until, reply }: HandOver) {

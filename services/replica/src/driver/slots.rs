@@ -51,6 +51,12 @@ pub(crate) fn table_key() -> Bytes {
     Space::Slots.key(b"table")
 }
 
+/// Returns the number of slots that the group owns according to `engine`, if it has a slot table.
+pub(crate) fn owned_slots(engine: &dyn Engine) -> Option<u32> {
+    let record = engine.get(&table_key()).ok()??;
+    Table::decode(&record.value).ok().map(|table| table.mine().len())
+}
+
 /// The tables of this group's newest entries.
 pub(crate) struct Slots {
     /// With the entries that brought them, oldest first. Never empty.

@@ -109,6 +109,7 @@ impl Driver {
         self.upkeep.ticks += 1;
         self.room.look();
         self.expire_fences();
+        self.expire_conflict();
         if let Some(offset_ms) = self.following.offset_ms() {
             self.time.follow(offset_ms);
         }
@@ -166,7 +167,9 @@ impl Driver {
     /// Lets a restart know what was committed, without an fsync of its own for every entry.
     fn hint_commit(&mut self) -> Result<(), Failure> {
         let commit = self.core.commit();
-        if self.upkeep.hinted < commit {
+        // A static primary that is waiting to start keeps the record that it was the primary.
+        let is_waiting = !self.core.is_primary() && !self.config.replication.may_follow();
+        if self.upkeep.hinted < commit && !is_waiting {
             let hint = log::hard_state(self.core.epoch(), commit, self.core.is_primary());
             match self.log.wal().submit(vec![hint]) {
                 Ok(_) => self.upkeep.hinted = commit,

@@ -86,15 +86,15 @@ pub(super) async fn pass_on(
 }
 
 fn without_primary(replica: &ReplicaHandle) -> String {
-    match &replica.view().fault {
-        Some(fault) => format!(
+    if let Some(fault) = &replica.view().fault {
+        return format!(
             "this node has stopped replicating; send the request to another node. Cause: {fault}"
-        ),
-        None => {
-            let advice = advice(replica);
-            format!("this node is a replica and does not know the current primary; {advice}")
-        }
+        );
     }
+    let advice = advice(replica);
+    replica.shared.survey.fault().unwrap_or_else(|| {
+        format!("this node is a replica and does not know the current primary; {advice}")
+    })
 }
 
 /// What to do where there is no primary.

@@ -3,7 +3,7 @@
 use api::problem::ProblemDetails;
 use api::replica::{
     DEMOTE, DISCARDED, DemoteRequest, DiscardedWrites, PROMOTE, Position as WirePosition,
-    PromoteRequest, Promoted, REPLICATION, ReplicationStatus,
+    PromoteRequest, Promoted, REPLICATION,
 };
 use axum::Router;
 use axum::extract::State;
@@ -21,7 +21,7 @@ use super::described::GroupParameter;
 use super::kv::give_up_at;
 use super::passing::{is_elsewhere, is_worth_waiting, pass_on, pause};
 use crate::replica::ReplicaHandle;
-use crate::status::from_wire;
+use crate::status::{ReplicationStatusResponse, from_wire, position};
 
 /// Entries on one page of discarded writes.
 const PAGE: usize = 1000;
@@ -40,10 +40,12 @@ pub(super) fn router() -> Router<ReplicaHandle> {
 #[utoipa::path(
     get, path = "/v1/replication", tag = "replication",
     params(GroupParameter),
-    responses((status = 200, body = ReplicationStatus, description = "The status of the node."))
+    responses((status = 200, body = ReplicationStatusResponse, description = "The status of the node."))
 )]
-pub(super) async fn replication(State(replica): State<ReplicaHandle>) -> Json<ReplicationStatus> {
-    Json(replica.status())
+pub(super) async fn replication(
+    State(replica): State<ReplicaHandle>,
+) -> Json<ReplicationStatusResponse> {
+    Json(replica.status_response())
 }
 
 /// Promote a member to primary
@@ -149,14 +151,11 @@ pub(super) async fn discarded(
     Query(query): Query<DiscardedQuery>,
 ) -> Result<Json<DiscardedWrites>, Problem> {
     let files = replica.shared.discarded.clone();
-    let read = tokio::task::spawn_blocking(move || files.read()).await;
-    let read = read.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-    let entries = read.map_err(|error| Problem::internal(&error))?;
     let after = query.after.map(from_wire);
-    let behind = entries.values().filter(|entry| after.is_none_or(|after| after < entry.position));
-    let mut items: Vec<_> = behind.filter_map(change_event).take(PAGE + 1).collect();
-    let more = PAGE < items.len();
-    items.truncate(PAGE);
-    let next = items.last().filter(|_| more).map(|last| last.position);
+    let read = tokio::task::spawn_blocking(move || files.page(after, PAGE)).await;
+    let read = read.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+    let page = read.map_err(|error| Problem::internal(&error))?;
+    let items = page.entries.iter().filter_map(change_event).collect();
+    let next = page.next.map(position);
     Ok(Json(DiscardedWrites { items, next }))
 }

@@ -154,7 +154,7 @@ impl Follower {
         }
     }
 
-    /// Waits for as long as this node leads, and for ever once it has stopped following for good.
+    /// Waits while this node is the primary or reports a fault.
     async fn may_follow(&self) {
         let mut view = self.view.clone();
         let follows =

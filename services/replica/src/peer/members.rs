@@ -1,5 +1,6 @@
 //! What members ask each other besides the log: short questions about who leads, and whose state is right.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +13,13 @@ use replication::digest::Sum;
 use replication::{Hash, MemberId};
 use resilience::retry::Repeat;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
 
 use super::connect::Ways;
 use crate::config::{Member, Replication};
+use crate::survey::{LogSummary, Profile, Report};
+use crate::view::View;
 
 /// Where they are asked, on the peer listener.
 pub(crate) const ASK: &str = "/peer/v1/ask";
@@ -31,6 +34,15 @@ pub(crate) struct Asked {
     pub(crate) group: String,
     pub(crate) from: String,
     pub(crate) question: Question,
+    /// The member that the sender expects at this address.
+    #[serde(default)]
+    pub(crate) to: Option<String>,
+    /// Omitted by older releases and in requests that must not trigger a call back.
+    #[serde(default)]
+    pub(crate) sender: Option<Profile>,
+    /// Requests [`Told::Report`] instead of the reply to `question`. Older releases ignore it.
+    #[serde(default)]
+    pub(crate) wants_report: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -94,6 +106,8 @@ pub(crate) enum Told {
     Failed { detail: String },
     /// The digest, the hash of the history that led to it, and whether the records add up to it.
     Digest { digest: Sum, history: Hash, adds_up: Option<bool> },
+    /// The reply to a request with `wants_report`.
+    Report(Box<Report>),
 }
 
 /// The ways to the other members, in the order in which a primary numbers its replicas.
@@ -101,9 +115,13 @@ pub(crate) enum Told {
 pub(crate) struct Members {
     pub(crate) group: String,
     pub(crate) node: String,
-    others: Vec<(Member, Client)>,
+    others: Arc<[(Member, Client)]>,
     tasks: TaskTracker,
     elects: bool,
+    is_member: bool,
+    instance: u64,
+    /// Source of the profile that accompanies each request.
+    view: Option<watch::Receiver<Arc<View>>>,
 }
 
 impl Members {
@@ -127,8 +145,34 @@ impl Members {
             let client = Client::new(config, [url]).map_err(|error| failed(error.to_string()))?;
             others.push((member, client));
         }
-        let (group, elects) = (replication.group.clone(), replication.elects());
-        Ok(Self { group, node: node.to_owned(), others, tasks: ways.tasks, elects })
+        Ok(Self {
+            group: replication.group.clone(),
+            node: node.to_owned(),
+            others: others.into(),
+            tasks: ways.tasks,
+            elects: replication.elects(),
+            is_member: !replication.follows(),
+            instance: ways.instance,
+            view: None,
+        })
+    }
+
+    /// Sends this node's profile with every request.
+    pub(crate) fn with_profile(self, view: watch::Receiver<Arc<View>>) -> Self {
+        Self { view: Some(view), ..self }
+    }
+
+    /// Returns a client that sends no profile, so the recipient does not verify the sender.
+    pub(crate) fn anonymous(&self) -> Self {
+        Self { view: None, ..self.clone() }
+    }
+
+    /// Describes this node as of `view`.
+    pub(crate) fn profile(&self, view: &View) -> Profile {
+        let others = self.others.iter().map(|(member, _)| member.name.clone());
+        let members: BTreeSet<_> =
+            others.chain(self.is_member.then(|| self.node.clone())).collect();
+        Profile { instance: self.instance, members, log: LogSummary::of(view) }
     }
 
     /// Whether the members choose their primary.
@@ -137,7 +181,7 @@ impl Members {
     }
 
     /// How many others there are.
-    pub(crate) const fn others(&self) -> usize {
+    pub(crate) fn others(&self) -> usize {
         self.others.len()
     }
 
@@ -166,10 +210,40 @@ impl Members {
         question: Question,
         patience: Duration,
     ) -> Result<Told, client::Error> {
+        self.send(member, &self.request(member, question), patience).await
+    }
+
+    /// Requests a member's report. An older release replies as it does to [`Question::Standing`].
+    pub(crate) async fn request_report(&self, member: MemberId) -> Result<Told, client::Error> {
+        let request = Asked { wants_report: true, ..self.request(member, Question::Standing) };
+        self.send(member, &request, ANSWER_MAX).await
+    }
+
+    /// Notifies all members that this node has become the primary.
+    pub(crate) fn announce_primary(&self) {
+        drop(self.ask_all(Question::Follow));
+    }
+
+    fn request(&self, member: MemberId, question: Question) -> Asked {
+        let view = self.view.as_ref().map(|view| Arc::clone(&view.borrow()));
+        Asked {
+            group: self.group.clone(),
+            from: self.node.clone(),
+            question,
+            to: Some(self.name(member).to_owned()),
+            sender: view.map(|view| self.profile(&view)),
+            wants_report: false,
+        }
+    }
+
+    async fn send(
+        &self,
+        member: MemberId,
+        request: &Asked,
+        timeout: Duration,
+    ) -> Result<Told, client::Error> {
         let (_, client) = &self.others[member.0 as usize];
-        let (group, from) = (self.group.clone(), self.node.clone());
-        let call = client.call(Method::POST, Path::encoded(ASK));
-        let call = call.json(&Asked { group, from, question }).timeout(patience);
+        let call = client.call(Method::POST, Path::encoded(ASK)).json(request).timeout(timeout);
         call.repeat(Repeat::Unsafe).send().await?.json()
     }
 

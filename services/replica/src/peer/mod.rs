@@ -33,6 +33,9 @@ pub(crate) use connect::{Ways, refuses};
 /// Where a replica connects, on the peer listener.
 pub(crate) const STREAM: &str = "/peer/v1/stream";
 
+/// Header of a [`STREAM`] request with the sender's `Profile::instance`. Older releases omit it.
+pub(crate) const INSTANCE: &str = "x-quartet-instance";
+
 /// Frames that wait for the network.
 pub(crate) const OUTBOUND_MAX: usize = 8;
 /// A peer that says nothing for this long is gone. Heartbeats and reports come far more often.
@@ -160,6 +163,7 @@ mod tests {
             slots: None,
             epoch: Epoch(1),
             head,
+            first_hash: None,
             first: Index(1),
             visible: Position { epoch: Epoch(1), index: durable },
             is_filling: false,

@@ -21,6 +21,7 @@ use crate::holds::Holds;
 use crate::log::Log;
 use crate::recent::Recent;
 use crate::replica::{ReplicaHandle, Shared};
+use crate::survey::Survey;
 use crate::time::GroupTime;
 use crate::view::{Side, Urgent, View};
 
@@ -44,6 +45,7 @@ pub(crate) struct Server {
     pub(super) urgent: watch::Receiver<Urgent>,
     pub(super) time: GroupTime,
     pub(super) holds: Holds,
+    survey: Survey,
     pub(super) group: String,
     pub(super) node: String,
     pub(super) heartbeat: Duration,
@@ -67,6 +69,7 @@ impl Server {
             urgent: urgent.clone(),
             time: time.clone(),
             holds: holds.clone(),
+            survey: replica.shared.survey.clone(),
             group: config.replication.group.clone(),
             node: node.clone(),
             heartbeat: config.replication.heartbeat(),
@@ -76,15 +79,20 @@ impl Server {
     }
 
     /// Serves one replica until the connection ends. `outbound` becomes the response's body.
-    pub(crate) async fn serve<S, E>(self, inbound: S, outbound: mpsc::Sender<Bytes>)
-    where
+    /// `instance` identifies the replica's process.
+    pub(crate) async fn serve<S, E>(
+        self,
+        inbound: S,
+        outbound: mpsc::Sender<Bytes>,
+        instance: Option<u64>,
+    ) where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
         E: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let draining = self.draining.clone();
         let mut frames = Frames::new(inbound, SILENCE_MAX);
         let mut exchange = Exchange { server: self, outbound };
-        match exchange.run(&mut frames, &draining).await {
+        match exchange.run(&mut frames, instance, &draining).await {
             Ok(()) | Err(PeerError::Ended) => (),
             Err(error) => tracing::info!(error = crate::chain(&error), "replica disconnected"),
         }
@@ -100,6 +108,7 @@ impl Exchange {
     async fn run<S, E>(
         &mut self,
         frames: &mut Frames<S>,
+        instance: Option<u64>,
         draining: &CancellationToken,
     ) -> Result<(), PeerError>
     where
@@ -111,6 +120,11 @@ impl Exchange {
             FromReplica::Follow(hello) => return self.relay(frames, hello, draining).await,
             _ => return Err(PeerError::Unexpected),
         };
+        if self.is_duplicate(&hello, instance).await {
+            tracing::warn!(member = hello.member, "rejected a second process with a member's name");
+            let refusal = Refusal::UnknownMember { member: hello.member };
+            return self.send(&FromPrimary::Refused(refusal)).await;
+        }
         let joined = match self.join(hello.clone()).await? {
             Ok(joined) => joined,
             Err(refusal) => return self.send(&FromPrimary::Refused(refusal)).await,
@@ -141,6 +155,15 @@ impl Exchange {
         let ended = Input::StreamEnded { member, session: session.number };
         let _ = self.server.inbox.send(ended).await;
         result
+    }
+
+    /// A second process with a member's name must not acknowledge writes for that member.
+    async fn is_duplicate(&self, hello: &Hello, instance: Option<u64>) -> bool {
+        let is_primary = matches!(self.server.view.borrow().side, Side::Primary { .. });
+        match instance.filter(|_| is_primary) {
+            Some(instance) => self.server.survey.is_duplicate(&hello.member, instance).await,
+            None => false,
+        }
     }
 
     async fn join(&self, hello: Hello) -> Result<Result<Joined, Refusal>, PeerError> {

@@ -217,7 +217,7 @@ impl Cluster {
         own.for_each(|(_, relay)| relay.set(link));
     }
 
-    fn config(&self, node: usize) -> Config {
+    pub(crate) fn config(&self, node: usize) -> Config {
         let mut config = Config::default();
         config.base.node = name(node);
         config.base.data_dir = self.dir(node);
@@ -242,15 +242,25 @@ impl Cluster {
 
     /// Starts a node that is not running.
     pub(crate) async fn run(&mut self, node: usize) {
-        let (config, clock) = (self.config(node), self.clocks[node].clone());
-        let running = chassis::testing::try_start(config, clock, replica::start).await;
-        let running = running.expect("it starts");
+        self.run_with(node, |_| ()).await.expect("it starts");
+    }
+
+    /// Starts a node with settings that `change` modifies for this start only.
+    pub(crate) async fn run_with(
+        &mut self,
+        node: usize,
+        change: impl FnOnce(&mut Config),
+    ) -> Result<(), chassis::StartError> {
+        let (mut config, clock) = (self.config(node), self.clocks[node].clone());
+        change(&mut config);
+        let running = chassis::testing::try_start(config, clock, replica::start).await?;
         self.public[node].point_to(Some(&running.url));
         self.peer[node].point_to(Some(&running.peer_url));
         for (_, relay) in self.detours.iter().filter(|((_, to), _)| *to == node) {
             relay.point_to(Some(&running.peer_url));
         }
         self.nodes[node] = Some(running);
+        Ok(())
     }
 
     /// Stops a node without draining.
@@ -289,6 +299,16 @@ impl Cluster {
 
     pub(crate) async fn status(&self, node: usize) -> Value {
         send(http().get(self.url(node, "/v1/replication"))).await.json()
+    }
+
+    /// Waits until `fault` in the node's status contains `text`, and checks that it is not ready.
+    pub(crate) async fn faulted(&self, node: usize, text: &str) {
+        until(text, async || {
+            self.status(node).await["fault"].as_str().is_some_and(|fault| fault.contains(text))
+        })
+        .await;
+        let ready = send(http().get(self.url(node, "/readyz?verbose"))).await;
+        assert!(ready.status == 503 && ready.text().contains(text), "{}", ready.text());
     }
 
     pub(crate) async fn ready(&self, node: usize) {

@@ -196,10 +196,7 @@ async fn a_primary_that_lost_its_disk_does_not_take_its_replicas_with_it() {
     cluster.kill(0).await;
     std::fs::remove_dir_all(cluster.dir(0)).unwrap();
     cluster.run(0).await;
-    until("noticed", async || cluster.status(1).await["fault"].is_string()).await;
+    cluster.faulted(0, "different history").await;
     assert_eq!(cluster.get(1, "precious").await.text(), "1");
-    assert_eq!(cluster.put(0, "new", "1").await.code(), "indeterminate");
-    let ready = send(http().get(cluster.url(1, "/readyz?verbose"))).await;
-    assert_eq!(ready.status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(ready.text().contains("different history"), "{}", ready.text());
+    assert_eq!(cluster.put(0, "new", "1").await.code(), "no-leader");
 }

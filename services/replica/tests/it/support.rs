@@ -18,6 +18,18 @@ pub(crate) fn config(dir: &Path) -> Config {
     config
 }
 
+/// Copies a directory as an operator would.
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
+    let status = std::process::Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(status.unwrap().success());
+}
+
+/// Replaces the directory `to` with a copy of `from`.
+pub(crate) fn replace_dir(from: &Path, to: &Path) {
+    std::fs::remove_dir_all(to).unwrap();
+    copy_dir(from, to);
+}
+
 /// Sends, and reads the whole answer.
 pub(crate) async fn send(request: RequestBuilder) -> Answer {
     let response = request.send().await.expect("the server answers");

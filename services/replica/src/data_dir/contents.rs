@@ -1,0 +1,91 @@
+//! Checks of a data directory's files, log and state. They also cover directories without a manifest.
+
+use std::path::Path;
+
+use replication::slots::Slot;
+use replication::{Hash, Head, Index};
+use storage::data_dir::DataDirError;
+
+use super::{DataDir, DirectoryError};
+use crate::config::{Config, Role};
+use crate::log::Log;
+
+/// Facts from the opened log and state.
+#[derive(Debug)]
+pub(crate) struct Contents {
+    /// Index of the last log entry.
+    pub(crate) last: Index,
+    /// Identity of the history, if any entry is known to be committed.
+    pub(crate) history: Option<Hash>,
+    /// The node's role when it last ran; `None` if it never recorded an epoch, as after a restore.
+    pub(crate) last_role: Option<Role>,
+    /// Number of hash slots that the group owns, if it has a slot table.
+    pub(crate) owned_slots: Option<u32>,
+}
+
+impl Contents {
+    pub(super) fn is_empty(&self) -> bool {
+        self.last == Index::ZERO
+    }
+}
+
+/// Rejects directories that opening would damage or pollute. Writes nothing.
+pub(super) fn check_layout(dir: &Path, has_manifest: bool) -> Result<(), DirectoryError> {
+    if !has_manifest && dir.join("wal").is_dir() && !dir.join("log").exists() {
+        return Err(DirectoryError::OtherService { dir: dir.to_owned() });
+    }
+    // Opening the state removes every generation that `CURRENT` does not name.
+    let state = dir.join("state");
+    let entries = std::fs::read_dir(&state).into_iter().flatten().flatten();
+    let generations: Vec<_> = entries
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .filter(|name| name.starts_with("state-"))
+        .collect();
+    let missing = match std::fs::read_to_string(state.join("CURRENT")) {
+        Ok(current) if generations.iter().any(|name| name == current.trim()) => return Ok(()),
+        Ok(current) if !current.trim().is_empty() => format!("state/{}", current.trim()),
+        // The first start creates `state-1` before `CURRENT`.
+        Err(_) if generations.iter().all(|name| name == "state-1") => return Ok(()),
+        Ok(_) | Err(_) => "state/CURRENT".to_owned(),
+    };
+    Err(DataDirError::MissingPart { dir: dir.to_owned(), part: missing }.into())
+}
+
+/// Checks the configured group against the first log entry, whose hash covers the group's name.
+pub(crate) fn check_group(config: &Config, log: &Log) -> Result<(), DirectoryError> {
+    let configured = &config.replication.group;
+    // An unreadable log is reported when it is replayed.
+    let entries = log.read(Index(1), 1).unwrap_or_default();
+    match entries.first() {
+        Some(first) if !first.follows(&Head::genesis(configured)) => {
+            let dir = config.base.data_dir.clone();
+            Err(DirectoryError::UnknownGroup { dir, configured: configured.clone() })
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Checks the contents against the manifest and the configuration.
+pub(super) fn check(
+    data_dir: &DataDir,
+    config: &Config,
+    contents: &Contents,
+) -> Result<(), DirectoryError> {
+    let (dir, replication) = (data_dir.path.clone(), &config.replication);
+    let was_replica = contents.last_role == Some(Role::Replica) && !contents.is_empty();
+    if data_dir.stored.is_none() && was_replica && replication.members.is_empty() {
+        return Err(DirectoryError::FormerReplica { dir });
+    }
+    let is_shard = contents.owned_slots.is_some_and(|owned| (owned as usize) < Slot::all().count());
+    if is_shard && replication.groups.is_empty() {
+        return Err(DirectoryError::Sharded { dir });
+    }
+    let Some(recorded) = data_dir.manifest.cluster.clone() else { return Ok(()) };
+    let can_resync = replication.may_follow() && !replication.others(&config.base.node).is_empty();
+    let found = match contents.history.map(|history| history.to_string()) {
+        Some(history) if history != recorded => format!("cluster {history}"),
+        None if contents.is_empty() && !can_resync => "no data".to_owned(),
+        Some(_) | None => return Ok(()),
+    };
+    Err(DirectoryError::OtherHistory { dir, recorded, found })
+}

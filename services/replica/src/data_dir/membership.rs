@@ -1,0 +1,126 @@
+//! Permitted changes of the member list between two starts.
+//!
+//! The list changes by one member at a time, as in Raft's single-server changes: every majority of
+//! the old list then intersects every majority of the new one. The next change waits until the group
+//! has committed an entry with the new list. A single node may grow to any size at once, because it
+//! has every write and members with an empty log count toward no election majority.
+
+use std::collections::BTreeSet;
+
+use super::{
+    Contents, DataDir, DirectoryError, FOLLOW, LOG_CREATED, PREVIOUS_MEMBERS, UNVERIFIED, list,
+};
+use crate::config::{Config, Role};
+
+/// Names of the configured members and of this node.
+pub(super) fn configured(config: &Config) -> BTreeSet<String> {
+    let members = config.replication.members.iter().map(|member| member.name.clone());
+    members.chain([config.base.node.clone()]).collect()
+}
+
+/// Checks the configured members against the recorded ones.
+pub(super) fn check(data_dir: &DataDir, config: &Config) -> Result<(), DirectoryError> {
+    let (dir, recorded) = (data_dir.path.clone(), &data_dir.manifest.members);
+    let configured = configured(config);
+    if config.replication.follows() {
+        return Ok(());
+    }
+    if config.replication.members.is_empty() && recorded.len() > 1 {
+        return Err(DirectoryError::NoMembers { dir, members: list(recorded) });
+    }
+    let was_follower = data_dir.attribute(FOLLOW).is_some();
+    if configured == *recorded || (was_follower && configured.len() > 1) {
+        return Ok(());
+    }
+    let is_single_step = configured.symmetric_difference(recorded).count() == 1;
+    match data_dir.names(PREVIOUS_MEMBERS) {
+        Some(previous) if previous == configured => Ok(()),
+        Some(previous) => Err(DirectoryError::UnconfirmedChange {
+            dir,
+            previous: list(&previous),
+            recorded: list(recorded),
+        }),
+        None if is_single_step || recorded.len() <= 1 => Ok(()),
+        None => Err(DirectoryError::UnsafeChange {
+            dir,
+            recorded: list(recorded),
+            configured: list(&configured),
+        }),
+    }
+}
+
+/// Notes a change that [`check`] has accepted in the manifest. Returns whether there is one.
+pub(super) fn begin_change(
+    data_dir: &mut DataDir,
+    config: &Config,
+    contents: &Contents,
+) -> Result<bool, DirectoryError> {
+    let (recorded, configured) = (data_dir.manifest.members.clone(), configured(config));
+    let was_follower = data_dir.attribute(FOLLOW).is_some();
+    if config.replication.follows() {
+        data_dir.set(PREVIOUS_MEMBERS, None);
+        return Ok(!was_follower);
+    }
+    if configured == recorded && !was_follower {
+        return Ok(false);
+    }
+    // Otherwise both members of a pair could continue alone.
+    if configured.len() == 1 && contents.last_role != Some(Role::Primary) {
+        let dir = data_dir.path.clone();
+        return Err(DirectoryError::NotLastPrimary { dir, members: list(&recorded) });
+    }
+    // Neither a follower nor a node that ran alone knows what the group has acknowledged.
+    if was_follower || (recorded.len() == 1 && config.replication.elects()) {
+        data_dir.set(LOG_CREATED, Some(UNVERIFIED.to_owned()));
+    }
+    if was_follower || data_dir.is_changing_members() || configured.len() == 1 {
+        data_dir.set(PREVIOUS_MEMBERS, None);
+    } else {
+        data_dir.set_names(PREVIOUS_MEMBERS, &recorded);
+    }
+    tracing::info!(from = list(&recorded), to = list(&configured), "member list changed");
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::data_dir::Manifest;
+
+    use super::*;
+    use crate::config::Member;
+
+    /// Checks node `a`. Each letter is a member.
+    fn check_change(previous: Option<&str>, recorded: &str, configured: &str) -> String {
+        let names = |letters: &str| letters.chars().map(String::from).collect::<BTreeSet<_>>();
+        let manifest = Manifest::new("replica", "a");
+        let mut dir = DataDir { path: "data".into(), manifest, stored: None };
+        dir.manifest.members = names(recorded);
+        if let Some(previous) = previous {
+            dir.set_names(PREVIOUS_MEMBERS, &names(previous));
+        }
+        let mut config = Config::default();
+        config.base.node = "a".to_owned();
+        let member = |name| Member { name, url: String::new(), peer_url: String::new() };
+        config.replication.members = names(configured).into_iter().map(member).collect();
+        check(&dir, &config).map_or_else(|error| error.to_string(), |()| "accepted".to_owned())
+    }
+
+    #[test]
+    fn member_list_changes_by_one_confirmed_step_at_a_time() {
+        for (previous, recorded, configured, expected) in [
+            (None, "a", "", "accepted"),
+            (None, "a", "abc", "accepted"),
+            (None, "abc", "abcd", "accepted"),
+            (None, "abc", "ab", "accepted"),
+            (None, "ab", "", "no replication.members"),
+            (None, "abc", "a", "one member at a time"),
+            (None, "abc", "abd", "one member at a time"),
+            (None, "abc", "abcde", "one member at a time"),
+            (Some("abc"), "ab", "abc", "accepted"),
+            (Some("abc"), "ab", "a", "not confirmed"),
+        ] {
+            let outcome = check_change(previous, recorded, configured);
+            assert!(outcome.contains(expected), "{recorded} to {configured}: {outcome}");
+        }
+    }
+}

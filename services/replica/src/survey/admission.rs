@@ -1,0 +1,170 @@
+//! Checks of incoming peer requests, so that a node with wrong data or settings affects only itself.
+
+use std::time::Duration;
+
+use replication::Hash;
+
+use super::Survey;
+use super::report::{LogSummary, Profile, query};
+use crate::data_dir::list;
+use crate::peer::members::{Asked, Question, Told};
+
+/// Time limit for finding out which process listens at a member's `peer_url`.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Survey {
+    /// Returns the reply to a report request or to a rejected request, and `None` for any other.
+    pub(crate) async fn screen(&self, request: &Asked) -> Option<Told> {
+        let rejection = self.rejection(request).await;
+        if !request.wants_report {
+            return rejection.map(|detail| Told::Failed { detail });
+        }
+        let mut report = self.report();
+        let mut members = self.shared.config.replication.members.iter();
+        let requester = members.find(|member| member.name == request.from);
+        report.requester_url = requester.map(|member| member.peer_url.clone());
+        report.rejection = rejection;
+        Some(Told::Report(Box::new(report)))
+    }
+
+    /// Presents an uncommitted log of another history as empty. Its positions mean nothing to the
+    /// requester, which must not take them for newer writes.
+    pub(crate) fn discount_other_history(&self, requester: Option<Hash>, mut reply: Told) -> Told {
+        if let Told::Standing { last, filling, .. } | Told::Promised { last, filling } = &mut reply
+            && let (Some(theirs), Some(ours)) = (requester, self.view().history())
+            && theirs != ours
+        {
+            (*last, *filling) = (api::replica::Position { epoch: 0, index: 0 }, true);
+        }
+        reply
+    }
+
+    async fn rejection(&self, request: &Asked) -> Option<String> {
+        let members = &self.shared.members;
+        let (node, from) = (&members.node, &request.from);
+        if request.group != members.group {
+            return Some(format!("`{node}` belongs to replication group `{}`", members.group));
+        }
+        if let Some(to) = request.to.as_ref().filter(|to| *to != node) {
+            return Some(format!(
+                "the peer_url of `{to}` reaches `{node}`; correct replication.members on `{from}`"
+            ));
+        }
+        let own = self.profile();
+        if let Some(reason) = request
+            .sender
+            .as_ref()
+            .and_then(|sender| log_conflict(&own.log, &sender.log, request.question))
+        {
+            return Some(format!(
+                "`{node}` rejects `{from}`: {reason}. Find out which node has the right data with \
+                 GET /v1/replication; move the data directory of the other one aside and start it \
+                 with a new one"
+            ));
+        }
+        // Non-member followers request digests and reports, too.
+        let acts_as_member = match request.question {
+            Question::Digest { .. } | Question::Compare => false,
+            _ if request.wants_report => {
+                request.sender.as_ref().is_some_and(|sender| sender.members.contains(from))
+            }
+            _ => true,
+        };
+        if !acts_as_member {
+            return None;
+        }
+        self.member_rejection(from, request.sender.as_ref(), &own).await
+    }
+
+    async fn member_rejection(
+        &self,
+        from: &str,
+        sender: Option<&Profile>,
+        own: &Profile,
+    ) -> Option<String> {
+        let node = &self.shared.members.node;
+        if !self.shared.members.has(from) {
+            let remedy = match self.shared.config.force_new_cluster {
+                true => "restart it without --force-new-cluster and with the full member list",
+                false => "use the same replication.members on every node",
+            };
+            return Some(format!("`{from}` is not in the member list of `{node}`; {remedy}"));
+        }
+        let sender = sender?;
+        if sender.members.symmetric_difference(&own.members).count() > 1 {
+            return Some(format!(
+                "`{node}` lists the members {}, but `{from}` lists {}; use the same \
+                 replication.members on every node",
+                list(&own.members),
+                list(&sender.members)
+            ));
+        }
+        self.is_duplicate(from, sender.instance).await.then(|| {
+            format!(
+                "duplicate node name: `{node}` reaches a different process at the peer_url of \
+                 `{from}`; stop this process, or give it its own name and data directory"
+            )
+        })
+    }
+
+    /// Returns whether a process other than `instance` responds at the `peer_url` of member `name`.
+    ///
+    /// A member that this node cannot reach is accepted, so that a one-way partition does not cost a
+    /// quorum.
+    pub(crate) async fn is_duplicate(&self, name: &str, instance: u64) -> bool {
+        let members = self.shared.members.anonymous();
+        let Some(member) = members.all().find(|member| members.name(*member) == name) else {
+            return false;
+        };
+        if self.state().instances.get(&member) == Some(&instance) {
+            return false;
+        }
+        let reply = tokio::time::timeout(PROBE_TIMEOUT, query(&members, member)).await.ok();
+        let found = reply.and_then(|reply| Some(reply.report()?.profile.instance));
+        self.state().instances.insert(member, found.unwrap_or(instance));
+        found.is_some_and(|found| found != instance)
+    }
+}
+
+/// Returns why the owner of log `own` must not serve `question` from the owner of log `theirs`.
+fn log_conflict(own: &LogSummary, theirs: &LogSummary, question: Question) -> Option<String> {
+    let (ours, other) = (own.committed_history()?, theirs.history?);
+    // An uncommitted suffix is dropped when its node rejoins. It matters only in an election.
+    let is_candidate = matches!(question, Question::Promise { .. });
+    if ours != other {
+        return (is_candidate || theirs.committed_history().is_some()).then(|| {
+            format!("their data directories hold different histories, clusters {ours} and {other}")
+        });
+    }
+    let claimed = if is_candidate { theirs.last } else { theirs.commit };
+    (claimed >= own.commit && theirs.lacks(own.commit)).then(|| {
+        format!(
+            "their logs diverge at or before committed position {}, because one of them ran \
+             outside the group or from an old copy",
+            own.commit
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::test_log as log;
+    use super::*;
+
+    #[test]
+    fn candidate_with_newer_epoch_but_without_committed_entry_is_rejected() {
+        let (voter, promise) = (log(1, &[1, 1, 1], 3), Question::Promise { epoch: 9 });
+        let ran_alone = log(1, &[1, 2], 2);
+        assert!(log_conflict(&voter, &ran_alone, promise).unwrap().contains("diverge"));
+        assert_eq!(log_conflict(&voter, &log(1, &[1, 1, 1, 2], 1), promise), None);
+        assert_eq!(log_conflict(&voter, &log(1, &[1], 1), promise), None, "it only lags");
+    }
+
+    #[test]
+    fn uncommitted_foreign_history_may_query_but_not_campaign() {
+        let (voter, leftover) = (log(1, &[1, 1], 2), log(2, &[1, 2, 3], 0));
+        assert_eq!(log_conflict(&voter, &leftover, Question::Standing), None);
+        assert!(log_conflict(&voter, &leftover, Question::Promise { epoch: 9 }).is_some());
+        assert!(log_conflict(&voter, &log(2, &[1], 1), Question::Standing).is_some());
+    }
+}

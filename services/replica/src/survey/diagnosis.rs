@@ -1,0 +1,115 @@
+//! Turns the members' reports into explanations for the operator.
+
+use std::net::SocketAddr;
+
+use super::Peer;
+use super::report::{Mode, Reply, Report};
+use crate::data_dir::list;
+
+/// This node's peer address, as bound and as configured.
+#[derive(Clone, Debug)]
+pub(super) struct OwnAddress {
+    pub(super) listen: SocketAddr,
+    /// Its `peer_url` in the member list; `None` on a non-member follower.
+    pub(super) url: Option<String>,
+}
+
+/// Returns a cause that needs an operator, for a node that has no working primary.
+pub(super) fn fault(own: &Report, peers: &[Peer]) -> Option<String> {
+    let reports = || peers.iter().filter_map(|peer| peer.reply.report());
+    if let Some(rejection) = reports().find_map(|report| report.rejection.clone()) {
+        return Some(rejection);
+    }
+    let blocked = reports().find_map(|report| Some((&report.node, report.objection.as_ref()?)));
+    if let Some((member, objection)) = blocked {
+        return Some(format!("the group has no working primary; `{member}` reports: {objection}"));
+    }
+    let replicas = reports().filter(|report| report.mode == Mode::StaticReplica).count();
+    if own.mode == Mode::StaticReplica && replicas == peers.len() {
+        return Some(
+            "no primary is configured: every member has replication.role = \"replica\" and \
+             replication.failover = \"static\"; restart the most up-to-date member with role = \
+             \"primary\""
+                .to_owned(),
+        );
+    }
+    peers.iter().find_map(misdirected)
+}
+
+/// Returns the differences between this node's configuration or data and that of the other members.
+pub(super) fn warnings(own: &Report, address: &OwnAddress, peers: &[Peer]) -> Vec<String> {
+    let warning =
+        |peer: &Peer| misdirected(peer).or_else(|| mismatch(own, address, peer.reply.report()?));
+    peers.iter().filter_map(warning).collect()
+}
+
+fn misdirected(peer: &Peer) -> Option<String> {
+    let Reply::OtherNode { node, group } = &peer.reply else { return None };
+    Some(format!(
+        "address mismatch: peer_url {} of member `{}` reaches node `{node}` of group `{group}`; \
+         correct replication.members, or that node's configuration",
+        peer.url, peer.name
+    ))
+}
+
+fn mismatch(own: &Report, address: &OwnAddress, report: &Report) -> Option<String> {
+    let (member, profile) = (&report.node, &report.profile);
+    let histories = own.profile.log.committed_history().zip(profile.log.committed_history());
+    if let Some((ours, theirs)) = histories.filter(|(ours, theirs)| ours != theirs) {
+        return Some(format!(
+            "member `{member}` holds the data of cluster {theirs}, and this node that of cluster \
+             {ours}; move the wrong data directory aside"
+        ));
+    }
+    if own.mode == Mode::Follower {
+        return None;
+    }
+    if own.mode == Mode::StaticPrimary && report.mode == Mode::StaticPrimary {
+        return Some(format!(
+            "member `{member}` also has replication.role = \"primary\"; a static group needs \
+             exactly one primary"
+        ));
+    }
+    if (own.mode == Mode::Elected) != (report.mode == Mode::Elected) {
+        return Some(format!(
+            "member `{member}` has a different replication.failover; use the same mode on every \
+             member"
+        ));
+    }
+    if own.profile.members != profile.members {
+        return Some(format!(
+            "member `{member}` lists the members {}, and this node lists {}; use the same \
+             replication.members on every node",
+            list(&profile.members),
+            list(&own.profile.members)
+        ));
+    }
+    let (ours, theirs) = address.url.as_ref().zip(report.requester_url.as_ref())?;
+    (ours != theirs).then(|| {
+        format!(
+            "address mismatch: member `{member}` lists this node at {theirs}, but its peer_url \
+             is {ours}; use the same replication.members on every node"
+        )
+    })
+}
+
+/// Names the unreachable members and their addresses, if they leave this node without a majority.
+pub(super) fn isolation(address: &OwnAddress, peers: &[Peer]) -> Option<String> {
+    let describe = |peer: &Peer| match &peer.reply {
+        Reply::Unreachable(cause) => Some(format!("`{}` at {} ({cause})", peer.name, peer.url)),
+        _ => None,
+    };
+    let unreachable: Vec<_> = peers.iter().filter_map(describe).collect();
+    if unreachable.len() <= peers.len() / 2 {
+        return None;
+    }
+    let own = address.url.as_ref().map(|url| {
+        format!(" This node listens on {}, and its own peer_url is {url}.", address.listen)
+    });
+    Some(format!(
+        "cannot reach {}.{} Start these members, or update replication.members on every node if \
+         the addresses have changed. If the members are permanently lost, see --force-new-cluster",
+        unreachable.join(", "),
+        own.unwrap_or_default()
+    ))
+}

@@ -1,0 +1,182 @@
+//! Periodic comparison of this node's identity, configuration and log with those of the other members.
+//!
+//! Every node requests a [`Report`] from each member about once a second. The reports decide whether a
+//! static primary accepts writes ([`static_primary`]), fence the members of a replaced group, confirm
+//! membership changes, and explain why a node has no primary ([`diagnosis`]). [`admission`] applies
+//! the same comparisons to incoming requests.
+
+mod admission;
+mod diagnosis;
+mod report;
+mod static_primary;
+mod task;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use replication::MemberId;
+use tokio::sync::watch;
+
+use crate::config::Config;
+use crate::peer::members::Members;
+use crate::view::{Side, View};
+
+use report::Mode;
+pub(crate) use report::{LogSummary, Profile, Reply, Report, query_all};
+pub(crate) use task::{SurveyTask, publish_cluster_id};
+
+/// Handle to the results of the survey. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Survey {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    config: Arc<Config>,
+    members: Members,
+    view: watch::Receiver<Arc<View>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The process that was last found at each member's `peer_url`.
+    instances: BTreeMap<MemberId, u64>,
+    replaces: BTreeSet<String>,
+    findings: Findings,
+}
+
+/// Conclusions from the latest round.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Findings {
+    objection: Option<String>,
+    fault: Option<String>,
+    isolation: Option<String>,
+    warnings: Vec<String>,
+}
+
+/// Another member, as seen by the survey.
+#[derive(Clone, Debug)]
+struct Peer {
+    name: String,
+    url: String,
+    /// Outcome of the latest request.
+    reply: Reply,
+    /// The latest reply that came from the member itself, since this process started.
+    last_response: Option<Reply>,
+}
+
+impl Peer {
+    fn new(name: &str, url: &str) -> Self {
+        let reply = Reply::Unreachable("no request has been sent yet".to_owned());
+        Self { name: name.to_owned(), url: url.to_owned(), reply, last_response: None }
+    }
+
+    fn record(&mut self, reply: Reply) {
+        if reply.is_response() {
+            self.last_response = Some(reply.clone());
+        }
+        self.reply = reply;
+    }
+}
+
+impl Survey {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        members: Members,
+        view: watch::Receiver<Arc<View>>,
+    ) -> Self {
+        Self { shared: Arc::new(Shared { config, members, view, state: Mutex::default() }) }
+    }
+
+    /// Returns the misconfiguration that leaves this node without a working primary, if one is known.
+    pub(crate) fn fault(&self) -> Option<String> {
+        if self.primary(&self.view()).is_some() {
+            return None;
+        }
+        let findings = &self.state().findings;
+        findings.objection.clone().or_else(|| findings.fault.clone())
+    }
+
+    /// Returns the unreachable members, if they leave this node without a majority.
+    pub(crate) fn isolation(&self) -> Option<String> {
+        let is_working = is_in_working_group(&self.view());
+        self.state().findings.isolation.clone().filter(|_| !is_working)
+    }
+
+    /// Returns the problems that an operator should fix although this node may be serving.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.state().findings.warnings.clone();
+        warnings.extend(self.isolation());
+        warnings
+    }
+
+    fn view(&self) -> Arc<View> {
+        Arc::clone(&self.shared.view.borrow())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn profile(&self) -> Profile {
+        self.shared.members.profile(&self.view())
+    }
+
+    /// This node if it accepts writes, or the primary that it is connected to.
+    fn primary(&self, view: &View) -> Option<String> {
+        match &view.side {
+            Side::Primary { fenced_by: None, .. } => Some(self.shared.members.node.clone()),
+            Side::Replica { primary, connected: true, .. } => primary.as_deref().map(str::to_owned),
+            Side::Primary { .. } | Side::Replica { .. } => None,
+        }
+    }
+
+    fn report(&self) -> Report {
+        let (view, members) = (self.view(), &self.shared.members);
+        let (profile, primary) = (members.profile(&view), self.primary(&view));
+        let state = self.state();
+        // An interrupted `--force-new-cluster` lists the history that the node still has.
+        let history = profile.log.history.map(|history| history.to_string());
+        let replaces = state.replaces.iter().filter(|it| Some(*it) != history.as_ref());
+        Report {
+            node: members.node.clone(),
+            group: members.group.clone(),
+            profile,
+            mode: Mode::of(&self.shared.config.replication),
+            epoch: view.epoch,
+            is_filling: view.is_filling,
+            primary,
+            has_quorum: has_quorum(&view),
+            replaces: replaces.cloned().collect(),
+            objection: state.findings.objection.clone(),
+            rejection: None,
+            requester_url: None,
+        }
+    }
+}
+
+fn is_in_working_group(view: &View) -> bool {
+    has_quorum(view) || matches!(view.side, Side::Replica { connected: true, .. })
+}
+
+/// Returns whether `view` shows a primary with a committed epoch and a connected majority.
+fn has_quorum(view: &View) -> bool {
+    let Side::Primary { fenced_by: None, replicas, .. } = &view.side else { return false };
+    let connected = replicas.iter().filter(|(_, it)| it.connected && it.confirmed.is_some());
+    view.epochs.at(view.commit) == Some(view.epoch)
+        && connected.count() >= replicas.len().div_ceil(2)
+}
+
+/// A log of `history` whose entries have these epochs, committed up to index `commit`.
+#[cfg(test)]
+fn test_log(history: u128, entries: &[u64], commit: u64) -> LogSummary {
+    use replication::{Epoch, Hash, Index, Position};
+    let mut log = LogSummary { history: Some(Hash(history)), ..LogSummary::default() };
+    for (epoch, index) in entries.iter().zip(1..) {
+        log.last = Position { epoch: Epoch(*epoch), index: Index(index) };
+        log.epochs.push(log.last);
+    }
+    log.commit = crate::driver::visible(Index(commit), &log.epochs);
+    log
+}

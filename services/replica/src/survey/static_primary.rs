@@ -1,0 +1,250 @@
+//! Decides whether the node with `role = "primary"` may accept writes in `static` mode.
+//!
+//! There is no election in this mode, so the node relies on the other members' reports. It uses the
+//! last report of a member that has become unreachable: otherwise a misconfigured second primary
+//! would take over whenever the real one restarts.
+
+use replication::{Index, Position};
+
+use super::Peer;
+use super::report::{Mode, Reply, Report};
+use crate::data_dir::list;
+
+/// The node that is configured as the primary.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Claimant<'a> {
+    pub(super) report: &'a Report,
+    /// It was the primary when its previous process stopped, or has been since.
+    pub(super) was_primary: bool,
+    /// A majority has followed it, and it knows of no later primary.
+    pub(super) is_incumbent: bool,
+}
+
+impl Claimant<'_> {
+    const fn is_active(self) -> bool {
+        self.report.primary.is_some()
+    }
+
+    /// It accepts writes, and a majority has acknowledged an entry of its current epoch.
+    fn is_established(self) -> bool {
+        self.is_active() && self.report.profile.log.commit.epoch == self.report.epoch
+    }
+}
+
+/// Reason why a static primary does not accept writes.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Objection {
+    #[error(
+        "several primaries are configured: this node and {0} have replication.role = \"primary\". \
+         Restart all but one with role = \"replica\". If the other primary has been stopped \
+         permanently, restart this node"
+    )]
+    SeveralPrimaries(String),
+    #[error(
+        "member `{member}` is connected to another primary process, `{primary}`; stop that \
+         process first, or restart this node with replication.role = \"replica\""
+    )]
+    OtherPrimary { member: String, primary: String },
+    #[error(
+        "this node is a static primary, but member `{0}` elects its primary; use the same \
+         replication.failover on every member"
+    )]
+    OtherFailover(String),
+    #[error(
+        "this node is configured as the primary but has no committed data, while member `{0}` \
+         holds a different history. If this node lost its disk, restart it with replication.role \
+         = \"replica\" and make the most up-to-date member the primary. Otherwise move that \
+         member's data directory aside"
+    )]
+    Empty(String),
+    #[error(
+        "this node is configured as the primary, but member `{member}` has writes up to \
+         {position} that this node lacks and that may have been acknowledged; restart this node \
+         with replication.role = \"replica\" and make the most up-to-date member the primary"
+    )]
+    Outdated { member: String, position: Position },
+    #[error(
+        "this node is configured as the primary, but member `{0}` holds a different history. If \
+         this node was restored on purpose, move the other members' data directories aside and \
+         restart them. Otherwise make the most up-to-date member the primary, and start this node \
+         as a replica with a new data directory"
+    )]
+    OtherHistory(String),
+    #[error("this node is configured as the primary but cannot form a majority: {0}")]
+    Rejected(String),
+    #[error(
+        "this node is configured as the primary, but its data directory is a copy or an \
+         incomplete resync and may lack acknowledged writes; it is waiting for {0} to compare \
+         logs. Start these members. If they are permanently lost, remove them from \
+         replication.members or use --force-new-cluster"
+    )]
+    Unverified(String),
+}
+
+/// Returns the first reason why `claimant` must not accept writes.
+pub(super) fn objection(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
+    if claimant.report.has_quorum {
+        return None;
+    }
+    other_primary(claimant, peers)
+        .or_else(|| missing_commits(claimant, peers))
+        .or_else(|| no_majority(claimant, peers))
+        .or_else(|| possibly_outdated(claimant, peers))
+}
+
+const fn majority(peers: &[Peer]) -> usize {
+    peers.len().div_ceil(2) + 1
+}
+
+fn reports(peers: &[Peer]) -> impl Iterator<Item = &Report> + Clone {
+    peers.iter().filter_map(|peer| peer.last_response.as_ref()?.report())
+}
+
+fn other_primary(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
+    let elects = |peer: &&Peer| match &peer.last_response {
+        Some(Reply::Report(report)) => report.mode == Mode::Elected,
+        Some(Reply::OlderRelease { elects }) => *elects,
+        _ => false,
+    };
+    if let Some(peer) = peers.iter().find(elects).filter(|_| !claimant.is_established()) {
+        return Some(Objection::OtherFailover(peer.name.clone()));
+    }
+    let rivals: Vec<_> = reports(peers).filter(|it| it.mode == Mode::StaticPrimary).collect();
+    let is_outranked = rivals
+        .iter()
+        .any(|rival| rival.has_quorum || (rival.primary.is_some() && !claimant.is_active()));
+    let has_majority_left = peers.len() + 1 - rivals.len() >= majority(peers);
+    let prevails = (claimant.is_incumbent && has_majority_left)
+        || (claimant.is_established() && rivals.len() == 1);
+    if !rivals.is_empty() && (is_outranked || !prevails) {
+        return Some(Objection::SeveralPrimaries(list(rivals.iter().map(|rival| &rival.node))));
+    }
+    let mut current = peers.iter().filter_map(|peer| peer.reply.report());
+    let (member, primary) = current.find_map(|it| Some((it.node.clone(), it.primary.clone()?)))?;
+    (!claimant.is_active()).then_some(Objection::OtherPrimary { member, primary })
+}
+
+fn missing_commits(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
+    let own = &claimant.report.profile.log;
+    reports(peers).find_map(|report| {
+        let (member, theirs) = (report.node.clone(), &report.profile.log);
+        if Some(theirs.committed_history()?) == own.history {
+            let position = theirs.commit;
+            return own.lacks(position).then_some(Objection::Outdated { member, position });
+        }
+        own.committed_history().is_none().then_some(Objection::Empty(member))
+    })
+}
+
+/// Covers members that will never follow this node, as after a restore of only this node.
+fn no_majority(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
+    let history = claimant.report.profile.log.history;
+    let objection = |report: &Report| match report.profile.log.committed_history() {
+        Some(theirs) if Some(theirs) != history => {
+            Some(Objection::OtherHistory(report.node.clone()))
+        }
+        Some(_) | None => report.rejection.clone().map(Objection::Rejected),
+    };
+    let objections: Vec<_> = reports(peers).filter_map(objection).collect();
+    let responses = peers.iter().filter(|peer| peer.last_response.is_some()).count();
+    let is_outvoted = match claimant.is_incumbent {
+        true => objections.len() >= majority(peers),
+        false => responses - objections.len() + 1 < majority(peers),
+    };
+    objections.into_iter().next().filter(|_| is_outvoted)
+}
+
+/// Covers acknowledged entries that no responding member knows to be committed.
+///
+/// A primary streams entries before they reach its own disk, so replicas that are ahead of a
+/// restarted primary in its own epoch have only unacknowledged entries.
+fn possibly_outdated(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
+    let own = &claimant.report.profile.log;
+    if claimant.is_active() || own.last.index == Index::ZERO {
+        return None;
+    }
+    let silent = peers.iter().filter(|peer| peer.last_response.is_none());
+    let silent: Vec<_> = silent.map(|peer| &peer.name).collect();
+    let related = reports(peers).filter(|report| report.profile.log.history == own.history);
+    let furthest = related.clone().max_by_key(|report| report.profile.log.last);
+    let later = related.filter(|report| report.profile.log.last.epoch > own.last.epoch).count();
+    let is_suspect = !claimant.was_primary
+        || claimant.report.is_filling
+        || (later > 0 && later + silent.len() >= majority(peers));
+    if let Some(report) = furthest.filter(|it| is_suspect && it.profile.log.last > own.last) {
+        let (member, position) = (report.node.clone(), report.profile.log.last);
+        return Some(Objection::Outdated { member, position });
+    }
+    (claimant.report.is_filling && !silent.is_empty()).then(|| Objection::Unverified(list(silent)))
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::Epoch;
+
+    use super::super::report::LogSummary;
+    use super::super::test_log as log;
+    use super::*;
+
+    fn report(node: &str, mode: Mode, log: LogSummary) -> Report {
+        let mut report = Report { node: node.to_owned(), mode, ..Report::default() };
+        (report.epoch, report.profile.log) = (log.last.epoch, log);
+        report
+    }
+
+    fn peer(mode: Mode, log: LogSummary) -> Peer {
+        let mut peer = silent();
+        peer.record(Reply::Report(Box::new(report("b", mode, log))));
+        peer
+    }
+
+    fn silent() -> Peer {
+        Peer::new("b", "http://b:6301")
+    }
+
+    fn restarted(report: &Report) -> Claimant<'_> {
+        Claimant { report, was_primary: true, is_incumbent: true }
+    }
+
+    fn newcomer(report: &Report) -> Claimant<'_> {
+        Claimant { report, was_primary: false, is_incumbent: false }
+    }
+
+    #[test]
+    fn second_primary_waits_even_after_incumbent_becomes_unreachable() {
+        let own = report("a", Mode::StaticPrimary, log(1, &[1, 1], 2));
+        let mut peers = [peer(Mode::StaticPrimary, log(1, &[1, 1], 2)), silent()];
+        assert_eq!(objection(restarted(&own), &peers), None);
+        peers[0].record(Reply::Unreachable("connection refused".to_owned()));
+        assert!(matches!(objection(newcomer(&own), &peers), Some(Objection::SeveralPrimaries(_))));
+    }
+
+    #[test]
+    fn replica_ahead_blocks_promoted_replica_but_not_restarted_primary() {
+        let own = report("a", Mode::StaticPrimary, log(1, &[1, 1], 2));
+        let peers = [peer(Mode::StaticReplica, log(1, &[1, 1, 1], 2)), silent()];
+        assert_eq!(objection(restarted(&own), &peers), None);
+        let position = Position { epoch: Epoch(1), index: Index(3) };
+        let outdated = Some(Objection::Outdated { member: "b".to_owned(), position });
+        assert_eq!(objection(newcomer(&own), &peers), outdated);
+        let committed = [peer(Mode::StaticReplica, log(1, &[1, 1, 1], 3)), silent()];
+        assert_eq!(objection(restarted(&own), &committed), outdated);
+    }
+
+    #[test]
+    fn restored_primary_needs_majority_of_members_without_old_data() {
+        let own = report("a", Mode::StaticPrimary, log(2, &[7], 1));
+        let old = || peer(Mode::StaticReplica, log(1, &[1], 1));
+        let blocked = objection(newcomer(&own), &[old(), silent()]);
+        assert!(matches!(blocked, Some(Objection::OtherHistory(_))));
+        let empty = peer(Mode::StaticReplica, LogSummary::default());
+        assert_eq!(objection(newcomer(&own), &[old(), empty]), None);
+    }
+
+    #[test]
+    fn static_primary_does_not_start_in_electing_group() {
+        let own = report("a", Mode::StaticPrimary, log(1, &[1], 1));
+        let blocked = objection(restarted(&own), &[peer(Mode::Elected, log(1, &[1], 1))]);
+        assert!(matches!(blocked, Some(Objection::OtherFailover(_))));
+    }
+}

@@ -1,0 +1,261 @@
+//! The task that surveys the members and acts on their reports. It also owns the manifest.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chassis::Context;
+use futures_util::StreamExt as _;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::diagnosis::{self, OwnAddress};
+use super::report::{Mode, Report, query_all};
+use super::static_primary::{Claimant, objection};
+use super::{Findings, Peer, Survey, is_in_working_group};
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::driver::{Input, RoleChange};
+use crate::view::{Side, View};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Interval while the node has no working group or a membership change is unconfirmed.
+const SHORT_INTERVAL: Duration = Duration::from_millis(250);
+/// Rounds without a working group before the causes are logged. Startup and failover take fewer.
+const GRACE_ROUNDS: u32 = 8;
+/// Time for which startup waits for the first round. The members may be waiting for this node's
+/// peer listener, which opens only after startup.
+const STARTUP_WAIT: Duration = Duration::from_millis(300);
+
+/// State of the survey task.
+pub(crate) struct SurveyTask {
+    survey: Survey,
+    inbox: mpsc::Sender<Input>,
+    dir: DataDir,
+    address: OwnAddress,
+    peers: Vec<Peer>,
+    /// See [`Claimant`].
+    was_primary: bool,
+    /// See [`Claimant`].
+    is_incumbent: bool,
+    /// Consecutive rounds without a working group.
+    troubled_rounds: u32,
+    /// The findings that are already in the log.
+    logged: Vec<String>,
+}
+
+impl SurveyTask {
+    /// `was_primary`: the node was the primary when its previous process stopped.
+    pub(crate) fn new(
+        context: &Context<Config>,
+        survey: Survey,
+        inbox: mpsc::Sender<Input>,
+        dir: DataDir,
+        was_primary: bool,
+    ) -> Self {
+        let replication = &context.config.replication;
+        let own = replication.members.iter().find(|member| member.name == context.node);
+        let url = own.map(|member| member.peer_url.clone());
+        let others = replication.others(&context.node);
+        let log = survey.profile().log;
+        let has_committed = log.committed_history().is_some() && log.commit.epoch == log.last.epoch;
+        survey.state().replaces = dir.replaced_histories();
+        Self {
+            survey,
+            inbox,
+            dir,
+            address: OwnAddress { listen: context.peer_listen, url },
+            peers: others.iter().map(|member| Peer::new(&member.name, &member.peer_url)).collect(),
+            was_primary,
+            is_incumbent: was_primary && has_committed,
+            troubled_rounds: 0,
+            logged: Vec::new(),
+        }
+    }
+
+    /// Starts the task. The receiver yields the reason why the process must stop.
+    ///
+    /// A static primary waits briefly for the first round, so that it normally accepts writes as soon
+    /// as it listens.
+    pub(crate) async fn spawn(self, context: &Context<Config>) -> oneshot::Receiver<String> {
+        let (fenced, reason) = oneshot::channel();
+        let (first_round, done) = oneshot::channel();
+        let stop = context.stop.clone();
+        context.tasks.spawn(async move {
+            if let Some(reason) = stop.run_until_cancelled(self.run(first_round)).await {
+                let _ = fenced.send(reason);
+            }
+        });
+        if Mode::of(&context.config.replication) == Mode::StaticPrimary {
+            let _ = tokio::time::timeout(STARTUP_WAIT, done).await;
+        }
+        reason
+    }
+
+    /// Runs until this node is fenced, and returns the reason.
+    async fn run(mut self, first_round: oneshot::Sender<()>) -> String {
+        let mut first_round = Some(first_round);
+        loop {
+            if let Err(member) = self.collect(first_round.is_some()).await {
+                let reason = self.dir.fence(&member);
+                self.store_manifest().await;
+                return reason;
+            }
+            let objection = self.supervise_static_primary().await;
+            self.publish(objection);
+            self.update_manifest().await;
+            drop(first_round.take());
+            let is_urgent = self.troubled_rounds > 0 || self.dir.is_changing_members();
+            tokio::time::sleep(if is_urgent { SHORT_INTERVAL } else { INTERVAL }).await;
+        }
+    }
+
+    /// Requests all reports. The error names a member that has replaced this node's history.
+    async fn collect(&mut self, is_first_round: bool) -> Result<(), String> {
+        // A member verifies a sender by calling back, which must wait until startup has finished.
+        let members = &self.survey.shared.members;
+        let members = if is_first_round { members.anonymous() } else { members.clone() };
+        let mut replies = query_all(&members);
+        while let Some((member, reply)) = replies.next().await {
+            if let Some(report) = reply.report() {
+                self.survey.state().instances.insert(member, report.profile.instance);
+                let history = self.survey.view().history();
+                if history.is_some_and(|it| report.replaces.contains(&it.to_string())) {
+                    return Err(report.node.clone());
+                }
+                if history.is_some() && history == report.profile.log.committed_history() {
+                    self.dir.add_replaced(report.replaces.iter().cloned());
+                }
+            }
+            self.peers[member.0 as usize].record(reply);
+        }
+        self.survey.state().replaces = self.dir.replaced_histories();
+        Ok(())
+    }
+
+    /// Starts or stops this node's term as the static primary. Returns why it accepts no writes.
+    async fn supervise_static_primary(&mut self) -> Option<String> {
+        let own = self.survey.report();
+        if own.mode != Mode::StaticPrimary || self.peers.is_empty() {
+            return None;
+        }
+        self.is_incumbent |= own.has_quorum;
+        let (was_primary, is_incumbent) = (self.was_primary, self.is_incumbent);
+        let claimant = Claimant { report: &own, was_primary, is_incumbent };
+        if let Some(objection) = objection(claimant, &self.peers) {
+            if own.primary.is_some() {
+                let _ = self.inbox.send(Input::Role(RoleChange::StepDown)).await;
+            }
+            return Some(objection.to_string());
+        }
+        // A fenced primary has a successor unless every member says otherwise.
+        let is_fenced = matches!(self.survey.view().side, Side::Primary { fenced_by: Some(_), .. });
+        let all_reported = self.peers.iter().all(|peer| peer.reply.report().is_some());
+        if own.primary.is_none() && (!is_fenced || all_reported) {
+            self.appoint(&own).await;
+        }
+        None
+    }
+
+    /// Starts an epoch above that of every member that can follow this node.
+    async fn appoint(&mut self, own: &Report) {
+        let reports = self.peers.iter().filter_map(|peer| peer.reply.report());
+        let can_follow = |report: &&Report| {
+            let theirs = report.profile.log.committed_history();
+            theirs.is_none() || theirs == own.profile.log.history
+        };
+        let after = reports.filter(can_follow).map(|it| it.epoch).fold(own.epoch, Ord::max);
+        let (reply, appointed) = oneshot::channel();
+        let _ = self.inbox.send(Input::Role(RoleChange::Appoint { after, reply })).await;
+        if appointed.await == Ok(true) {
+            self.was_primary = true;
+            let mut view = self.survey.shared.view.clone();
+            let _ = view.wait_for(|view| view.epoch > after).await;
+            // Replicas that are backing off reconnect immediately.
+            self.survey.shared.members.announce_primary();
+        }
+    }
+
+    /// Makes the findings visible, and logs those that are new.
+    fn publish(&mut self, objection: Option<String>) {
+        let own = self.survey.report();
+        let is_working = is_in_working_group(&self.survey.view());
+        self.troubled_rounds = if is_working { 0 } else { self.troubled_rounds.saturating_add(1) };
+        let is_lasting = self.troubled_rounds >= GRACE_ROUNDS;
+        let findings = Findings {
+            objection,
+            fault: diagnosis::fault(&own, &self.peers).filter(|_| own.primary.is_none()),
+            isolation: diagnosis::isolation(&self.address, &self.peers).filter(|_| is_lasting),
+            warnings: diagnosis::warnings(&own, &self.address, &self.peers),
+        };
+        let fault = findings.objection.as_ref().or(findings.fault.as_ref().filter(|_| is_lasting));
+        if let Some(reason) = fault.filter(|reason| !self.logged.contains(reason)) {
+            tracing::error!(reason, "node has no working primary; operator action required");
+        }
+        for problem in findings.warnings.iter().filter(|it| !self.logged.contains(it)) {
+            tracing::warn!(problem, "members of the group disagree");
+        }
+        let was_isolated = self.survey.state().findings.isolation.is_some();
+        if let Some(problem) = findings.isolation.as_ref().filter(|_| !was_isolated) {
+            tracing::warn!(problem, "a majority of the members is unreachable");
+        }
+        self.logged = findings.warnings.iter().chain(fault).cloned().collect();
+        self.survey.state().findings = findings;
+    }
+
+    async fn update_manifest(&mut self) {
+        let own = self.survey.report();
+        if let Some(history) = own.profile.log.committed_history() {
+            self.dir.set_history(history.to_string());
+        }
+        if !own.is_filling {
+            self.dir.mark_verified();
+        }
+        let is_confirmed = self.dir.is_changing_members() && self.is_membership_confirmed(&own);
+        if is_confirmed {
+            self.dir.confirm_members();
+        }
+        self.store_manifest().await;
+        if is_confirmed {
+            tracing::info!("membership change confirmed");
+        }
+    }
+
+    /// Returns whether a primary has a quorum under this node's member list, and no member that
+    /// responds has another list.
+    fn is_membership_confirmed(&self, own: &Report) -> bool {
+        let reports = || self.peers.iter().filter_map(|peer| peer.reply.report()).chain([own]);
+        own.primary.is_some()
+            && !own.is_filling
+            && reports().any(|report| report.has_quorum)
+            && reports().all(|report| report.profile.members == own.profile.members)
+    }
+
+    /// A write that fails, as on a full disk, is retried in the next round.
+    async fn store_manifest(&mut self) {
+        if !self.dir.is_modified() {
+            return;
+        }
+        let mut dir = self.dir.clone();
+        match tokio::task::spawn_blocking(move || dir.store().map(|()| dir)).await {
+            Ok(Ok(stored)) => self.dir = stored,
+            Ok(Err(error)) => {
+                tracing::debug!(error = crate::chain(&error), "cannot update the manifest");
+            }
+            Err(error) => tracing::debug!(%error, "the manifest update did not finish"),
+        }
+    }
+}
+
+/// Reports the identity of the history to the chassis once an entry is known to be committed. It
+/// cannot change afterwards while the process runs.
+pub(crate) fn publish_cluster_id(context: &Context<Config>, mut view: watch::Receiver<Arc<View>>) {
+    if let Some(id) = view.borrow().cluster_id() {
+        return context.members.set_cluster_id(id);
+    }
+    let (members, stop) = (context.members.clone(), context.stop.clone());
+    context.tasks.spawn(stop.run_until_cancelled_owned(async move {
+        let known = view.wait_for(|view| view.cluster_id().is_some()).await;
+        if let Some(id) = known.ok().and_then(|view| view.cluster_id()) {
+            members.set_cluster_id(id);
+        }
+    }));
+}

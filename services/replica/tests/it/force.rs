@@ -1,0 +1,72 @@
+//! `--force-new-cluster`.
+
+use replica::Config;
+use reqwest::StatusCode;
+
+use crate::cluster::{Cluster, until};
+use crate::sessions::elected;
+use crate::support::{http, send};
+
+fn force(config: &mut Config) {
+    config.force_new_cluster = true;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn force_with_available_majority_is_rejected() {
+    let mut cluster = Cluster::start(3, |_| ()).await;
+    assert_eq!(cluster.put(0, "a?ack=all", "1").await.status, StatusCode::OK);
+    cluster.converged().await;
+    cluster.kill(1).await;
+    let error = cluster.run_with(1, force).await.unwrap_err().to_string();
+    assert!(error.contains("a majority of the group is still available"), "{error}");
+    cluster.run(1).await;
+    cluster.converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forced_survivor_serves_fences_old_members_and_grows() {
+    let (mut cluster, old) = elected(3).await;
+    let (survivor, other) = ((old + 1) % 3, (old + 2) % 3);
+    let kept = cluster.put(old, "kept?ack=all", "1").await;
+    let old_id = cluster.status(old).await["cluster_id"].clone();
+    cluster.kill(survivor).await;
+    let lost = cluster.put(old, "lost", "1").await;
+    assert_eq!(lost.status, StatusCode::OK);
+    cluster.kill(old).await;
+    cluster.kill(other).await;
+
+    cluster.run_with(survivor, force).await.unwrap();
+    let new_id = cluster.status(survivor).await["cluster_id"].clone();
+    assert!(new_id.is_string() && new_id != old_id);
+    assert_eq!(cluster.put(survivor, "lost", "2").await.status, StatusCode::OK);
+    let url = cluster.url(survivor, "/v1/kv/kept");
+    let read = send(http().get(&url).header("x-session", kept.header("x-session"))).await;
+    assert_eq!((read.text(), read.header("etag")), ("1", kept.header("etag")));
+    let read = send(http().get(&url).header("x-session", lost.header("x-session"))).await;
+    assert_eq!(read.code(), "history-lost");
+    let put = http().put(cluster.url(survivor, "/v1/kv/lost"));
+    let put = send(put.header("if-match", lost.header("etag"))).await;
+    assert_eq!(put.status, StatusCode::PRECONDITION_FAILED);
+
+    cluster.kill(survivor).await;
+    cluster.run_with(survivor, force).await.unwrap();
+    assert_eq!(cluster.status(survivor).await["cluster_id"], new_id, "the flag takes effect once");
+    let error = cluster.run_with(other, force).await.unwrap_err().to_string();
+    assert!(error.contains("this node is fenced"), "{error}");
+
+    cluster.run(old).await;
+    let manifest = cluster.dir(old).join("manifest.json");
+    until("fenced", async || std::fs::read_to_string(&manifest).unwrap().contains("fenced_by"))
+        .await;
+    cluster.kill(old).await;
+    cluster.kill(survivor).await;
+    let error = cluster.run_with(old, |_| ()).await.unwrap_err().to_string();
+    assert!(error.contains("this node is fenced"), "{error}");
+
+    for node in [old, other] {
+        std::fs::remove_dir_all(cluster.dir(node)).unwrap();
+    }
+    cluster.launch().await;
+    assert_eq!(cluster.get(other, "lost?consistency=strong").await.text(), "2");
+    until("identified", async || cluster.status(other).await["cluster_id"] == new_id).await;
+}
