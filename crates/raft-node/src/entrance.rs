@@ -26,7 +26,7 @@ use crate::machine::StateMachine;
 use crate::member::MemberInfo;
 use crate::members::Removed;
 use crate::renew::renew;
-use crate::seed::{Seed, SeedError};
+use crate::seed::{PrepareSnapshot, Seed, SeedError};
 
 /// Why a node does not come to its cluster. Waiting would not help.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +70,7 @@ pub struct Entrance {
     cluster: Cluster,
     own: MemberInfo,
     seed: Option<Seed>,
+    prepare_snapshot: PrepareSnapshot,
     trust: Arc<Trust>,
 }
 
@@ -98,13 +99,35 @@ impl Entrance {
         let peer_url = first.get(&name).cloned().unwrap_or_else(|| url(peer));
         let client_urls = vec![url(client)];
         let own = MemberInfo { name, peer_url, client_urls, ..MemberInfo::default() };
-        Ok(Self { group, cluster: cluster.clone(), own, seed, trust: Arc::default() })
+        let prepare_snapshot: PrepareSnapshot = |snapshot, _| snapshot;
+        Ok(Self {
+            group,
+            cluster: cluster.clone(),
+            own,
+            seed,
+            prepare_snapshot,
+            trust: Arc::default(),
+        })
     }
 
     /// The same, with a say in whose word counts for who a member on `https` is.
     #[must_use]
     pub fn trusting(self, trust: Arc<Trust>) -> Self {
         Self { trust, ..self }
+    }
+
+    /// Sets the function that adapts a restored snapshot once all initial members are known.
+    #[must_use]
+    pub fn preparing_snapshot(self, prepare_snapshot: PrepareSnapshot) -> Self {
+        Self { prepare_snapshot, ..self }
+    }
+
+    /// The cluster settings. The initial members of a restore count as configured ones.
+    #[must_use]
+    pub fn cluster(&self) -> Cluster {
+        let mut cluster = self.cluster.clone();
+        cluster.initial_peers.extend(self.seed.iter().flat_map(|seed| seed.founders.clone()));
+        cluster
     }
 
     /// This node, as it tells others about itself.
@@ -207,7 +230,7 @@ impl Entrance {
             true => Membership::default(),
             false => self.meet(groups, &seed.founders, waits).await?,
         };
-        groups.sow(self.group, members).await?;
+        groups.sow_prepared(self.group, members, self.prepare_snapshot).await?;
         Ok(Beginning::Member)
     }
 

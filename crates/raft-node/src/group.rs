@@ -124,7 +124,7 @@ impl<M: StateMachine> Group<M> {
 
     async fn propose_as(
         &self,
-        command: Bytes,
+        mut command: Bytes,
         freeing: bool,
     ) -> Result<Applied<M::Reply>, ProposeError> {
         self.check_len(&command)?;
@@ -140,6 +140,9 @@ impl<M: StateMachine> Group<M> {
                             false => ProposeError::NotLeader { leader },
                         });
                     }
+                    // This node may be the new leader, and the command's timestamp is as old as
+                    // the wait.
+                    command = self.shared.config.adopt.adopt(command);
                 }
                 outcome => return outcome,
             }

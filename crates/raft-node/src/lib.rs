@@ -97,7 +97,7 @@ pub use join::{JoinError, Joining, join};
 pub use machine::{Encode, RestoreError, StateMachine};
 pub use member::MemberInfo;
 pub use members::{Changed, MemberEntry, MemberError, MemberList, MemberRequest, Members, Removed};
-pub use seed::{Seed, SeedError, plant, seed};
+pub use seed::{PrepareSnapshot, Seed, SeedError, plant, seed};
 pub use storage::{Entry, ReadError, WriteError};
 pub use transport::{BodyError, PeerBody, PeerService};
 pub use versions::Commands;

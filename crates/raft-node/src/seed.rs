@@ -59,6 +59,10 @@ pub enum SeedError {
     Write(#[source] Arc<storage::WriteError>),
 }
 
+/// Adapts a restored snapshot to the members that start from it. It must be deterministic, because
+/// every member computes it.
+pub type PrepareSnapshot = fn(Bytes, &Membership) -> Bytes;
+
 /// What was planted in a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seed {
@@ -149,12 +153,37 @@ impl Groups {
     ///
     /// When the seed cannot be read, or the disk takes nothing.
     pub async fn sow(&self, group: GroupId, members: Membership) -> Result<(), SeedError> {
+        self.sow_prepared(group, members, |snapshot, _| snapshot).await
+    }
+
+    /// Lets a new group start from `snapshot` instead of an empty state. Every initial member must
+    /// pass the same members and snapshot, and then start the group.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the snapshot or the log cannot be written.
+    pub async fn initialize(
+        &self,
+        group: GroupId,
+        members: Membership,
+        snapshot: Bytes,
+    ) -> Result<(), SeedError> {
+        begin(self.wal(), self.snapshots(), group, members, snapshot).await
+    }
+
+    pub(crate) async fn sow_prepared(
+        &self,
+        group: GroupId,
+        members: Membership,
+        prepare: PrepareSnapshot,
+    ) -> Result<(), SeedError> {
         let dir = self.data_dir().join(DIR);
         let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir)?;
         if !self.has(group)
             && let Some(snapshot) = store.load(group)?
         {
-            begin(self.wal(), self.snapshots(), group, members, snapshot.bytes).await?;
+            let snapshot = prepare(snapshot.bytes, &members);
+            self.initialize(group, members, snapshot).await?;
         }
         let path = dir.join(FOUNDERS);
         let remove = RealFileSystem.remove(&path).and_then(|()| RealFileSystem.sync_dir(&dir));
