@@ -172,6 +172,10 @@ impl ServiceConfig for Config {
         vec![crate::command_line::restore::command()]
     }
 
+    fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {
+        self.base.ineffective_without_coordinator(&["coordinator", "zone"])
+    }
+
     fn base(&self) -> &Base {
         &self.base
     }

@@ -218,6 +218,13 @@ impl ServiceConfig for Config {
     const WRITES_IN_BURSTS: bool = true;
     const STATEFUL: bool = false;
 
+    fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {
+        let mut settings = self.base.ineffective_without_coordinator(&["coordinator", "zone"]);
+        let reason = "because gateways do not connect to each other";
+        settings.push(chassis::config::IneffectiveSetting::new("peer_listen", reason));
+        settings
+    }
+
     fn base(&self) -> &Base {
         &self.base
     }

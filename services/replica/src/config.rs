@@ -314,6 +314,22 @@ impl ServiceConfig for Config {
         vec![crate::restore::command()]
     }
 
+    fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {
+        use chassis::config::IneffectiveSetting as Setting;
+
+        let mut settings = self.base.ineffective_without_coordinator(&["zone"]);
+        if self.replication.failover == Failover::Lease {
+            if !self.replication.follows() {
+                settings.push(Setting::new("replication.role", "with failover = \"lease\""));
+            }
+        } else {
+            settings.extend(self.base.ineffective_without_coordinator(&["coordinator"]));
+            let keys = ["replication.coordinator", "replication.lease_ttl_seconds"];
+            settings.extend(keys.map(|key| Setting::new(key, "without failover = \"lease\"")));
+        }
+        settings
+    }
+
     fn base(&self) -> &Base {
         &self.base
     }

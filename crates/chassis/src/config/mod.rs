@@ -16,6 +16,7 @@ mod duration;
 mod entry;
 mod error;
 mod file;
+mod ineffective;
 mod info;
 mod keys;
 mod load;
@@ -32,6 +33,8 @@ pub use base::{
 pub(crate) use default_file::check_default_file;
 pub use duration::{milliseconds, seconds};
 pub use error::ConfigError;
+pub use ineffective::IneffectiveSetting;
+pub(crate) use ineffective::setting_warnings;
 pub(crate) use info::ServiceInfo;
 pub(crate) use load::{Loaded, Sources, load, variable_warnings};
 pub(crate) use show::show;
@@ -83,6 +86,11 @@ pub trait ServiceConfig:
     /// What is registered in the coordinator besides the address, such as a node's role.
     fn meta(&self) -> std::collections::BTreeMap<String, String> {
         std::collections::BTreeMap::new()
+    }
+
+    /// The settings that have no effect in this configuration, so that startup can warn about them.
+    fn ineffective_settings(&self) -> Vec<IneffectiveSetting> {
+        self.base().ineffective_without_coordinator(&["coordinator"])
     }
 
     /// What types cannot say. The error names the key and what to write instead.

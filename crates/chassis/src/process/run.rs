@@ -84,7 +84,7 @@ where
         ControlFlow::Continue(parsed) => parsed,
         ControlFlow::Break(code) => return code,
     };
-    let warnings = config::variable_warnings::<C>(&environment);
+    let mut warnings = config::variable_warnings::<C>(&environment);
     let Loaded { config, effective } = match config::load::<C>(sources) {
         Ok(loaded) => loaded,
         Err(error) => {
@@ -92,6 +92,7 @@ where
             return complain(C::SERVICE, &error, USAGE);
         }
     };
+    warnings.extend(config::setting_warnings(&config, &effective));
     let launch = Launch { info: ServiceInfo::of(&config), environment, warnings };
     match task {
         Task::CheckConfig(target) => launch.check_config(config.check_files(), target, &effective),
@@ -166,7 +167,7 @@ fn ask(Base { listen, tls, .. }: &Base) -> ExitCode {
 struct Launch {
     info: ServiceInfo,
     environment: Vec<(String, String)>,
-    /// About `QUARTET_*` variables that name no setting.
+    /// About `QUARTET_*` variables that name no setting, and settings that have no effect.
     warnings: Vec<String>,
 }
 
@@ -202,7 +203,7 @@ impl Launch {
             Err(error) => return complain(service, &error, USAGE),
         };
         for warning in &self.warnings {
-            tracing::warn!(reason = %warning, "ignoring an environment variable");
+            tracing::warn!(reason = %warning, "ignoring a setting");
         }
         log_panics();
         register_process_metrics(&metrics, service, VERSION);

@@ -12,18 +12,21 @@ pub fn write_file(cluster: &Cluster, node: Node, plan: &Plan) -> anyhow::Result<
 }
 
 fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
+    let peer_listen = match node.service {
+        Service::Gateway => String::new(),
+        _ => format!("peer_listen = \"127.0.0.1:{}\"\n", cluster.peer_port(node)),
+    };
     let mut text = format!(
         "# Configuration of {name} in a local cluster. `quartet up` overwrites this file.\n\
          # Settings that are not listed keep the defaults of quartet-{service}.\n\n\
          node = {quoted_name}\n\
          listen = \"127.0.0.1:{port}\"\n\
-         peer_listen = \"127.0.0.1:{peer_port}\"\n\
+         {peer_listen}\
          data_dir = {data_dir}\n",
         name = node.name(),
         service = node.service.name(),
         quoted_name = quoted(&node.name()),
         port = cluster.port(node),
-        peer_port = cluster.peer_port(node),
         data_dir = quoted(&cluster.data_dir(node).to_string_lossy()),
     );
     let members = match node.service {

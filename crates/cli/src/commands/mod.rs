@@ -26,6 +26,7 @@ mod input;
 mod retry;
 mod settings;
 
+use std::ffi::OsStr;
 use std::path::Path;
 
 use anyhow::Context;
@@ -42,6 +43,9 @@ use crate::output::{self, Output, say};
 
 /// Carries out one command line.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    for flag in ineffective_flags(&args) {
+        output::note!("warning: {flag} has no effect on this command");
+    }
     let Args { global, command } = args;
     let GlobalArgs { output, endpoint, token, ca_file, port_offset } = global;
     let session =
@@ -90,6 +94,32 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Man { to: Some(to) } => clap_mangen::generate_to(Args::command(), &to)
             .with_context(|| format!("cannot write to {}", to.display())),
     }
+}
+
+/// The global flags that were given although the command does not use them.
+fn ineffective_flags(Args { global, command }: &Args) -> Vec<&'static str> {
+    let prints_no_data = matches!(
+        command,
+        Command::Down { .. } | Command::Demo(_) | Command::Completion { .. } | Command::Man { .. }
+    );
+    let is_local = prints_no_data
+        || matches!(
+            command,
+            Command::Up(_) | Command::Status(_) | Command::Token(_) | Command::Bench(_)
+        );
+    // A variable is meant for all commands of a shell, so it causes no warning.
+    let is_flag = |value: Option<&OsStr>, variable| {
+        value.is_some() && value != std::env::var_os(variable).as_deref()
+    };
+    let token = global.token.as_deref().map(OsStr::new);
+    let ca_file = global.ca_file.as_deref().map(Path::as_os_str);
+    let flags = [
+        ("--endpoint", is_local && global.endpoint.is_some()),
+        ("--token", is_local && is_flag(token, "QUARTET_TOKEN")),
+        ("--ca-file", is_local && is_flag(ca_file, "QUARTET_CA_FILE")),
+        ("--output", prints_no_data && global.output == Output::Json),
+    ];
+    flags.into_iter().filter_map(|(flag, is_ineffective)| is_ineffective.then_some(flag)).collect()
 }
 
 async fn up(args: UpArgs, port_offset: u16, output: Output) -> anyhow::Result<()> {
@@ -179,6 +209,16 @@ pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn endpoint_is_ineffective_only_for_local_commands() {
+        let flags = |command| {
+            let line = ["quartet", command, "--endpoint", "http://host:1"];
+            ineffective_flags(&clap::Parser::parse_from(line))
+        };
+        assert_eq!(flags("status"), ["--endpoint"]);
+        assert!(flags("doctor").is_empty());
+    }
 
     #[test]
     fn an_endpoint_replaces_the_local_service() {

@@ -184,3 +184,18 @@ fn check_config_rejects_same_settings_as_startup() {
         }
     }
 }
+
+#[test]
+fn changed_setting_without_effect_is_named_in_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = command(dir.path());
+    command.args(["check-config", "--set", "coordinator.ca_file=ca.pem", "--set", "zone="]);
+    let output = command.output().unwrap();
+    assert_eq!(
+        String::from_utf8(output.stderr).unwrap().lines().next(),
+        Some(
+            "quartet-coordinator: warning: ignoring coordinator.ca_file (--set): it has no effect \
+             without coordinator.endpoints"
+        )
+    );
+}
