@@ -103,7 +103,7 @@ fn show(election: Election) {
 }
 
 async fn observe(session: &Session, url: &str) -> anyhow::Result<()> {
-    let mut events = session.http.events(url).await?;
+    let mut events = session.http.events(url).await?.failing_over();
     loop {
         let event = events.next().await.context("the election stream failed")?;
         if session.output == Output::Json {

@@ -227,7 +227,7 @@ pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
 
 /// A line for each change; as JSON what the coordinator says of it.
 async fn watch(session: &Session, url: &str, max: u64) -> anyhow::Result<()> {
-    let mut events = session.http.events(url).await?;
+    let mut events = session.http.events(url).await?.failing_over();
     let mut seen = 0;
     while seen < max {
         let event = events.next().await.context("the watch failed")?;

@@ -182,7 +182,7 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
 }
 
 async fn watch(session: &Session, url: &str) -> anyhow::Result<()> {
-    let mut events = session.http.events(url).await?;
+    let mut events = session.http.events(url).await?.failing_over();
     loop {
         let event = events.next().await.context("the watch failed")?;
         let data: Value = serde_json::from_str(&event.data)?;

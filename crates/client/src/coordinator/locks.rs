@@ -93,6 +93,8 @@ impl Coordinator {
     ///
     /// When it cannot be opened.
     pub async fn observe(&self, name: &str) -> Result<Events, Error> {
-        Events::open(self.http.call(Method::GET, Path::fill(OBSERVE, &[name])?)).await
+        Events::open(self.http.call(Method::GET, Path::fill(OBSERVE, &[name])?))
+            .await
+            .map(Events::failing_over)
     }
 }

@@ -96,7 +96,7 @@ impl Coordinator {
     /// When it cannot be opened.
     pub async fn watch_service(&self, service: &str) -> Result<Events, Error> {
         let path = Path::fill(SERVICE_WATCH, &[service])?;
-        Events::open(self.http.call(Method::GET, path)).await
+        Events::open(self.http.call(Method::GET, path)).await.map(Events::failing_over)
     }
 
     /// Members, leader, positions and sizes.

@@ -30,7 +30,8 @@ impl Watch {
     /// # Errors
     ///
     /// `compacted` when the watch fell so far behind that its revisions are gone: read the keys
-    /// again, then watch from the revision of that read.
+    /// again, then watch from the revision of that read. `no-leader` or a connection error when the
+    /// node has lost the quorum and no endpoint can resume the watch; the next call tries again.
     pub async fn next(&mut self) -> Result<WatchItem, Error> {
         loop {
             let event = self.0.next().await?;
@@ -97,6 +98,7 @@ impl Coordinator {
 
     async fn watch_by(&self, query: Query, from_revision: Option<u64>) -> Result<Watch, Error> {
         let query = query.maybe("from_revision", from_revision);
-        Events::open(self.http.call(Method::GET, WATCH).query(query)).await.map(Watch)
+        let events = Events::open(self.http.call(Method::GET, WATCH).query(query)).await?;
+        Ok(Watch(events.failing_over()))
     }
 }

@@ -113,11 +113,18 @@ pub struct Events {
     last_id: Option<String>,
     failures: u32,
     give_up_after: u32,
+    /// See [`Events::failing_over`].
+    fails_over: bool,
+    /// Set from an `error` event until the stream is resumed or the failure is reported.
+    is_failing_over: bool,
     trace_id: Option<String>,
 }
 
 /// Waits between attempts to connect again.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(5) };
+
+/// Attempts per endpoint to resume after an `error` event.
+const FAILOVER_ATTEMPTS: usize = 3;
 
 impl Events {
     /// Opens the stream that `call` asks for. Reconnects as often as it takes, unless
@@ -138,6 +145,8 @@ impl Events {
             last_id: None,
             failures: 0,
             give_up_after: u32::MAX,
+            fails_over: false,
+            is_failing_over: false,
             trace_id,
         })
     }
@@ -146,6 +155,15 @@ impl Events {
     #[must_use]
     pub const fn give_up_after(mut self, attempts: u32) -> Self {
         self.give_up_after = attempts;
+        self
+    }
+
+    /// Treats an `error` event, which a coordinator sends when it has lost the quorum, as a request
+    /// to resume on another endpoint. If that fails three times per endpoint,
+    /// [`next`](Self::next) returns the error instead of waiting silently.
+    #[must_use]
+    pub const fn failing_over(mut self) -> Self {
+        self.fails_over = true;
         self
     }
 
@@ -170,6 +188,11 @@ impl Events {
         loop {
             if let Some(event) = self.parser.take()? {
                 self.failures = 0;
+                if self.fails_over && event.event == "error" {
+                    self.is_failing_over = true;
+                    self.body = None;
+                    continue;
+                }
                 if !event.id.is_empty() {
                     self.last_id = Some(event.id.clone());
                 }
@@ -188,6 +211,10 @@ impl Events {
                 }
             }
         }
+    }
+
+    fn has_tried_all_endpoints(&self) -> bool {
+        self.failures as usize >= FAILOVER_ATTEMPTS * self.call.client.endpoints().len()
     }
 
     async fn reconnect(&mut self) -> Result<(), Error> {
@@ -213,7 +240,12 @@ impl Events {
         match call.stream().await {
             Ok(body) => {
                 self.body = Some(body);
+                self.is_failing_over = false;
                 Ok(())
+            }
+            Err(error) if self.is_failing_over && self.has_tried_all_endpoints() => {
+                self.is_failing_over = false;
+                Err(error)
             }
             Err(error) if error.is_transient() && self.failures < self.give_up_after => {
                 tracing::debug!(%error, "SSE reconnection failed; retrying");
