@@ -9,6 +9,8 @@
 //!
 //! **Invariant:** a backup that breaks off never looks complete: its checksum is missing.
 
+pub(crate) mod source;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -18,6 +20,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinError;
 
+use crate::coordinator::Failure;
 use crate::store::{Revision, Snapshot, SnapshotError, Store};
 
 const MAGIC: &[u8; 8] = b"QTCOORD1";
@@ -56,6 +59,20 @@ pub(crate) enum BackupRefused {
     TooMany,
     #[error("cannot compute the size and checksum of the backup")]
     Failed(#[from] JoinError),
+    #[error(
+        "this node cannot confirm with a quorum that it is caught up; take the backup from another \
+         node, or request this node's possibly outdated state with stale=true (--stale)"
+    )]
+    NotCaughtUp,
+    #[error(
+        "this node has no data and cannot reach a quorum, so its backup would be empty even with \
+         stale=true; take the backup from another node"
+    )]
+    NoData,
+    #[error("cannot read the log for a stale backup")]
+    Log(#[from] raft_node::ReadError),
+    #[error(transparent)]
+    Coordinator(#[from] Failure),
 }
 
 pub(crate) struct Piece {

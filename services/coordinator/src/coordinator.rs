@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use consensus::NodeId;
+use consensus::{Index, NodeId};
 use raft_node::{Group, Leadership, ProposeError, QueryError};
 use telemetry::trace::{InSpan as _, Span};
 use tokio::sync::{Notify, mpsc, watch};
@@ -186,6 +186,11 @@ impl Coordinator {
     #[must_use]
     pub fn recent_blocking(&self) -> Snapshot {
         self.inner.newest.load()
+    }
+
+    /// As [`recent_blocking`](Self::recent_blocking), with the index of the last applied entry.
+    pub(crate) fn recent_with_index(&self) -> (Snapshot, Index) {
+        self.inner.newest.load_with_index(&self.inner.group)
     }
 
     /// 0 until the cluster is founded.

@@ -14,11 +14,18 @@ pub(crate) struct Leading {
     coordinator: Coordinator,
     /// The term whose first duties are done.
     term: Option<u64>,
+    /// The store's time when those duties were done.
+    term_start_ms: u64,
 }
 
 impl Leading {
     pub(crate) fn new(coordinator: Coordinator) -> Self {
-        Self { coordinator, term: None }
+        Self { coordinator, term: None, term_start_ms: 0 }
+    }
+
+    /// The store's time at which this node's term as the leader began, or `None` if it does not lead.
+    pub(crate) fn term_start_ms(&self) -> Option<u64> {
+        self.coordinator.leads().then_some(self.term_start_ms)
     }
 
     /// Says whether this node leads, after it has done what a new leader has to: the cluster gets
@@ -36,6 +43,7 @@ impl Leading {
             }
             self.coordinator.command(Command::Resume).await?;
             self.term = Some(term);
+            self.term_start_ms = self.coordinator.now_ms();
         }
         Ok(true)
     }

@@ -14,7 +14,8 @@
 //! **Invariant:** nothing is answered before it is durable, and no reader sees what is not.
 //! **Invariant:** a watcher holds a revision and nothing else, so a slow one costs nothing.
 //! **Invariant:** a lease never ends before its TTL has passed since the last acknowledged
-//! renewal, restarts included; it may live longer by the time nobody ran.
+//! renewal, restarts included; it may live longer by the time without a leader, and by the time
+//! that a lost leader had not logged yet.
 //! **Invariant:** a caller that waits for a lock or for leadership and goes away leaves no place
 //! in line behind; if the process ends first, the place ends with its lease.
 //! **Invariant:** with authentication on, what a request changes is judged where it is applied, and
@@ -27,6 +28,8 @@ pub mod store;
 
 mod authn;
 pub mod backup;
+mod bootstrap;
+mod commit_hint;
 mod config;
 mod coordinator;
 mod identity;
@@ -36,6 +39,7 @@ mod member;
 mod metrics;
 mod observe;
 mod publish;
+mod quorum;
 mod ready;
 mod runs;
 mod state_machine;
@@ -106,7 +110,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let removed = member.keep(&context);
     let identity = Identity::new(&member);
     let (failed, ended) = (groups.failed(), member.group.ended());
-    let app = handlers::App::new(coordinator, identity, groups, &context);
+    let app = handlers::App::new(coordinator, identity, groups, member.monitor(&context), &context);
     Ok(Service {
         front: handlers::front(&app),
         public: handlers::router(app),

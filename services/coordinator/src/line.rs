@@ -20,6 +20,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::coordinator::{CommandError, Coordinator, Failure};
 use crate::metrics::Metrics;
+use crate::quorum::QuorumMonitor;
 use crate::store::{
     Actor, Caller, Enqueue, EnqueueError, LeaseId, MAX_TTL_SECONDS, Place, Record, Request,
     Revision,
@@ -44,6 +45,8 @@ pub(crate) struct Line {
     draining: CancellationToken,
     /// Of this node, for all who wait here.
     room: Arc<Semaphore>,
+    /// If set, a wait fails when this node loses the quorum.
+    quorum: Option<QuorumMonitor>,
 }
 
 /// How long a caller waits for its turn.
@@ -90,8 +93,9 @@ impl Line {
         tasks: TaskTracker,
         draining: CancellationToken,
         room: Arc<Semaphore>,
+        quorum: Option<QuorumMonitor>,
     ) -> Self {
-        Self { coordinator, tasks, draining, room }
+        Self { coordinator, tasks, draining, room, quorum }
     }
 
     /// Takes a place and waits until it is the first one.
@@ -103,7 +107,7 @@ impl Line {
     ) -> Result<Turn, TurnError> {
         let mut ended = None;
         loop {
-            let guard = self.enqueue(request.clone(), ask.clone()).await?;
+            let mut guard = self.enqueue(request.clone(), ask.clone()).await?;
             let place = guard.place().clone();
             if place.first && request.is_none() {
                 guard.keep();
@@ -123,6 +127,13 @@ impl Line {
                     }
                 }
                 Err(error) => {
+                    let is_partitioned = matches!(error, TurnError::Failed(Failure::NoLeader));
+                    if is_partitioned && ask.lease != LeaseId::NONE {
+                        // The client may acquire the lock with this lease through another node
+                        // before the removal is committed. A removal that names a request, even an
+                        // empty one, never releases a held lock.
+                        guard.request.get_or_insert_default();
+                    }
                     let leaving = guard.leave();
                     // Whoever has a deadline is told in time, and the place goes behind its back.
                     if !patience.has_deadline() {
@@ -171,7 +182,13 @@ impl Line {
             _ => Some(self.room.try_acquire().map_err(|_full| Failure::Overloaded)?),
         };
         let _waiting = Waiting::new(self.coordinator.metrics());
-        let came = self.until_first(&ask.name, place);
+        let came = async {
+            tokio::select! {
+                biased;
+                outcome = self.until_first(&ask.name, place) => outcome,
+                () = self.quorum_lost() => Err(Failure::NoLeader.into()),
+            }
+        };
         let outcome = match patience {
             Patience::Endless => tokio::select! {
                 biased;
@@ -243,6 +260,13 @@ impl Line {
                     break newer;
                 }
             };
+        }
+    }
+
+    async fn quorum_lost(&self) {
+        match &self.quorum {
+            Some(quorum) => quorum.lost().await,
+            None => std::future::pending().await,
         }
     }
 

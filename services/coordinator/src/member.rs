@@ -12,9 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::handlers;
+use crate::quorum::QuorumMonitor;
 use crate::state_machine::{Machine, Newest};
 use crate::store::Command;
 use crate::time::Time;
+use crate::{bootstrap, commit_hint};
 
 /// The one group of this service.
 pub(crate) const GROUP: GroupId = GroupId(1);
@@ -56,14 +58,20 @@ impl Member {
         let settings = settings(context, time);
         let groups = Groups::open(settings, host).map_err(StartError::from_error)?;
         entrance.introduce(&groups).await;
-        context.members.set(groups.any_peer_at(&config.cluster.members));
+        context.members.set(groups.any_peer_at(&entrance.cluster()));
         context.peers.open(handlers::peers::router(groups.peer_service()));
         let beginning = entrance.beginning(&groups, waits).await.map_err(StartError::from_error)?;
+        bootstrap::initialize(&groups, &beginning).await.map_err(StartError::from_error)?;
+        let committed = commit_hint::recover(&config.base().data_dir, &groups).await;
         let newest = Newest::default();
         let machine = || Machine::new(&newest);
         let group = entrance.start(&groups, machine, beginning, waits).await;
         let group = group.map_err(StartError::from_error)?;
         let status = group.status().await.map_err(StartError::from_error)?;
+        if let Some(committed) = committed.filter(|committed| *committed <= status.commit) {
+            // Serializable reads must not see a state that is still being replayed.
+            let _stopped = group.applied().wait_for(|applied| *applied >= committed).await.is_err();
+        }
         let voters = &status.membership.voters;
         let is_alone =
             voters.len() == 1 && voters.contains(&groups.node()) && !status.membership.is_joint();
@@ -80,6 +88,23 @@ impl Member {
             ));
         }
         Ok(Self { groups, group, newest, entrance, is_alone, links })
+    }
+
+    /// Starts the tasks that record the commit index and monitor the quorum.
+    pub(crate) fn monitor(&self, context: &Context<Config>) -> QuorumMonitor {
+        let data_dir = context.config.base().data_dir.clone();
+        let record = commit_hint::record(
+            data_dir,
+            self.groups.node(),
+            self.group.clone(),
+            self.newest.clone(),
+        );
+        context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(record));
+        let quorum = QuorumMonitor::default();
+        let election_timeout = Duration::from_millis(context.config.cluster.members.election_ms);
+        let probe = quorum.clone().run(self.group.clone(), election_timeout);
+        context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(probe));
+        quorum
     }
 
     /// Looks after this node's membership. What is returned resolves if it is removed.
@@ -116,7 +141,7 @@ fn settings(context: &Context<Config>, time: &Time) -> raft_node::Config {
     settings.max_learners = config.cluster.max_learners;
     settings.adopt = time.adopt();
     settings.trust = Arc::clone(&context.peer_trust);
-    settings.commands = Commands { newest: Command::VERSION.into(), needed: Command::needed };
+    settings.commands = Commands { newest: bootstrap::MEMBER_VERSION, needed: Command::needed };
     settings
 }
 
@@ -136,7 +161,9 @@ fn entrance(context: &Context<Config>) -> Result<Entrance, EntranceError> {
         &context.node,
         (&context.peer_url(), &context.url()),
     )?;
-    Ok(entrance.trusting(Arc::clone(&context.peer_trust)))
+    Ok(entrance
+        .trusting(Arc::clone(&context.peer_trust))
+        .preparing_snapshot(bootstrap::renew_restored))
 }
 
 /// Ready is who has everything that was acknowledged when it started, or when it was added.

@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use consensus::{Index, Term};
 use raft_node::{Encode, Entry, Group, RestoreError, StateMachine};
 
 use crate::store::{Command, Reply, Snapshot, Store};
@@ -32,6 +33,15 @@ struct State {
     store: Store,
     /// Of the store as it is now.
     snapshot: Option<Snapshot>,
+    /// `None` if no command was applied since the store was loaded from a Raft snapshot.
+    last_command: Option<LogPosition>,
+}
+
+/// Identifies a log entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LogPosition {
+    pub(crate) index: Index,
+    pub(crate) term: Term,
 }
 
 impl Newest {
@@ -61,6 +71,20 @@ impl Newest {
     /// Waits for the command that is being applied: for those who ask rarely.
     pub(crate) fn load(&self) -> Snapshot {
         self.0.lock().snapshot()
+    }
+
+    /// The position of the last applied command. Blocks like [`load`](Self::load).
+    pub(crate) fn last_command(&self) -> Option<LogPosition> {
+        self.0.lock().last_command
+    }
+
+    /// The store and the index of the last entry in it. Blocks like [`load`](Self::load).
+    pub(crate) fn load_with_index(&self, group: &Group<Machine>) -> (Snapshot, Index) {
+        let mut state = self.0.lock();
+        // The group reports its applied index only after a batch of commands.
+        let last_command = state.last_command.map_or(Index::ZERO, |position| position.index);
+        let applied = *group.applied().borrow();
+        (state.snapshot(), last_command.max(applied))
     }
 
     pub(crate) fn cluster_id(&self) -> u64 {
@@ -107,17 +131,23 @@ impl Machine {
     }
 }
 
+/// Applies the command in a log entry.
+pub(crate) fn apply_entry(store: &mut Store, entry: &Entry) -> Reply {
+    // Skipping one would give another state than the members that could read it.
+    let (stamp, caller, command) = Command::decode(&entry.payload)
+        .unwrap_or_else(|error| panic!("cannot apply log entry {}: {error}", entry.index.0));
+    store.enter_term(entry.term.0, stamp);
+    store.apply_for(caller, stamp, command)
+}
+
 impl StateMachine for Machine {
     type Reply = Reply;
 
     fn apply(&mut self, entry: &Entry) -> Reply {
-        // Skipping one would give another state than the members that could read it.
-        let (stamp, caller, command) = Command::decode(&entry.payload)
-            .unwrap_or_else(|error| panic!("cannot apply log entry {}: {error}", entry.index.0));
         let mut state = self.0.lock();
         state.snapshot = None;
-        state.store.enter_term(entry.term.0, stamp);
-        let reply = state.store.apply_for(caller, stamp, command);
+        let reply = apply_entry(&mut state.store, entry);
+        state.last_command = Some(LogPosition { index: entry.index, term: entry.term });
         self.0.note(&state.store);
         reply
     }
@@ -131,7 +161,7 @@ impl StateMachine for Machine {
         let store =
             Store::decode(snapshot).map_err(|error| RestoreError { reason: error.to_string() })?;
         self.0.note(&store);
-        *self.0.lock() = State { store, snapshot: None };
+        *self.0.lock() = State { store, snapshot: None, last_command: None };
         Ok(())
     }
 }

@@ -16,8 +16,11 @@ use crate::store::{Command, Revision, Store};
 const EXPIRE_MAX: usize = 1000;
 /// The longest sleep: leases are looked at this often, also if nothing else happens.
 const PERIOD: Duration = Duration::from_millis(500);
-/// After a crash a lease may live this much longer than its TTL.
-const TICK_MS: u64 = 10_000;
+/// The shortest sleep.
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+/// Limits of the interval at which an idle leader logs the time: see [`tick_interval_ms`].
+const MIN_TICK_MS: u64 = 100;
+const MAX_TICK_MS: u64 = 10_000;
 /// History kept when a fifth of the quota is left, and when a twentieth is.
 const HISTORY_UNDER_PRESSURE: u64 = 1000;
 const HISTORY_IN_NEED: u64 = 10;
@@ -71,6 +74,7 @@ pub(crate) struct Upkeep {
 impl Upkeep {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let (mut failing, mut past, mut warned) = (None, Past::default(), false);
+        let mut leadership = self.coordinator.leadership();
         loop {
             let quota = self.coordinator.quota_bytes();
             let store = self.coordinator.recent().await;
@@ -86,12 +90,13 @@ impl Upkeep {
                 Some(_) => PERIOD,
                 None => {
                     let store = self.coordinator.recent().await;
-                    pause(&store, self.coordinator.now_ms())
+                    pause(&store, self.coordinator.now_ms(), self.leading.term_start_ms())
                 }
             };
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(pause) => {}
+                Ok(()) = leadership.changed() => {}
             }
         }
     }
@@ -105,10 +110,11 @@ impl Upkeep {
 
     /// Followers leave it to the leader.
     async fn round(&mut self, past: &mut Past) -> Result<(), Failure> {
-        match self.leading.lead().await? {
-            true => round(&self.coordinator, self.history, past).await,
-            false => Ok(()),
+        if !self.leading.lead().await? {
+            return Ok(());
         }
+        maintain_leases(&self.coordinator, self.leading.term_start_ms()).await?;
+        compact(&self.coordinator, self.history, past).await
     }
 
     /// A full disk lasts: it is said once, not twice a second.
@@ -119,11 +125,28 @@ impl Upkeep {
     }
 }
 
-/// Until the next lease ends, but not longer than [`PERIOD`].
-fn pause(store: &Store, now_ms: u64) -> Duration {
-    let next = store.leases.first_deadline_ms();
-    next.map_or(PERIOD, |deadline_ms| Duration::from_millis(deadline_ms.saturating_sub(now_ms)))
-        .clamp(Duration::from_millis(10), PERIOD)
+/// The time until the next lease expires or the next tick is due, at most [`PERIOD`].
+/// `term_start_ms` is `None` on a follower, which does neither.
+fn pause(store: &Store, now_ms: u64, term_start_ms: Option<u64>) -> Duration {
+    let next = store.leases.first_deadline_ms().zip(next_tick_ms(store, term_start_ms));
+    let Some((expiry_ms, tick_ms)) = next else { return PERIOD };
+    // A tick that is still overdue was slow, or was rejected by a full disk.
+    let next_ms = expiry_ms.min(if tick_ms > now_ms { tick_ms } else { now_ms + MIN_TICK_MS });
+    Duration::from_millis(next_ms.saturating_sub(now_ms)).clamp(MIN_PAUSE, PERIOD)
+}
+
+/// When the leader must log the time unless another command does, or `None` without leases.
+fn next_tick_ms(store: &Store, term_start_ms: Option<u64>) -> Option<u64> {
+    let ttl_ms = store.leases.by_deadline().next()?.ttl_seconds.saturating_mul(1000);
+    let term_age_ms = store.now_ms().saturating_sub(term_start_ms?);
+    Some(store.now_ms() + tick_interval_ms(ttl_ms, term_age_ms))
+}
+
+/// The next leader continues from the last logged time, so a lease gains the time since then.
+/// Logging it after 10% of the TTL bounds the gain from one leader change. Logging it after 10% of
+/// the term bounds the sum, so leases also expire while leaders change or restart constantly.
+fn tick_interval_ms(ttl_ms: u64, term_age_ms: u64) -> u64 {
+    (ttl_ms.min(term_age_ms) / 10).clamp(MIN_TICK_MS, MAX_TICK_MS)
 }
 
 /// Says once that the store is nearly full, and once that it no longer is.
@@ -145,19 +168,32 @@ fn warn_of_quota(store: &Store, quota_bytes: u64, warned: bool) -> bool {
     nearly
 }
 
-async fn round(
+/// Revokes expired leases, or else logs the time if that is due.
+async fn maintain_leases(
     coordinator: &Coordinator,
-    history: History,
-    past: &mut Past,
+    term_start_ms: Option<u64>,
 ) -> Result<(), Failure> {
     let (store, now_ms) = (coordinator.recent().await, coordinator.now_ms());
     let expired = store.leases.expired(now_ms, EXPIRE_MAX);
     if !expired.is_empty() {
         let ended = coordinator.expire(expired).await?;
         coordinator.metrics().leases_expired.add(ended.len() as u64);
-    } else if !store.leases.is_empty() && store.now_ms() + TICK_MS <= now_ms {
-        coordinator.command(Command::Tick).await?;
+    } else if next_tick_ms(&store, term_start_ms).is_some_and(|due_ms| now_ms >= due_ms) {
+        match coordinator.command(Command::Tick).await {
+            // A tick is optional and must not prevent the compaction that frees space.
+            Ok(()) | Err(Failure::DiskFull) => {}
+            Err(failure) => return Err(failure),
+        }
     }
+    Ok(())
+}
+
+async fn compact(
+    coordinator: &Coordinator,
+    history: History,
+    past: &mut Past,
+) -> Result<(), Failure> {
+    let (store, now_ms) = (coordinator.recent().await, coordinator.now_ms());
     let mut due = compaction(&store, history.revisions, coordinator.quota_bytes());
     if 0 < history.seconds {
         due = due.max(past.revision(history.seconds, now_ms, store.revision()));

@@ -13,6 +13,7 @@ use chassis::config::Limits;
 use crate::config::encoded_bytes;
 
 use super::etcd_values::{self as values, ValueError};
+use super::etcd_warnings;
 
 /// A command line in our own words.
 #[derive(Debug)]
@@ -107,7 +108,6 @@ const SWITCHES: &[&str] = &[
     "enable-v2",
     "experimental-initial-corrupt-check",
     "experimental-compact-hash-check-enabled",
-    "experimental-corrupt-check-time",
     "experimental-enable-distributed-tracing",
     "experimental-enable-lease-checkpoint",
     "experimental-enable-lease-checkpoint-persist",
@@ -124,6 +124,17 @@ const SWITCHES: &[&str] = &[
     "unsafe-no-fsync",
     "enable-log-rotation",
     "enable-grpc-gateway",
+];
+
+/// Switches for behavior that is always on here, so `=false` does not describe this server.
+const ALWAYS_ON: &[&str] = &[
+    "enable-grpc-gateway",
+    "experimental-enable-lease-checkpoint",
+    "experimental-enable-lease-checkpoint-persist",
+    "experimental-txn-mode-write-with-shared-buffer",
+    "initial-election-tick-advance",
+    "pre-vote",
+    "strict-reconfig-check",
 ];
 
 /// The rest of etcd's flags, 3.4 and 3.5: taken, and without effect.
@@ -144,6 +155,7 @@ const IGNORED: &[&str] = &[
     "experimental-compact-hash-check-time",
     "experimental-compaction-batch-limit",
     "experimental-compaction-sleep-interval",
+    "experimental-corrupt-check-time",
     "experimental-distributed-tracing-address",
     "experimental-distributed-tracing-instance-id",
     "experimental-distributed-tracing-sampling-rate",
@@ -208,9 +220,11 @@ pub(super) fn translate(given: Given) -> Result<Translated, FlagError> {
         };
         flags.insert(flag, value);
     }
-    let mut notes = Vec::new();
+    let mut notes = etcd_warnings::unknown_variables(&environment, is_etcd);
     if flags.keys().any(|flag| flag != SHARED) {
+        notes.extend(etcd_warnings::overridden_settings(&flags, &ours, &environment));
         ours.extend(settings(&flags, &mut notes)?);
+        notes.extend(etcd_warnings::unused_values(&flags));
     } else if let Some(dir) = flags.get(SHARED) {
         ours.extend(["--data-dir".to_owned(), dir.clone()]);
     }
@@ -234,11 +248,10 @@ fn is_etcd(flag: &str) -> bool {
 
 /// `ETCD_LISTEN_CLIENT_URLS` is `--listen-client-urls`.
 fn from_environment(environment: &[(String, String)]) -> BTreeMap<String, String> {
-    let flag = |name: &str| Some(name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"));
     environment
         .iter()
         .filter(|(_, value)| !value.is_empty())
-        .filter_map(|(name, value)| Some((flag(name)?, value.clone())))
+        .filter_map(|(name, value)| Some((values::flag_of_variable(name)?, value.clone())))
         .filter(|(flag, _)| is_etcd(flag))
         .collect()
 }
@@ -263,12 +276,16 @@ fn settings(
         if TLS.contains(&&**flag) && value != "false" {
             return Err(FlagError::Tls { flag: flag.clone() });
         }
-        let silent = KNOWN.contains(&&**flag) || value == "false";
+        let silent = KNOWN.contains(&&**flag) || (value == "false" && is_off_by_default(flag));
         if !silent {
             notes.push(format!("--{flag}={value} is accepted but has no effect"));
         }
     }
     Ok(settings.arguments)
+}
+
+fn is_off_by_default(flag: &str) -> bool {
+    !ALWAYS_ON.contains(&flag) && !IGNORED.contains(&flag)
 }
 
 struct Settings<'a> {
@@ -375,8 +392,13 @@ impl Settings<'_> {
         if let Some(level) = self.flags.get("log-level") {
             self.set("log.level", values::log_level(level));
         }
-        if self.flags.get("log-format").is_some_and(|format| format == "json") {
-            self.set("log.format", "json");
+        match self.flags.get("log-format").map(String::as_str) {
+            Some("json") => self.set("log.format", "json"),
+            Some("console") => self.set("log.format", "text"),
+            Some(other) => {
+                notes.push(format!("--log-format={other} has no effect; use json or console"));
+            }
+            None => {}
         }
         let mode = self.flags.get("auto-compaction-mode").map_or("periodic", String::as_str);
         if let Some(retention) = self.flags.get("auto-compaction-retention") {

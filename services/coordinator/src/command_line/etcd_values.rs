@@ -1,6 +1,6 @@
 //! The values of etcd's flags.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +38,11 @@ pub(super) enum Retention {
     Seconds(u64),
 }
 
+/// The flag that a variable stands for: `ETCD_DATA_DIR` is `data-dir`.
+pub(super) fn flag_of_variable(name: &str) -> Option<String> {
+    Some(name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"))
+}
+
 /// One URL or more, without paths.
 pub(super) fn urls(text: &str) -> Result<Vec<String>, ValueError> {
     text.split(',').map(|url| url_of(url.trim())).collect()
@@ -47,12 +52,20 @@ fn url_of(url: &str) -> Result<String, ValueError> {
     if url.starts_with("https://") || url.starts_with("unixs://") {
         return Err(ValueError::Https);
     }
-    let authority = url.strip_prefix("http://").ok_or(ValueError::Url)?.trim_end_matches('/');
+    url_with_tls(url)
+}
+
+/// Checks an `http` or `https` URL and removes its trailing slash.
+fn url_with_tls(url: &str) -> Result<String, ValueError> {
+    let url = url.trim_end_matches('/');
+    let Some(("http" | "https", authority)) = url.split_once("://") else {
+        return Err(ValueError::Url);
+    };
     let (host, port) = authority.rsplit_once(':').ok_or(ValueError::Url)?;
     if host.is_empty() || host.contains('/') || port.parse::<u16>().is_err() {
         return Err(ValueError::Url);
     }
-    Ok(format!("http://{authority}"))
+    Ok(url.to_owned())
 }
 
 /// Host and port of a checked URL.
@@ -80,13 +93,37 @@ fn address(authority: &str) -> Result<SocketAddr, ValueError> {
 
 /// Name and peer URL of each member. Of several URLs the first counts.
 pub(super) fn peers(text: &str) -> Result<BTreeMap<String, String>, ValueError> {
+    parse_peers(text, url_of)
+}
+
+/// As [`peers`], but also accepts `https` URLs.
+pub(super) fn peers_with_tls(text: &str) -> Result<BTreeMap<String, String>, ValueError> {
+    parse_peers(text, url_with_tls)
+}
+
+/// One warning for each URL in `--initial-cluster` that is not the first of its member.
+pub(super) fn unused_peer_urls(text: &str) -> Vec<String> {
+    let mut names = BTreeSet::new();
+    let pairs = text.split(',').filter_map(|pair| pair.trim().split_once('='));
+    pairs
+        .filter(|(name, _)| !names.insert(*name))
+        .map(|(name, url)| {
+            format!("--initial-cluster: ignoring {url}; only the first URL of {name} is used")
+        })
+        .collect()
+}
+
+fn parse_peers(
+    text: &str,
+    parse_url: fn(&str) -> Result<String, ValueError>,
+) -> Result<BTreeMap<String, String>, ValueError> {
     let mut peers = BTreeMap::new();
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
         let (name, url) = pair.split_once('=').ok_or(ValueError::Peers)?;
         if name.is_empty() {
             return Err(ValueError::Peers);
         }
-        let url = url_of(url)?;
+        let url = parse_url(url)?;
         peers.entry(name.to_owned()).or_insert(url);
     }
     Ok(peers)

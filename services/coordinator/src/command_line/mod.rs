@@ -5,6 +5,7 @@
 
 mod etcd;
 mod etcd_values;
+mod etcd_warnings;
 pub(crate) mod restore;
 
 use std::process::ExitCode;
@@ -24,7 +25,7 @@ pub fn run() -> ExitCode {
     match etcd::translate(given) {
         Ok(translated) => {
             for note in &translated.notes {
-                telemetry::note!("quartet-coordinator: {note}");
+                telemetry::note!("quartet-coordinator: warning: {note}");
             }
             chassis::run_given(translated.given, crate::start)
         }

@@ -1,17 +1,21 @@
 //! `quartet-coordinator restore`: a new data directory from a backup.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser};
 use sha2::{Digest as _, Sha256};
+use storage::data_dir::{DataDirError, RestoreTarget};
 
 use super::USAGE;
 use super::etcd_values::{self, ValueError};
 use crate::backup::{self, BackupError};
 use crate::member::GROUP;
 use crate::store::{Restoring, Revision, Store};
+
+/// The highest revision that a restored cluster may start at. etcd's API has signed revisions.
+const MAX_REVISION: u64 = 1 << 62;
 
 /// Create a data directory from a backup downloaded with GET /v1/snapshot.
 ///
@@ -25,8 +29,9 @@ struct Options {
     /// Data directory to create; it must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Add N to the revision, so that clients never see a revision twice. Choose more than the
-    /// number of writes since the backup, such as 1000000000. Implies --mark-compacted
+    /// Add N to the revision, so that no revision or fencing token is issued twice. Choose more
+    /// than the number of writes since the backup, such as 1000000000, and a larger N each time
+    /// you restore the same backup. Implies --mark-compacted
     #[arg(long, value_name = "N", default_value_t = 0)]
     bump_revision: u64,
     /// Name of this member in the new cluster
@@ -37,7 +42,7 @@ struct Options {
     /// same backup and options, except --name and --data-dir. Default: a single-node cluster
     #[arg(long, value_name = "LIST", requires = "name")]
     initial_cluster: Option<String>,
-    /// Token that gives clusters restored from the same backup different cluster IDs
+    /// Token that all members of --initial-cluster must share in order to form the cluster
     #[arg(long, value_name = "TOKEN", default_value = "")]
     initial_cluster_token: String,
     /// Discard the history, so that watching clients read all keys again
@@ -51,14 +56,16 @@ enum RestoreError {
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error("cannot restore {}", path.display())]
     Backup { path: PathBuf, source: BackupError },
-    #[error("{} is not empty; choose a new or empty directory for --data-dir", dir.display())]
-    NotEmpty { dir: PathBuf },
-    #[error("cannot list {}", dir.display())]
-    Directory { dir: PathBuf, source: std::io::Error },
-    #[error("cannot initialize {}; fix the cause and retry with an empty directory", dir.display())]
+    #[error(transparent)]
+    Target(#[from] DataDirError),
+    #[error("cannot initialize {}", dir.display())]
     Seed { dir: PathBuf, source: raft_node::SeedError },
-    #[error("--initial-cluster: {0}")]
+    #[error("invalid --initial-cluster")]
     Peers(#[from] ValueError),
+    #[error("invalid --initial-cluster: {0}")]
+    Members(String),
+    #[error("--bump-revision is too large: the new revision must be at most {MAX_REVISION}")]
+    Bump,
     #[error("--initial-cluster must include this node, {name}")]
     NotListed { name: String },
     #[error("cannot start the async runtime")]
@@ -80,6 +87,9 @@ pub(super) fn run(arguments: Vec<String>) -> ExitCode {
     };
     match restore(&options) {
         Ok((store, from)) => {
+            for warning in options.warnings(from) {
+                telemetry::note!("quartet-coordinator: warning: {warning}");
+            }
             let name = options.name.as_ref().map(|name| format!(" --node {name}"));
             telemetry::note!(
                 "restored {} keys and {} leases from a backup at revision {from}; the new cluster \
@@ -101,7 +111,8 @@ pub(super) fn run(arguments: Vec<String>) -> ExitCode {
 
 fn restore(options: &Options) -> Result<(Store, Revision), RestoreError> {
     let dir = &options.data_dir;
-    check_empty(dir)?;
+    let founders = options.founders()?;
+    let target = RestoreTarget::prepare(dir)?;
     let path = || options.from.clone();
     let file = std::fs::read(&options.from)
         .map_err(|source| RestoreError::Unreadable { path: path(), source })?;
@@ -110,22 +121,24 @@ fn restore(options: &Options) -> Result<(Store, Revision), RestoreError> {
     let checksum = Sha256::digest(&file);
     drop(file);
     let from = backup.revision();
-    let founders = options.founders()?;
+    if options.bump_revision > MAX_REVISION.saturating_sub(from.0) {
+        return Err(RestoreError::Bump);
+    }
     let store = backup.restored(Restoring {
         cluster_id: cluster_id(options, founders.as_ref(), &checksum),
         bump_revision: options.bump_revision,
         mark_compacted: options.mark_compacted,
     });
     let failed = |source| RestoreError::Seed { dir: dir.clone(), source };
+    let snapshot = store.encode().into();
     if let Some(founders) = founders {
-        raft_node::plant(dir, GROUP, founders, store.encode().into()).map_err(failed)?;
-        return Ok((store, from));
+        raft_node::plant(target.path(), GROUP, founders, snapshot).map_err(failed)?;
+    } else {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(RestoreError::Runtime)?;
+        runtime.block_on(raft_node::seed(target.path(), GROUP, snapshot)).map_err(failed)?;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(RestoreError::Runtime)?;
-    runtime.block_on(raft_node::seed(dir, GROUP, store.encode().into())).map_err(failed)?;
+    target.commit()?;
     Ok((store, from))
 }
 
@@ -135,15 +148,38 @@ type Founders = (String, BTreeMap<String, String>);
 impl Options {
     fn founders(&self) -> Result<Option<Founders>, RestoreError> {
         let (Some(name), Some(list)) = (&self.name, &self.initial_cluster) else { return Ok(None) };
-        let founders = etcd_values::peers(list)?;
+        let founders = etcd_values::peers_with_tls(list)?;
         if !founders.contains_key(name) {
             return Err(RestoreError::NotListed { name: name.clone() });
         }
-        Ok(Some((name.clone(), founders)))
+        let cluster = raft_node::Cluster { initial_peers: founders, ..Default::default() };
+        let invalid = |reason: String| reason.replace("cluster.initial_peers: ", "");
+        cluster.validate(name).map_err(invalid).map_err(RestoreError::Members)?;
+        Ok(Some((name.clone(), cluster.initial_peers)))
+    }
+
+    /// Warnings about a successful restore of a backup at revision `from`.
+    fn warnings(&self, from: Revision) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.bump_revision == 0 {
+            warnings.push(format!(
+                "without --bump-revision, the new cluster issues the revisions and fencing tokens \
+                 after {from} again. If the old cluster accepted writes after this backup, restore \
+                 into a new directory with --bump-revision 1000000000"
+            ));
+        }
+        match &self.initial_cluster {
+            Some(list) => warnings.extend(etcd_values::unused_peer_urls(list)),
+            None if self.initial_cluster_token.is_empty() => {}
+            None => warnings
+                .push("--initial-cluster-token has no effect without --initial-cluster".to_owned()),
+        }
+        warnings
     }
 }
 
-/// A new one; for several members the same on each of them, so it follows from what they share.
+/// A random ID for a single node. Several members must write the same snapshot, so theirs is derived
+/// from what they share, and `bootstrap::renew_restored` makes it unique when they first start.
 fn cluster_id(options: &Options, founders: Option<&Founders>, backup: &[u8]) -> u64 {
     let Some((_, founders)) = founders else { return uuid::Uuid::new_v4().as_u64_pair().0 };
     let mut hash = Sha256::new();
@@ -158,16 +194,4 @@ fn cluster_id(options: &Options, founders: Option<&Founders>, backup: &[u8]) -> 
     let digest: [u8; 32] = hash.finalize().into();
     let [a, b, c, d, e, f, g, h, ..] = digest;
     u64::from_le_bytes([a, b, c, d, e, f, g, h]).max(1)
-}
-
-/// What is there may be somebody's only copy.
-fn check_empty(dir: &Path) -> Result<(), RestoreError> {
-    match std::fs::read_dir(dir) {
-        Ok(mut entries) => match entries.next() {
-            Some(_) => Err(RestoreError::NotEmpty { dir: dir.to_owned() }),
-            None => Ok(()),
-        },
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(RestoreError::Directory { dir: dir.to_owned(), source }),
-    }
 }

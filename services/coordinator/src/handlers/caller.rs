@@ -30,18 +30,6 @@ impl FromRequestParts<App> for State<App> {
     }
 }
 
-/// The app, acting for whoever sent the request, without a gate: for the face of an etcd, whose
-/// handlers judge by themselves.
-pub(super) struct Unguarded(pub(super) App);
-
-impl FromRequestParts<App> for Unguarded {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Infallible> {
-        Ok(Self(app.acting_for(actor(app, parts))))
-    }
-}
-
 /// Where a request comes from, for whoever counts guesses.
 pub(super) struct Peer(pub(super) Option<IpAddr>);
 
@@ -136,6 +124,10 @@ const JUDGED: &[&str] = &[
 /// The gate of the native face: a path nobody thought of is closed and not open.
 async fn admit(app: &App, path: &str) -> Result<(), Problem> {
     let coordinator = app.coordinator();
+    // The backup handler authorizes against the state that it returns, which may need no quorum.
+    if path == api::coordinator::SNAPSHOT {
+        return Ok(());
+    }
     // What is judged again below may be judged by an old state here.
     if !coordinator.asks() && JUDGED.contains(&path) || OPEN.contains(&path) {
         return Ok(());

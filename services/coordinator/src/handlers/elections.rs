@@ -15,6 +15,7 @@ use chassis::sse;
 use super::idempotency::{IdempotencyKey, Once};
 use super::line;
 use super::params::invalid;
+use super::quorum_loss;
 use super::watch::json;
 use super::wire;
 use super::{App, State};
@@ -119,12 +120,13 @@ fn candidate(name: &str, record: &Record) -> Candidate {
     responses(
         (status = 200, content_type = "text/event-stream",
             description = "`leader` events carry a `Candidate`. `vacant` reports that there is no \
-            leader."),
+            leader. `error` ends the stream when the node has lost the quorum."),
     ))]
 pub(super) async fn observe(
     State(app): State<App>,
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
+    quorum_loss::check(&app)?;
     let observer = Observer::open(app.coordinator(), line::name(&name)?).await?;
     let events = futures_util::stream::unfold((observer, name), async |(mut observer, name)| {
         let Observation { leader, revision } = observer.next().await?;
@@ -135,9 +137,9 @@ pub(super) async fn observe(
                 json(&vacant).named("vacant")
             }
         };
-        Some((event.id(revision), (observer, name)))
+        Some((sse::Piece::from(event.id(revision)), (observer, name)))
     });
-    Ok(sse::response(events, app.draining()))
+    Ok(quorum_loss::event_stream(&app, events))
 }
 
 /// Resign from an election

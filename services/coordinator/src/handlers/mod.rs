@@ -16,6 +16,7 @@ mod locks;
 mod member_start;
 mod params;
 pub(crate) mod peers;
+mod quorum_loss;
 mod refusal;
 mod services;
 mod snapshot;
@@ -49,6 +50,7 @@ use crate::coordinator::{Coordinator, Failure};
 use crate::identity::Identity;
 use crate::line::Line;
 use crate::member::GROUP;
+use crate::quorum::QuorumMonitor;
 use crate::runs::Runs;
 use crate::store::{Actor, Caller, KeyRange, Lease, Snapshot, Store};
 use access::Access;
@@ -66,12 +68,16 @@ pub(crate) struct App {
     inner: Arc<Inner>,
     /// Acts for whoever sent the request.
     coordinator: Coordinator,
+    /// Set if streams and waits of this request end when the quorum is lost. That is always so in
+    /// the native API; an etcd request must ask for it.
+    requires_leader: bool,
 }
 
 struct Inner {
     authenticator: Authenticator,
     identity: Identity,
     groups: Groups,
+    quorum: QuorumMonitor,
     /// Outlives the requests that put work there.
     tasks: TaskTracker,
     draining: CancellationToken,
@@ -99,6 +105,7 @@ impl App {
         coordinator: Coordinator,
         identity: Identity,
         groups: Groups,
+        quorum: QuorumMonitor,
         context: &Context<Config>,
     ) -> Self {
         let inner = Inner {
@@ -108,6 +115,7 @@ impl App {
             ),
             identity,
             groups,
+            quorum,
             tasks: context.tasks.clone(),
             draining: context.draining.clone(),
             waiters: Arc::new(Semaphore::new(context.config.max_waiters)),
@@ -121,11 +129,15 @@ impl App {
             encoded_etcd: Encoded::default(),
         };
         let coordinator = coordinator.acting_for(Actor::Caller(Caller::Anonymous));
-        Self { inner: Arc::new(inner), coordinator }
+        Self { inner: Arc::new(inner), coordinator, requires_leader: true }
     }
 
     fn acting_for(&self, actor: Actor) -> Self {
-        Self { coordinator: self.coordinator.acting_for(actor), inner: Arc::clone(&self.inner) }
+        Self {
+            coordinator: self.coordinator.acting_for(actor),
+            inner: Arc::clone(&self.inner),
+            requires_leader: self.requires_leader,
+        }
     }
 
     fn authenticator(&self) -> &Authenticator {
@@ -152,7 +164,18 @@ impl App {
     /// Where callers wait for locks and for leadership.
     fn line(&self) -> Line {
         let Inner { tasks, draining, waiters, .. } = &*self.inner;
-        Line::new(self.coordinator.clone(), tasks.clone(), draining.clone(), waiters.clone())
+        let quorum = self.requires_leader.then(|| self.quorum().clone());
+        Line::new(
+            self.coordinator.clone(),
+            tasks.clone(),
+            draining.clone(),
+            waiters.clone(),
+            quorum,
+        )
+    }
+
+    fn quorum(&self) -> &QuorumMonitor {
+        &self.inner.quorum
     }
 
     fn draining(&self) -> &CancellationToken {

@@ -311,7 +311,7 @@ pub(super) async fn deregister(
     responses(
         (status = 200, content_type = "text/event-stream",
             description = "`put` events carry an `Instance`. `delete` events carry `service`, \
-            `instance` and `revision`."),
+            `instance` and `revision`. `error` ends the stream when the node has lost the quorum."),
         (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
     ))]
 pub(super) async fn watch(

@@ -4,13 +4,16 @@ use api::coordinator::REVISION_HEADER;
 use api::problem::Code;
 use axum::Router;
 use axum::body::Body;
+use axum::extract::RawQuery;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use chassis::problem::Problem;
 use futures_util::TryStreamExt as _;
 
+use super::params::Params;
 use super::{App, State};
+use crate::backup::source::{self, Freshness};
 use crate::backup::{Backup, BackupRefused};
 
 /// The SHA-256 of the backup, which also is its last 32 bytes.
@@ -27,15 +30,29 @@ pub(super) fn router() -> Router<App> {
 ///
 /// The last 32 bytes are the SHA-256 of everything before them, which is also sent in
 /// `x-checksum-sha256`. `restore` rejects an incomplete backup.
+///
+/// The backup contains every acknowledged write. A node that cannot confirm this with a quorum
+/// rejects the request, unless it asks for a stale backup.
 #[utoipa::path(get, path = "/v1/snapshot", tag = "cluster",
+    params(
+        ("stale" = Option<bool>, Query,
+            description = "Return this node's own state without contacting other members. It may \
+            lack acknowledged writes. Default: false."),
+        ("consistency" = Option<String>, Query,
+            description = "`linearizable` (default), or `serializable`, which means `stale=true`."),
+    ),
     responses(
         (status = 200, content_type = "application/octet-stream",
             description = "The backup. `x-revision` has its revision."),
-        (status = 503, description = "`overloaded`: this node is already streaming 4 backups."),
+        (status = 503, description = "`no-leader`: this node cannot reach a quorum, and either the \
+            request is not for a stale backup or the node has no data. `overloaded`: this node is \
+            already streaming 4 backups."),
     ))]
-pub(super) async fn snapshot(State(app): State<App>) -> Result<Response, Problem> {
-    let store = app.coordinator().snapshot().await?;
-    let backup = Backup::start(app.backups(), store).await?;
+pub(super) async fn snapshot(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    let backup = start(&app, freshness(query.as_deref())?).await?;
     let checksum: String = backup.checksum.iter().map(|byte| format!("{byte:02x}")).collect();
     let name = format!("attachment; filename=\"coordinator-{}.backup\"", backup.revision);
     let headers = [
@@ -48,11 +65,32 @@ pub(super) async fn snapshot(State(app): State<App>) -> Result<Response, Problem
     Ok((headers, ours, body).into_response())
 }
 
+/// Authorizes the caller and starts a backup.
+pub(super) async fn start(app: &App, freshness: Freshness) -> Result<Backup, BackupRefused> {
+    let store = source::select(app.coordinator(), app.groups(), freshness).await?;
+    Backup::start(app.backups(), store).await
+}
+
+/// Reads `stale` and `consistency`. Other parameters are ignored, for compatibility.
+pub(super) fn freshness(query: Option<&str>) -> Result<Freshness, Problem> {
+    const KNOWN: [&str; 2] = ["stale", "consistency"];
+    let is_known = |pair: &&str| pair.split('=').next().is_some_and(|name| KNOWN.contains(&name));
+    let known: Vec<_> = query.unwrap_or_default().split('&').filter(is_known).collect();
+    let params = Params::parse(Some(&known.join("&")), &KNOWN)?;
+    let consistency = params.choice("consistency", &["linearizable", "serializable"])?;
+    let is_stale = params.flag("stale")? || consistency == "serializable";
+    Ok(if is_stale { Freshness::Stale } else { Freshness::Linearizable })
+}
+
 impl From<BackupRefused> for Problem {
     fn from(refused: BackupRefused) -> Self {
         match &refused {
             BackupRefused::TooMany => Self::from_error(Code::Overloaded, &refused),
-            BackupRefused::Failed(error) => Self::internal(error),
+            BackupRefused::NotCaughtUp | BackupRefused::NoData => {
+                Self::from_error(Code::NoLeader, &refused)
+            }
+            BackupRefused::Coordinator(failure) => (*failure).into(),
+            BackupRefused::Failed(_) | BackupRefused::Log(_) => Self::internal(&refused),
         }
     }
 }

@@ -17,7 +17,7 @@ use futures_util::Stream;
 use super::params::{Params, check_key, invalid};
 use super::refusal::Refusal as _;
 use super::wire::{attached, key_value};
-use super::{App, State};
+use super::{App, State, quorum_loss};
 use crate::runs::{Crowd, Encoding, Form};
 use crate::store::{self, Denied, HistoryCompacted, KeyRange, Revision, Store, WatchFilter};
 use crate::watching::{Reader, Seen, Watching};
@@ -48,7 +48,8 @@ pub(super) fn router() -> Router<App> {
     responses(
         (status = 200, content_type = "text/event-stream",
             description = "`put` and `delete` events carry a `WatchEvent`, and `bookmark` reports \
-            progress. `compacted` and `denied` end the stream."),
+            progress. `compacted`, `denied` and `error` end the stream. `error` carries problem \
+            details with the code `no-leader`: the node has lost the quorum."),
         (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
     ))]
 pub(super) async fn watch(
@@ -104,6 +105,7 @@ pub(super) struct Told<E> {
 impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> Told<E> {
     /// Fails with 410 at once if history from there on is gone.
     pub(super) async fn open(self, app: &App, from: Option<Revision>) -> Result<Response, Problem> {
+        quorum_loss::check(app)?;
         let store = app.coordinator().snapshot().await?;
         app.coordinator().may_read(&store, &self.form.filter.range)?;
         let (now, compacted) = (store.revision(), store.mvcc.compacted());
@@ -116,6 +118,7 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> Told<E> {
 
     /// Begins with what is there now, then goes on with what changes.
     pub(super) async fn open_with_state(self, app: &App) -> Result<Response, Problem> {
+        quorum_loss::check(app)?;
         let store = app.coordinator().snapshot().await?;
         app.coordinator().may_read(&store, &self.form.filter.range)?;
         Ok(self.stream(app, &store, None))
@@ -133,7 +136,7 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> Told<E> {
             Some(_) => watching,
             None => watching.beginning_with(store),
         };
-        sse::response(pieces(watching, one_by_one), app.draining())
+        quorum_loss::event_stream(app, pieces(watching, one_by_one))
     }
 }
 

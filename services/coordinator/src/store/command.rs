@@ -15,6 +15,7 @@ use super::registration::Registration;
 use super::requests::Request;
 use super::txn::Txn;
 
+/// The next version is 4, because members announce 3 already: see `bootstrap::MEMBER_VERSION`.
 const VERSION: u8 = 2;
 /// Every release applies this one.
 const FIRST: u8 = 2;

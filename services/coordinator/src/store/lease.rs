@@ -69,7 +69,7 @@ pub struct LeaseSeen {
 pub struct Leases {
     by_id: OrdMap<LeaseId, Lease>,
     by_deadline: OrdSet<(u64, LeaseId)>,
-    /// How many ids the server has chosen; the next one follows from it.
+    /// The counter that server-chosen IDs are derived from. See [`Leases::renew_ids`].
     chosen: u64,
     /// Those that end with their last key: each was made for one.
     scoped: OrdSet<LeaseId>,
@@ -115,6 +115,13 @@ impl Leases {
     #[must_use]
     pub(super) fn cost(&self) -> u64 {
         self.by_id.len() as u64 * LEASE_COST_BYTES
+    }
+
+    /// Moves the ID counter to a pseudo-random position that depends on `salt`. Histories that
+    /// continue from the same state with different salts then choose different lease IDs.
+    pub(crate) const fn renew_ids(&mut self, salt: u64) {
+        // The top bit stays clear, so the counter cannot overflow.
+        self.chosen = mix(self.chosen ^ mix(salt)) >> 1;
     }
 
     /// Adds a lease; [`LeaseId::NONE`] lets the store choose the id.

@@ -18,15 +18,25 @@ pub struct Restoring {
 }
 
 impl Store {
-    /// The same keys and users in a new cluster. Alarms and tokens belonged to the old one.
-    /// Leases go on with the time they had left.
+    /// Starts a history that shares no future ID with other histories of this state.
+    ///
+    /// `cluster_id` must be random, and the same on all members. It becomes the cluster's ID and
+    /// selects new lease IDs, and thereby new lock and election keys. All login tokens are revoked.
+    /// Existing leases keep their IDs, and the revision does not change.
+    pub fn renew_ids(&mut self, cluster_id: u64) {
+        self.cluster_id = cluster_id;
+        self.leases.renew_ids(cluster_id);
+        self.auth.forget_tokens();
+    }
+
+    /// The same keys and users in a new cluster, with [renewed IDs](Self::renew_ids) and without
+    /// alarms. Leases continue with the time they had left.
     #[must_use]
     pub fn restored(mut self, restoring: Restoring) -> Self {
         let Restoring { cluster_id, bump_revision, mark_compacted } = restoring;
-        self.cluster_id = cluster_id;
+        self.renew_ids(cluster_id);
         self.alarms = OrdSet::new();
         self.space_wanted = None;
-        self.auth.forget_tokens();
         // The old cluster may have carried out what came after the backup: it was not here.
         self.requests = super::Requests::default();
         self.mvcc.revision = Revision(self.mvcc.revision.0.saturating_add(bump_revision));

@@ -1,7 +1,7 @@
 //! `/v3/auth/*`.
 
 use super::super::App;
-use super::super::caller::{Peer, Unguarded};
+use super::super::caller::Peer;
 use super::EtcdError;
 use super::answer::{Message, Reply};
 use super::error;
@@ -12,6 +12,7 @@ use super::message::{
     PasswordRequest, PermissionMessage, RevokePermissionRequest, RoleResponse, RolesResponse,
     UsersResponse,
 };
+use super::require_leader::Unguarded;
 use crate::authn::{AuthenticateError, MAX_PASSWORD_BYTES};
 use crate::store::{AuthCommand, AuthError, PasswordHash};
 

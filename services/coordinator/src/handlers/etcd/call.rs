@@ -6,11 +6,12 @@ use axum::handler::Handler;
 use axum::routing::{MethodRouter, post};
 use utoipa::ToSchema;
 
-use super::super::caller::{Peer, Unguarded};
+use super::super::caller::Peer;
 use super::super::{App, audit};
 use super::answer::{Message, Reply};
 use super::description::Messages;
 use super::message::Empty;
+use super::require_leader::Unguarded;
 use super::{EtcdError, preflight};
 
 pub(super) struct Call {

@@ -5,7 +5,6 @@ use consensus::NodeId;
 use raft_node::{Changed, MemberEntry, MemberError, MemberList, MemberRequest, Members};
 
 use super::super::App;
-use super::super::caller::Unguarded;
 use super::EtcdError;
 use super::answer::{Message, Reply};
 use super::error;
@@ -15,6 +14,7 @@ use super::message::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberRequest as MemberMessage, MemberUpdateRequest,
 };
+use super::require_leader::Unguarded;
 use crate::store::Revision;
 
 /// Clients replace their list of endpoints by what this answers.

@@ -94,6 +94,7 @@ impl Documents {
             biased;
             first = self.next() => first.map_err(|error| error.as_unknown()),
             () = app.draining().cancelled() => Err(error::STOPPED),
+            () = app.quorum().lost(), if app.requires_leader => Err(error::NO_LEADER),
         }
     }
 

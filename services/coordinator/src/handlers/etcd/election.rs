@@ -5,7 +5,6 @@ use bytes::Bytes;
 use futures_util::stream;
 
 use super::super::App;
-use super::super::caller::Unguarded;
 use super::EtcdError;
 use super::answer::{Message, Reply, chunk, endless};
 use super::error::{self, GrpcCode};
@@ -15,6 +14,7 @@ use super::message::{
     CampaignRequest, CampaignResponse, HeaderOnly, KeyValue, LeaderKey, LeaderRequest,
     LeaderResponse, ProclaimRequest, ResignRequest,
 };
+use super::require_leader::{self, Unguarded};
 use crate::line::Patience;
 use crate::observe::Observer;
 use crate::store::{
@@ -111,11 +111,12 @@ pub(super) async fn observe(
     Message(request): Message<LeaderRequest>,
 ) -> Result<Response, EtcdError> {
     let observer = Observer::open(app.coordinator(), request.name.0).await?;
-    let observing = Observing { app, observer, ended: false };
-    Ok(endless(stream::unfold(observing, async |mut observing| {
+    let observing = Observing { app: app.clone(), observer, ended: false };
+    let messages = stream::unfold(observing, async |mut observing| {
         let message = observing.next().await?;
         Some((message, observing))
-    })))
+    });
+    Ok(endless(require_leader::guard(&app, messages)))
 }
 
 struct Observing {

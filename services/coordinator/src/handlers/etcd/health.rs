@@ -6,8 +6,8 @@ use axum::extract::RawQuery;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use super::super::caller::Unguarded;
 use super::cors;
+use super::require_leader::Unguarded;
 use crate::coordinator::Failure;
 use crate::store::{AlarmKind, Snapshot};
 

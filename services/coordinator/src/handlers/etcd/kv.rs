@@ -1,6 +1,5 @@
 //! `/v3/kv/*`.
 
-use super::super::caller::Unguarded;
 use super::EtcdError;
 use super::answer::{Message, Reply};
 use super::message::codec::Int;
@@ -8,6 +7,7 @@ use super::message::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderOnly, KeyValue, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
+use super::require_leader::Unguarded;
 use crate::store::{Op, OpResult, Txn};
 
 pub(super) async fn range(

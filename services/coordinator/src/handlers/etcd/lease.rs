@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures_util::stream;
 
 use super::super::App;
-use super::super::caller::Unguarded;
 use super::EtcdError;
 use super::answer::{Message, Reply, chunk, live};
 use super::documents::Documents;
@@ -18,6 +17,7 @@ use super::message::{
     HeaderOnly, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
     LeaseRequest, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use super::require_leader::{self, Unguarded};
 use crate::coordinator::CommandError;
 use crate::store::LeaseId;
 
@@ -89,11 +89,13 @@ pub(super) async fn keep_alive(Unguarded(app): Unguarded, request: Request) -> R
         Ok(first) => first,
         Err(error) => return error.into_response(),
     };
-    let turns = KeepAlives { app, documents, waiting: first.into_iter().collect(), ended: false };
-    live(stream::unfold(turns, async |mut turns| {
+    let waiting = first.into_iter().collect();
+    let turns = KeepAlives { app: app.clone(), documents, waiting, ended: false };
+    let messages = stream::unfold(turns, async |mut turns| {
         let answer = turns.next().await?;
         Some((answer, turns))
-    }))
+    });
+    live(require_leader::guard(&app, messages))
 }
 
 struct KeepAlives {

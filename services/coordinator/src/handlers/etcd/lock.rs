@@ -3,12 +3,12 @@
 //! These calls, and elections, are clients inside the server in etcd: whatever fails below them
 //! they report as unknown (2), in the words of what failed.
 
-use super::super::caller::Unguarded;
 use super::EtcdError;
 use super::answer::{Message, Reply};
 use super::error::{self, GrpcCode};
 use super::message::codec::Blob;
 use super::message::{HeaderOnly, LockRequest, LockResponse, UnlockRequest};
+use super::require_leader::Unguarded;
 use crate::line::{Patience, TurnError};
 use crate::store::{Delete, Enqueue, EnqueueError, KeyRange, LeaseId, Op, Txn};
 

@@ -2,13 +2,13 @@
 
 use axum::Extension;
 use axum::body::Body;
+use axum::extract::RawQuery;
 use axum::response::{IntoResponse as _, Response};
 use consensus::{NodeId, RoleName};
 use futures_util::StreamExt as _;
 use raft_node::MemberRequest;
 
-use super::super::caller::Unguarded;
-use super::super::{App, ETCD_VERSION, audit};
+use super::super::{App, ETCD_VERSION, audit, snapshot};
 use super::EtcdError;
 use super::answer::{Message, Reply, chunk, success};
 use super::error;
@@ -18,7 +18,8 @@ use super::message::{
     DowngradeRequest, Empty, HashKvRequest, HashKvResponse, HashResponse, MoveLeaderRequest,
     SnapshotResponse, StatusResponse,
 };
-use crate::backup::{Backup, BackupRefused};
+use super::require_leader::Unguarded;
+use crate::backup::BackupRefused;
 use crate::store::{AlarmKind, Revision, Snapshot, Store};
 
 pub(super) async fn status(Unguarded(app): Unguarded) -> Result<Reply<StatusResponse>, EtcdError> {
@@ -123,12 +124,21 @@ pub(super) async fn hash_kv(
     }))
 }
 
-/// A backup as `quartet-coordinator restore` reads it, in pieces.
-pub(super) async fn snapshot(Unguarded(app): Unguarded) -> Result<Response, EtcdError> {
-    let store = administered(&app).await?;
-    let backup = Backup::start(app.backups(), store).await.map_err(|refused| match refused {
+/// Streams a backup for `quartet-coordinator restore`. Unlike etcd, which returns any member's
+/// local state, it needs a quorum unless the query has `stale=true`.
+pub(super) async fn snapshot(
+    Unguarded(app): Unguarded,
+    RawQuery(query): RawQuery,
+) -> Result<Response, EtcdError> {
+    let started = snapshot::start(&app, snapshot::freshness(query.as_deref())?).await;
+    let backup = started.map_err(|refused| match refused {
         BackupRefused::TooMany => error::TOO_MANY_REQUESTS,
-        BackupRefused::Failed(error) => EtcdError::internal(&error),
+        BackupRefused::NotCaughtUp | BackupRefused::NoData => {
+            let text = format!("{}: {refused}", error::NO_LEADER.message);
+            EtcdError::with_text(error::NO_LEADER.code, text)
+        }
+        BackupRefused::Coordinator(failure) => failure.into(),
+        BackupRefused::Failed(_) | BackupRefused::Log(_) => EtcdError::internal(&refused),
     })?;
     let messages = backup.pieces().map(|piece| {
         let piece = piece?;

@@ -19,12 +19,12 @@ use tokio::sync::watch;
 use tokio::time::Interval;
 
 use super::super::App;
-use super::super::caller::Unguarded;
 use super::answer::{chunk, endless};
 use super::documents::Documents;
 use super::error;
 use super::message::codec::Int;
 use super::message::{WatchCreateRequest, WatchRequest, WatchResponse};
+use super::require_leader::{self, Unguarded};
 use super::watcher::Watcher;
 use super::{EtcdError, error::GrpcCode};
 use crate::store::{Access, HistoryCompacted, Revision, Rights, Snapshot, Store};
@@ -40,7 +40,7 @@ pub(super) async fn watch(Unguarded(app): Unguarded, request: Request) -> Respon
         Ok(first) => first,
         Err(error) => return error.into_response(),
     };
-    let mut watches = Watches::new(app, documents);
+    let mut watches = Watches::new(app.clone(), documents);
     let begun = match first {
         Some(first) => watches.handle(first).await,
         None => Ok(()),
@@ -48,10 +48,11 @@ pub(super) async fn watch(Unguarded(app): Unguarded, request: Request) -> Respon
     if let Err(error) = begun {
         return error.into_response();
     }
-    endless(stream::unfold(watches, async |mut watches| {
+    let messages = stream::unfold(watches, async |mut watches| {
         let message = watches.next().await?;
         Some((message, watches))
-    }))
+    });
+    endless(require_leader::guard(&app, messages))
 }
 
 struct Watches {

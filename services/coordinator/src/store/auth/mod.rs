@@ -308,7 +308,7 @@ impl Auth {
     }
 
     /// Whether nothing was ever changed.
-    pub(super) fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         self.revision == Self::default().revision
     }
 

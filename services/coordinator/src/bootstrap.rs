@@ -1,0 +1,81 @@
+//! Gives every new or restored cluster its own sequence of lease IDs.
+//!
+//! The store derives lease IDs from a counter, so two clusters that start from the same state would
+//! issue the same IDs, and a client of the first could release a lock in the second. The members
+//! must agree on a new counter before the first command. They derive it from their node IDs, which
+//! are random for each data directory, and store it in the group's initial snapshot. Every release
+//! reads that snapshot, which would not be true of a new command.
+//!
+//! **Invariant:** all initial members compute the same snapshot. If one of them runs a release that
+//! cannot, none of them changes the initial state.
+
+use bytes::Bytes;
+use consensus::Membership;
+use raft_node::{Beginning, Groups, MemberInfo, SeedError};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::member::GROUP;
+use crate::store::Store;
+
+/// The version that a member announces if it takes part in this. No command has this version.
+pub(crate) const MEMBER_VERSION: u32 = 3;
+
+/// Writes the initial snapshot if `beginning` bootstraps a new cluster.
+pub(crate) async fn initialize(groups: &Groups, beginning: &Beginning) -> Result<(), SeedError> {
+    let Beginning::Met(members) = beginning else { return Ok(()) };
+    let Some(salt) = salt(members) else { return Ok(()) };
+    let mut store = Store::default();
+    store.leases.renew_ids(salt);
+    groups.initialize(GROUP, members.clone(), store.encode().into()).await
+}
+
+/// Gives the snapshot of a restored cluster IDs that no other restore of the same backup has.
+pub(crate) fn renew_restored(snapshot: Bytes, members: &Membership) -> Bytes {
+    let Some(salt) = salt(members) else { return snapshot };
+    // Starting the group reports a snapshot that cannot be decoded.
+    let Ok(mut store) = Store::decode(&snapshot) else { return snapshot };
+    drop(snapshot);
+    store.renew_ids(xxh3_64_with_seed(&store.cluster_id().to_le_bytes(), salt).max(1));
+    store.encode().into()
+}
+
+/// A random number that all initial members compute, or `None` if one of them would not.
+fn salt(members: &Membership) -> Option<u64> {
+    let mut infos = members.info.iter().map(|(_, info)| MemberInfo::decode(info));
+    let is_supported = infos.all(|info| info.is_some_and(|info| info.commands >= MEMBER_VERSION));
+    let ids: Vec<u8> = members.voters.iter().flat_map(|node| node.0.to_le_bytes()).collect();
+    // A single member has no other member to agree with.
+    (is_supported || members.voters.len() == 1).then(|| xxh3_64(&ids))
+}
+
+#[cfg(test)]
+mod tests {
+    use consensus::NodeId;
+
+    use super::*;
+    use crate::store::{Command, LeaseId, Reply, Stamp};
+
+    /// The cluster ID and the first lease ID of a cluster of members with these IDs and versions.
+    fn restored_ids(members: [(u64, u32); 2]) -> (u64, LeaseId) {
+        let info = |commands| MemberInfo { commands, ..MemberInfo::default() }.encode();
+        let members = Membership::of(members.map(|(id, version)| (NodeId(id), info(version))));
+        let snapshot = renew_restored(Store::default().encode().into(), &members);
+        let mut store = Store::decode(&snapshot).unwrap();
+        let grant = Command::Grant { id: LeaseId::NONE, ttl_seconds: 1 };
+        let reply = store.apply(Stamp { now_ms: 0, quota_bytes: u64::MAX }, grant);
+        let Reply::Grant(Ok(lease)) = reply else { panic!("{reply:?}") };
+        (store.cluster_id(), lease.id)
+    }
+
+    #[test]
+    fn same_backup_with_other_members_gets_other_ids() {
+        let (first, second) = (restored_ids([(1, 3), (2, 3)]), restored_ids([(1, 3), (4, 3)]));
+        assert!(first.0 != second.0 && first.1 != second.1);
+        assert_eq!(restored_ids([(2, 3), (1, 3)]), first);
+    }
+
+    #[test]
+    fn member_of_older_release_keeps_initial_state_unchanged() {
+        assert_eq!(restored_ids([(1, 3), (2, 2)]), (0, LeaseId(3_978_078_226_723_292)));
+    }
+}

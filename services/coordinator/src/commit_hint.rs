@@ -1,0 +1,111 @@
+//! Remembers how far the log is committed, across restarts.
+//!
+//! Raft stores its commit index only together with a vote and learns the rest from the next leader.
+//! A node that restarts without a quorum would therefore serve a state far older than the one it
+//! served before. The hint closes that gap. It is never synced, and a missing, old or corrupt hint
+//! is ignored, so it costs a write no time.
+//!
+//! Layout: version (1 byte), node ID, index and term (8 bytes each), CRC-32C (4 bytes); big-endian.
+//!
+//! **Invariant:** a hint is used only if this node wrote it and its log has an entry with that index
+//! and term. By the Log Matching Property (Raft §5.3), the log is then committed up to that entry.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf as _, BufMut as _};
+use consensus::{HardState, Index, NodeId, Term};
+use raft_node::{Group, Groups};
+use storage::Write;
+
+use crate::member::GROUP;
+use crate::state_machine::{LogPosition, Machine, Newest};
+
+const FILE: &str = "commit-hint";
+const VERSION: u8 = 1;
+const LEN: usize = 29;
+/// Minimum time between two updates.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Raises the commit index in the log to the hint, and returns the hinted index if it is valid.
+/// The group must not be running yet.
+pub(crate) async fn recover(data_dir: &Path, groups: &Groups) -> Option<Index> {
+    let hint = decode(&std::fs::read(data_dir.join(FILE)).ok()?, groups.node())?;
+    let wal = groups.wal();
+    let state = wal.group(GROUP).filter(|state| !state.filling && state.faulty.is_none())?;
+    if wal.term(GROUP, hint.index) != Some(hint.term) {
+        return None;
+    }
+    if hint.index > state.hard_state.commit {
+        let hard_state = HardState { commit: hint.index, ..state.hard_state };
+        let token = wal.submit(vec![Write::HardState { group: GROUP, hard_state }]).ok()?;
+        let mut durable = wal.durable();
+        let is_durable = durable.wait_for(|now| now.token >= token || now.failed.is_some()).await;
+        is_durable.is_ok_and(|now| now.failed.is_none()).then_some(())?;
+    }
+    Some(hint.index)
+}
+
+/// Keeps the hint at the last applied command until the group stops.
+pub(crate) async fn record(data_dir: PathBuf, node: NodeId, group: Group<Machine>, newest: Newest) {
+    let opened = File::options().write(true).create(true).truncate(false).open(data_dir.join(FILE));
+    let file = match opened {
+        Ok(file) => Arc::new(file),
+        Err(error) => return tracing::warn!(%error, "cannot open the commit hint"),
+    };
+    let mut applied = group.applied();
+    applied.mark_changed();
+    while applied.changed().await.is_ok() {
+        let (file, newest) = (Arc::clone(&file), newest.clone());
+        let write = move || match newest.last_command() {
+            Some(position) => file.write_all_at(&encode(node, position), 0),
+            None => Ok(()),
+        };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::debug!(%error, "cannot update the commit hint");
+        }
+        tokio::time::sleep(UPDATE_INTERVAL).await;
+    }
+}
+
+fn encode(node: NodeId, position: LogPosition) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(LEN);
+    bytes.put_u8(VERSION);
+    bytes.put_u64(node.0);
+    bytes.put_u64(position.index.0);
+    bytes.put_u64(position.term.0);
+    let checksum = crc32c::crc32c(&bytes);
+    bytes.put_u32(checksum);
+    bytes
+}
+
+fn decode(bytes: &[u8], node: NodeId) -> Option<LogPosition> {
+    let mut fields = bytes.get(1 + size_of::<u64>()..LEN)?;
+    let position = LogPosition { index: Index(fields.get_u64()), term: Term(fields.get_u64()) };
+    (encode(node, position) == bytes).then_some(position)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSION_1: [u8; LEN] = [
+        1, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 1, 44, 0, 0, 0, 0, 0, 0, 0, 2, 15, 17, 11, 57,
+    ];
+
+    #[test]
+    fn hint_is_read_only_if_intact_and_written_by_this_node() {
+        let position = LogPosition { index: Index(300), term: Term(2) };
+        assert_eq!(decode(&VERSION_1, NodeId(7)), Some(position));
+        assert_eq!(decode(&VERSION_1, NodeId(8)), None);
+        for at in 0..LEN {
+            let mut corrupt = VERSION_1;
+            corrupt[at] ^= 1;
+            assert_eq!(decode(&corrupt, NodeId(7)), None, "byte {at}");
+            assert_eq!(decode(&VERSION_1[..at], NodeId(7)), None, "{at} bytes");
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! etcd's `hasleader` metadata, which its Go client sends for `WithRequireLeader`.
+//!
+//! As in etcd, a request that carries it fails immediately on a node without a leader, and its
+//! stream ends only after several election timeouts. Streams without it stay open.
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _};
+
+use super::super::caller::actor;
+use super::super::{App, quorum_loss};
+use super::error::{self, EtcdError};
+
+const HEADER: &str = "grpc-metadata-hasleader";
+
+/// The app, acting for the sender of an etcd request. The handler authorizes the request.
+pub(super) struct Unguarded(pub(super) App);
+
+impl FromRequestParts<App> for Unguarded {
+    type Rejection = EtcdError;
+
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, EtcdError> {
+        let requires_leader = parts.headers.get(HEADER).is_some_and(|value| value == "true");
+        if requires_leader && (app.coordinator().leader() == 0 || app.quorum().is_lost()) {
+            return Err(error::NO_LEADER);
+        }
+        Ok(Self(App { requires_leader, ..app.acting_for(actor(app, parts)) }))
+    }
+}
+
+/// Ends `messages` with etcd's error when the quorum is lost, if the request required a leader.
+pub(super) fn guard<S: Stream<Item = Bytes> + Send + 'static>(
+    app: &App,
+    messages: S,
+) -> impl Stream<Item = Bytes> + Send + use<S> {
+    if !app.requires_leader {
+        return messages.left_stream();
+    }
+    let error = || Bytes::from(error::NO_LEADER.streamed());
+    quorum_loss::interrupt(messages, app.quorum().lost(), error).right_stream()
+}

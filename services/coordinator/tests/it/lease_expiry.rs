@@ -1,0 +1,47 @@
+//! Leases expire, and never early, while leaders change or restart.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use crate::cluster_fixture::{send, three_nodes, until};
+use crate::server::Server;
+
+#[tokio::test]
+async fn lease_expires_across_repeated_restarts() {
+    let mut server = Server::start().await;
+    let lease = server.post("/v1/leases", json!({ "ttl_seconds": 5 })).await.json();
+    let path = format!("/v1/leases/{}", lease["id"].as_str().unwrap());
+    for remaining_seconds in [3, 1] {
+        let applied = async || {
+            server.post("/v3/maintenance/status", json!({})).await.json()["raftAppliedIndex"].take()
+        };
+        let before = applied().await;
+        server.clock.advance(Duration::from_secs(2));
+        until(async || applied().await != before).await;
+        server.restart().await;
+        assert_eq!(server.get(&path).await.json()["remaining_seconds"], remaining_seconds);
+    }
+    server.clock.advance(Duration::from_secs(1));
+    server.until(&path, |response| response.status == 404).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lease_expires_and_watch_survives_repeated_leader_changes() {
+    let nodes = three_nodes().await;
+    let watch = nodes[0].get("/v1/watch?key=k");
+    let mut watch = crate::stream::Lines::open(watch).await;
+    let requested = Instant::now();
+    let path = format!("/v1/leases/{}", nodes[0].grant(2).await);
+    let mut leaders = ["a", "b", "c"].into_iter().cycle();
+    until(async || {
+        send(nodes[0].post("/v1/cluster/transfer", &json!({ "to": leaders.next() }))).await;
+        // The length of a term.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        send(nodes[0].get(&path)).await.0 == 404
+    })
+    .await;
+    assert!(requested.elapsed() >= Duration::from_secs(2), "the lease expired early");
+    nodes[0].put("k").await;
+    assert_eq!(watch.change().await.name, "put");
+}

@@ -1,0 +1,119 @@
+//! Streams, waits and backups on a node that has lost the quorum.
+
+use std::time::Duration;
+
+use client::coordinator::{Coordinator, WatchItem};
+use reqwest::RequestBuilder;
+use serde_json::json;
+
+use crate::cluster_fixture::{Node, send, three_nodes, until};
+use crate::stream::Lines;
+
+const ETCD_ERROR: &str = r#""message":"etcdserver: no leader""#;
+
+fn has_leader(request: RequestBuilder) -> RequestBuilder {
+    request.header("Grpc-Metadata-hasleader", "true")
+}
+
+fn typed_client(nodes: &[&Node]) -> Coordinator {
+    let urls = nodes.iter().map(|node| client::Url::parse(&node.url("")).unwrap());
+    Coordinator::new(client::http::Client::new(client::http::Config::default(), urls).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn streams_and_waits_end_with_no_leader_unless_etcd_client_did_not_ask() {
+    let [mut a, mut b, mut c] = three_nodes().await;
+    assert_eq!(send(a.post("/v1/locks/l", &json!({ "ttl_seconds": 600 }))).await.0, 200);
+    let watch = json!({ "create_request": { "key": "aw==" } });
+    let mut plain = Lines::open(a.post("/v3/watch", &watch)).await;
+    assert_eq!(plain.message().await["created"], true);
+    let mut typed = typed_client(&[&a]).watch(b"k", None).await.unwrap();
+    let mut streams = Vec::new();
+    for (request, expected) in [
+        (has_leader(a.post("/v3/watch", &watch)), ETCD_ERROR),
+        (has_leader(a.post("/v3/election/observe", &json!({ "name": "ZQ==" }))), ETCD_ERROR),
+        (a.get("/v1/watch?key=k"), "event: error"),
+        (a.get("/v1/services/s/watch"), "event: error"),
+        (a.get("/v1/elections/e/observe"), "event: error"),
+    ] {
+        streams.push((request.timeout(Duration::from_secs(30)).send().await.unwrap(), expected));
+    }
+    let waits = [
+        (a.post("/v1/locks/l", &json!({ "wait_seconds": 60 })), "no-leader"),
+        (has_leader(a.post("/v3/lock/lock", &json!({ "name": "bA==" }))), ETCD_ERROR),
+    ];
+    let waits = waits.map(|(request, expected)| (tokio::spawn(send(request)), expected));
+    until(async || send(a.get("/metrics")).await.1.contains("places_waiting 2")).await;
+
+    b.abort().await;
+    c.abort().await;
+    for (stream, expected) in streams {
+        let text = stream.text().await.unwrap();
+        assert!(text.contains(expected), "{text}");
+    }
+    for (wait, expected) in waits {
+        let (status, text) = wait.await.unwrap();
+        assert!(status == 503 && text.contains(expected), "{status} {text}");
+    }
+    let error = loop {
+        match typed.next().await {
+            Ok(item) => assert!(matches!(item, WatchItem::Bookmark { .. }), "{item:?}"),
+            Err(error) => break error,
+        }
+    };
+    assert!(error.is_transient(), "{error}");
+    let range = || a.post("/v3/kv/range", &json!({ "key": "aw==", "serializable": true }));
+    assert_eq!(send(range()).await.0, 200);
+    let (status, text) = send(has_leader(range())).await;
+    assert!(status == 503 && text.contains(ETCD_ERROR), "{status} {text}");
+
+    b.start().await;
+    a.put("k").await;
+    assert_eq!(plain.message().await["events"][0]["kv"]["key"], "aw==");
+    until(async || send(has_leader(range())).await.0 == 200).await;
+    while !matches!(typed.next().await.unwrap(), WatchItem::Put(_)) {}
+    a.abort().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_survivor_serves_its_keys_and_only_stale_backups() {
+    let [mut a, mut b, mut c] = three_nodes().await;
+    a.put("first").await;
+    let hint_file = a.config.base.data_dir.join("commit-hint");
+    let hint = || std::fs::read(&hint_file).unwrap_or_default();
+    let before = hint();
+    a.put("second").await;
+    until(async || hint() != before).await;
+    for node in [&mut b, &mut c, &mut a] {
+        node.abort().await;
+    }
+    a.start().await;
+    assert_eq!(send(a.get("/v1/kv/first?consistency=serializable")).await, (200, "v".into()));
+
+    // A directory of an older release has no hint, so the keys are only in its log.
+    a.abort().await;
+    std::fs::remove_file(&hint_file).unwrap();
+    a.start().await;
+    for query in ["stale=true", "consistency=serializable"] {
+        let response = a.get(&format!("/v1/snapshot?{query}")).send().await.unwrap();
+        let store = coordinator::backup::read(&response.bytes().await.unwrap()).unwrap();
+        assert_eq!(store.mvcc.live_keys(), 2, "{query}");
+    }
+    assert_eq!(send(a.post("/v3/maintenance/snapshot?stale=true", &json!({}))).await.0, 200);
+    let (native, etcd) = tokio::join!(
+        send(a.get("/v1/snapshot")),
+        send(a.post("/v3/maintenance/snapshot", &json!({})))
+    );
+    for (status, text) in [native, etcd] {
+        assert!(status == 503 && text.contains("stale=true"), "{status} {text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_data_or_quorum_rejects_stale_backup() {
+    let [a, mut b, mut c] = three_nodes().await;
+    b.abort().await;
+    c.abort().await;
+    let (status, text) = send(a.get("/v1/snapshot?stale=true")).await;
+    assert!(status == 503 && text.contains("has no data"), "{status} {text}");
+}
