@@ -90,7 +90,7 @@ pub fn run() -> ExitCode {
 /// Opens what is on disk and starts serving it.
 pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> {
     let (tasks, trust) = (context.tasks.clone(), Arc::clone(&context.peer_trust));
-    let ways = Ways { tasks, trust, instance: rand::random() };
+    let ways = Ways { tasks, trust, process: peer::Process::new(&context.config) };
     // Before `prepare` narrows the member list: old members must get through to learn of their fencing.
     let hosts = context.config.replication.hosts();
     context.members.set(move |is| hosts.iter().any(|host| is(host)));

@@ -42,7 +42,13 @@ pub(super) fn check_layout(dir: &Path, has_manifest: bool) -> Result<(), Directo
         .filter(|name| name.starts_with("state-"))
         .collect();
     let missing = match std::fs::read_to_string(state.join("CURRENT")) {
-        Ok(current) if generations.iter().any(|name| name == current.trim()) => return Ok(()),
+        Ok(current) if generations.iter().any(|name| name == current.trim()) => {
+            let version = format!("state/{}/version", current.trim());
+            if dir.join(&version).exists() {
+                return Ok(());
+            }
+            version
+        }
         Ok(current) if !current.trim().is_empty() => format!("state/{}", current.trim()),
         // The first start creates `state-1` before `CURRENT`.
         Err(_) if generations.iter().all(|name| name == "state-1") => return Ok(()),

@@ -34,6 +34,11 @@ impl Generations {
         fs::create_dir_all(&this.dir).map_err(failed("create", &this.dir))?;
         let current = this.current()?;
         this.clear_except(&current)?;
+        // The engine does not open without its lock file, which an operator may have taken for stale.
+        let lock = this.dir.join(&current).join("lock");
+        if !lock.exists() && lock.with_file_name("version").exists() {
+            fs::File::create(&lock).map_err(failed("create", &lock))?;
+        }
         let store = Store::with_cache(&this.dir.join(&current), group, cache_bytes)?;
         // Only the first start: later ones may find the disk full.
         if !this.dir.join(CURRENT).exists() {

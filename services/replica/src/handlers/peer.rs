@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 use crate::comparison::Comparison;
 use crate::peer::members::{ASK, Asked, Told};
 use crate::peer::serve::Server;
-use crate::peer::{INSTANCE, OUTBOUND_MAX, STREAM};
+use crate::peer::{OUTBOUND_MAX, Process, STREAM};
 
 pub(super) fn router(server: Server, tasks: TaskTracker, comparison: Comparison) -> Router {
     let ask = Router::new().route(ASK, post(ask)).with_state(comparison);
@@ -36,9 +36,9 @@ async fn stream(
     request: Request,
 ) -> Response {
     let (outbound, body) = mpsc::channel(OUTBOUND_MAX);
-    let instance = request.headers().get(INSTANCE).and_then(|it| it.to_str().ok()?.parse().ok());
+    let process = Process::from_headers(request.headers());
     let inbound = request.into_body().into_data_stream();
-    tasks.spawn(server.serve(inbound, outbound, instance));
+    tasks.spawn(server.serve(inbound, outbound, process));
     let frames = ReceiverStream::new(body).map(Ok::<Bytes, Infallible>);
     let binary = HeaderValue::from_static("application/octet-stream");
     let no_transform = HeaderValue::from_static("no-store");

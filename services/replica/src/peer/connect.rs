@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::either::Either;
 use tokio_util::task::TaskTracker;
 
-use super::{HANDSHAKE_TIMEOUT, INSTANCE, PeerError, STREAM};
+use super::{HANDSHAKE_TIMEOUT, PeerError, Process, STREAM, process};
 
 /// What it takes to connect to peers.
 #[derive(Clone)]
@@ -28,8 +28,8 @@ pub(crate) struct Ways {
     pub(crate) tasks: TaskTracker,
     /// For those on `https`.
     pub(crate) trust: Arc<Trust>,
-    /// Random number that identifies this process to its peers.
-    pub(crate) instance: u64,
+    /// Identifies this process to its peers.
+    pub(crate) process: Process,
 }
 
 /// Opens the exchange with `peer_url`. What is sent on `outbound` goes out; what comes in comes
@@ -74,7 +74,7 @@ async fn exchange(
     let request = Request::post(STREAM)
         .header(header::HOST, authority)
         .header(header::CONTENT_TYPE, "application/octet-stream")
-        .header(INSTANCE, ways.instance)
+        .header(process::HEADER, ways.process.header_value())
         .body(StreamBody::new(frames))
         .expect("the peer URL was validated with the configuration");
     Ok(sender.send_request(request).await?)

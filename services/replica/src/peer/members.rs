@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
 
+use super::Process;
 use super::connect::Ways;
 use crate::config::{Member, Replication};
 use crate::survey::{LogSummary, Profile, Report};
@@ -119,7 +120,7 @@ pub(crate) struct Members {
     tasks: TaskTracker,
     elects: bool,
     is_member: bool,
-    instance: u64,
+    process: Process,
     /// Source of the profile that accompanies each request.
     view: Option<watch::Receiver<Arc<View>>>,
 }
@@ -152,7 +153,7 @@ impl Members {
             tasks: ways.tasks,
             elects: replication.elects(),
             is_member: !replication.follows(),
-            instance: ways.instance,
+            process: ways.process,
             view: None,
         })
     }
@@ -172,7 +173,7 @@ impl Members {
         let others = self.others.iter().map(|(member, _)| member.name.clone());
         let members: BTreeSet<_> =
             others.chain(self.is_member.then(|| self.node.clone())).collect();
-        Profile { instance: self.instance, members, log: LogSummary::of(view) }
+        Profile { process: self.process.clone(), members, log: LogSummary::of(view) }
     }
 
     /// Whether the members choose their primary.

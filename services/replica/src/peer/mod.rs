@@ -10,6 +10,7 @@ pub(crate) mod follow;
 mod install;
 pub(crate) mod members;
 mod pace;
+mod process;
 mod relay;
 pub(crate) mod serve;
 
@@ -29,12 +30,10 @@ use crate::log::Log;
 use crate::view::View;
 
 pub(crate) use connect::{Ways, refuses};
+pub(crate) use process::Process;
 
 /// Where a replica connects, on the peer listener.
 pub(crate) const STREAM: &str = "/peer/v1/stream";
-
-/// Header of a [`STREAM`] request with the sender's `Profile::instance`. Older releases omit it.
-pub(crate) const INSTANCE: &str = "x-quartet-instance";
 
 /// Frames that wait for the network.
 pub(crate) const OUTBOUND_MAX: usize = 8;

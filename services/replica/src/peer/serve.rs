@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::pace::Pace;
-use super::{Frames, HANDSHAKE_TIMEOUT, PeerError, SILENCE_MAX, hash_at};
+use super::{Frames, HANDSHAKE_TIMEOUT, PeerError, Process, SILENCE_MAX, hash_at};
 use crate::driver::{Input, Joined, Session};
 use crate::engine::{Engine, EngineError, Snapshot};
 use crate::holds::Holds;
@@ -79,12 +79,12 @@ impl Server {
     }
 
     /// Serves one replica until the connection ends. `outbound` becomes the response's body.
-    /// `instance` identifies the replica's process.
+    /// `process` identifies the replica's process.
     pub(crate) async fn serve<S, E>(
         self,
         inbound: S,
         outbound: mpsc::Sender<Bytes>,
-        instance: Option<u64>,
+        process: Option<Process>,
     ) where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
         E: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -92,7 +92,7 @@ impl Server {
         let draining = self.draining.clone();
         let mut frames = Frames::new(inbound, SILENCE_MAX);
         let mut exchange = Exchange { server: self, outbound };
-        match exchange.run(&mut frames, instance, &draining).await {
+        match exchange.run(&mut frames, process, &draining).await {
             Ok(()) | Err(PeerError::Ended) => (),
             Err(error) => tracing::info!(error = crate::chain(&error), "replica disconnected"),
         }
@@ -108,7 +108,7 @@ impl Exchange {
     async fn run<S, E>(
         &mut self,
         frames: &mut Frames<S>,
-        instance: Option<u64>,
+        process: Option<Process>,
         draining: &CancellationToken,
     ) -> Result<(), PeerError>
     where
@@ -120,7 +120,7 @@ impl Exchange {
             FromReplica::Follow(hello) => return self.relay(frames, hello, draining).await,
             _ => return Err(PeerError::Unexpected),
         };
-        if self.is_duplicate(&hello, instance).await {
+        if self.is_duplicate(&hello, process).await {
             tracing::warn!(member = hello.member, "rejected a second process with a member's name");
             let refusal = Refusal::UnknownMember { member: hello.member };
             return self.send(&FromPrimary::Refused(refusal)).await;
@@ -158,10 +158,10 @@ impl Exchange {
     }
 
     /// A second process with a member's name must not acknowledge writes for that member.
-    async fn is_duplicate(&self, hello: &Hello, instance: Option<u64>) -> bool {
+    async fn is_duplicate(&self, hello: &Hello, process: Option<Process>) -> bool {
         let is_primary = matches!(self.server.view.borrow().side, Side::Primary { .. });
-        match instance.filter(|_| is_primary) {
-            Some(instance) => self.server.survey.is_duplicate(&hello.member, instance).await,
+        match process.filter(|_| is_primary) {
+            Some(process) => self.server.survey.is_duplicate(&hello.member, &process).await,
             None => false,
         }
     }

@@ -8,6 +8,7 @@ use super::Survey;
 use super::report::{LogSummary, Profile, query};
 use crate::data_dir::list;
 use crate::peer::members::{Asked, Question, Told};
+use crate::peer::{Process, refuses};
 
 /// Time limit for finding out which process listens at a member's `peer_url`.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -99,30 +100,43 @@ impl Survey {
                 list(&sender.members)
             ));
         }
-        self.is_duplicate(from, sender.instance).await.then(|| {
+        self.is_duplicate(from, &sender.process).await.then(|| {
             format!(
-                "duplicate node name: `{node}` reaches a different process at the peer_url of \
-                 `{from}`; stop this process, or give it its own name and data directory"
+                "duplicate node name or wrong address: `{node}` does not find this process at the \
+                 peer_url of `{from}`. If another process has this name, stop this one; otherwise \
+                 correct peer_listen or replication.members"
             )
         })
     }
 
-    /// Returns whether a process other than `instance` responds at the `peer_url` of member `name`.
+    /// Returns whether `process` is not the one that listens at the `peer_url` of member `name`.
     ///
     /// A member that this node cannot reach is accepted, so that a one-way partition does not cost a
-    /// quorum.
-    pub(crate) async fn is_duplicate(&self, name: &str, instance: u64) -> bool {
+    /// quorum. The exceptions are a process that was rejected before and, in an electing group, one
+    /// whose claimed address refuses connections: no candidate could learn what it has acknowledged.
+    pub(crate) async fn is_duplicate(&self, name: &str, process: &Process) -> bool {
         let members = self.shared.members.anonymous();
         let Some(member) = members.all().find(|member| members.name(*member) == name) else {
             return false;
         };
-        if self.state().instances.get(&member) == Some(&instance) {
+        if self.state().instances.get(&member) == Some(&process.instance) {
             return false;
         }
         let reply = tokio::time::timeout(PROBE_TIMEOUT, query(&members, member)).await.ok();
-        let found = reply.and_then(|reply| Some(reply.report()?.profile.instance));
-        self.state().instances.insert(member, found.unwrap_or(instance));
-        found.is_some_and(|found| found != instance)
+        let found = reply.and_then(|reply| Some(reply.report()?.profile.process.instance));
+        let url = members.peer_url(member);
+        let was_rejected = self.state().duplicates.get(&member) == Some(&process.instance);
+        let is_duplicate = match found {
+            Some(found) => found != process.instance,
+            None if was_rejected => true,
+            None => {
+                members.elects() && process.peer_url == url && refuses(url, PROBE_TIMEOUT).await
+            }
+        };
+        let mut state = self.state();
+        let verdicts = if is_duplicate { &mut state.duplicates } else { &mut state.instances };
+        verdicts.insert(member, process.instance);
+        is_duplicate
     }
 }
 

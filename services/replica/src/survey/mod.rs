@@ -42,6 +42,8 @@ struct Shared {
 struct State {
     /// The process that was last found at each member's `peer_url`.
     instances: BTreeMap<MemberId, u64>,
+    /// The process that was last rejected under each member's name.
+    duplicates: BTreeMap<MemberId, u64>,
     replaces: BTreeSet<String>,
     findings: Findings,
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Replication, Role};
 use crate::driver::visible;
+use crate::peer::Process;
 use crate::peer::members::{Members, Told};
 use crate::view::View;
 
@@ -50,8 +51,7 @@ impl LogSummary {
 /// The sender of a peer request or of a [`Report`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Profile {
-    /// Random number that distinguishes two processes with the same node name.
-    pub(crate) instance: u64,
+    pub(crate) process: Process,
     /// The configured members. A non-member follower does not list itself.
     pub(crate) members: BTreeSet<String>,
     pub(crate) log: LogSummary,

@@ -36,6 +36,8 @@ pub(crate) struct SurveyTask {
     was_primary: bool,
     /// See [`Claimant`].
     is_incumbent: bool,
+    /// The manifest does not record yet that the log has caught up.
+    is_filling: bool,
     /// Consecutive rounds without a working group.
     troubled_rounds: u32,
     /// The findings that are already in the log.
@@ -59,6 +61,7 @@ impl SurveyTask {
         let has_committed = log.committed_history().is_some() && log.commit.epoch == log.last.epoch;
         survey.state().replaces = dir.replaced_histories();
         Self {
+            is_filling: survey.view().is_filling,
             survey,
             inbox,
             dir,
@@ -116,7 +119,7 @@ impl SurveyTask {
         let mut replies = query_all(&members);
         while let Some((member, reply)) = replies.next().await {
             if let Some(report) = reply.report() {
-                self.survey.state().instances.insert(member, report.profile.instance);
+                self.survey.state().instances.insert(member, report.profile.process.instance);
                 let history = self.survey.view().history();
                 if history.is_some_and(|it| report.replaces.contains(&it.to_string())) {
                     return Err(report.node.clone());
@@ -206,7 +209,8 @@ impl SurveyTask {
         if let Some(history) = own.profile.log.committed_history() {
             self.dir.set_history(history.to_string());
         }
-        if !own.is_filling {
+        if self.is_filling && !own.is_filling {
+            self.is_filling = false;
             self.dir.mark_verified();
         }
         let is_confirmed = self.dir.is_changing_members() && self.is_membership_confirmed(&own);

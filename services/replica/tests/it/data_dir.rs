@@ -68,11 +68,14 @@ async fn directory_with_missing_part_is_rejected() {
     let node = alone(&data).await;
     send(http().put(format!("{}/v1/kv/a", node.url)).body("1")).await;
     node.stop().await;
-    for part in ["log", "state", "state/CURRENT", "state/state-1"] {
+    for part in ["log", "state", "state/CURRENT", "state/state-1", "state/state-1/version"] {
         std::fs::rename(data.join(part), &aside).unwrap();
         let error = start_error(config(&data)).await;
         assert!(error.contains(&format!("`{part}` is missing")), "{error}");
         std::fs::rename(&aside, data.join(part)).unwrap();
+    }
+    for lock in ["log/LOCK", "state/state-1/lock"] {
+        std::fs::remove_file(data.join(lock)).unwrap();
     }
     let node = alone(&data).await;
     assert_eq!(send(http().get(format!("{}/v1/kv/a", node.url))).await.text(), "1");
@@ -139,7 +142,7 @@ async fn foreign_directory_with_higher_epoch_affects_only_its_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_process_with_member_name_is_rejected() {
-    let cluster = Cluster::start(2, |_| ()).await;
+    let mut cluster = Cluster::start(2, |_| ()).await;
     let mut duplicate = cluster.config(1);
     duplicate.base.data_dir = cluster.dir(1).with_extension("duplicate");
     let duplicate = chassis::testing::start(duplicate, replica::start).await;
@@ -152,6 +155,9 @@ async fn second_process_with_member_name_is_rejected() {
     assert_eq!(cluster.put(0, "a", "1").await.status, StatusCode::OK);
     assert_eq!(status().await["durable_index"], 0);
     assert_eq!(cluster.status(1).await["resyncs"]["log"], 1, "the real member stayed connected");
+    cluster.kill(1).await;
+    let put = http().put(cluster.url(0, "/v1/kv/a")).header("x-deadline-ms", "1000");
+    assert_eq!(send(put.body("2")).await.code(), "indeterminate", "the duplicate is no substitute");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
