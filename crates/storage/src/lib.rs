@@ -39,4 +39,4 @@ pub use consensus::{Entry, EntryKind};
 pub use error::{Fault, OpenError, ReadError, SubmitError, WriteError};
 pub use file_system::{File, FileSystem, Lock, RealFileSystem};
 pub use types::{Durable, GroupState, IoToken, Write};
-pub use wal::{Job, JobDone, Log, LogView, Recovery, Stats, Told, Wal};
+pub use wal::{DurableLsn, Job, JobDone, Log, LogView, Recovery, Stats, Told, Wal, WalFiles};

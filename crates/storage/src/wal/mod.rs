@@ -15,6 +15,7 @@ mod recovery;
 
 mod files;
 mod locate;
+mod newest;
 mod scan;
 
 mod fill;
@@ -46,9 +47,11 @@ use tokio::sync::watch;
 
 pub use jobs::{Job, JobDone, Told};
 pub use log::Log;
+pub use newest::WalFiles;
 pub use recovery::Recovery;
 pub use stats::Stats;
 pub use view::LogView;
+pub use writer::DurableLsn;
 
 use crate::config::Config;
 use crate::error::{Fault, OpenError, ReadError, SubmitError, WriteError};
@@ -139,6 +142,12 @@ impl Wal {
     #[must_use]
     pub fn durable(&self) -> watch::Receiver<Durable> {
         self.threads.shared.durable()
+    }
+
+    /// Follows the log sequence number. The handle does not keep the log open.
+    #[must_use]
+    pub fn durable_lsn(&self) -> DurableLsn {
+        self.threads.shared.lsn.clone()
     }
 
     /// Tells when the log fails, and nothing before: [`durable`](Self::durable) wakes its readers

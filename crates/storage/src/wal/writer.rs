@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::admission::{Admission, Purpose, encoded_len};
 use super::jobs::{Job, JobDone, Told};
 use super::log::Log;
+use super::newest::NewestMarker;
 use super::stats::Stats;
 use super::view::LogView;
 use crate::config::Config;
@@ -28,10 +29,25 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 /// waits for each write pays for one.
 const QUIET: Duration = Duration::from_millis(100);
 
+/// The log sequence number (LSN) that follows the last durable batch. It never decreases, also
+/// across restarts, unless the files are corrupt or were replaced by an older copy. It advances
+/// before a batch is reported as durable.
+#[derive(Clone, Debug)]
+pub struct DurableLsn(Arc<AtomicU64>);
+
+impl DurableLsn {
+    /// The current value.
+    #[must_use]
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Acquire)
+    }
+}
+
 /// What handles, writer and housekeeping share.
 pub(crate) struct Shared {
     pub(crate) view: LogView,
     pub(crate) config: Config,
+    pub(crate) lsn: DurableLsn,
     queue: Mutex<Queue>,
     /// Something to do for the writer.
     wake: Condvar,
@@ -98,6 +114,7 @@ impl Shared {
         Self {
             view: log.view(),
             config: log.config.clone(),
+            lsn: DurableLsn(Arc::new(AtomicU64::new(log.active.position.lsn))),
             queue: Mutex::new(queue),
             wake: Condvar::new(),
             told: Told::default(),
@@ -190,6 +207,7 @@ impl Shared {
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     log: Log,
+    newest: NewestMarker,
     jobs: SyncSender<Job>,
     /// When space was last looked for on a full disk.
     retried: Instant,
@@ -226,7 +244,8 @@ impl Writer {
     pub(crate) fn new(log: Log, shared: Arc<Shared>) -> (Self, Receiver<Job>) {
         // One job at a time is named, so the sender never waits.
         let (jobs, receiver) = sync_channel(1);
-        (Self { shared, log, jobs, retried: now() }, receiver)
+        let newest = NewestMarker::open(&log);
+        (Self { shared, log, newest, jobs, retried: now() }, receiver)
     }
 
     /// Runs until the handles are gone or the log fails.
@@ -319,6 +338,8 @@ impl Writer {
     }
 
     fn publish(&mut self, token: IoToken, written: usize) {
+        self.newest.update(&self.log);
+        self.shared.lsn.0.store(self.log.active.position.lsn, Ordering::Release);
         self.shared.durable.send_if_modified(|durable| {
             let newer = durable.token < token;
             durable.token = token;
