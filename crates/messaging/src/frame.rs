@@ -264,7 +264,7 @@ pub enum DecodeError {
     /// Written by a version that this one does not know.
     #[error(
         "unsupported log entry version {version}: this release reads up to version {VERSION}; run \
-         the release that wrote the data directory, or use an empty one"
+         the release that wrote the data directory"
     )]
     Version {
         /// As written.

@@ -51,7 +51,7 @@ pub enum SnapshotError {
     /// Written by another version.
     #[error(
         "unsupported snapshot version {version}: this release reads version {VERSION}; run the \
-         release that wrote the data directory, or use an empty one"
+         release that wrote the data directory"
     )]
     Version {
         /// As written.

@@ -128,8 +128,8 @@ pub enum CatalogRefused {
     },
     /// It has been given up, and others have what it had.
     #[error(
-        "broker {0} was removed from the cluster; to rejoin, empty its data directory and add it \
-         again"
+        "broker {0} was removed from the cluster; to rejoin, move its data directory aside and \
+         add it again"
     )]
     Forgotten(NodeId),
     /// It would not understand what the others have logged.
