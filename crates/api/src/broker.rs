@@ -22,8 +22,8 @@ pub use backup::{
     BACKUP_MAGIC, BACKUP_MISSING, BACKUP_STALE, BackupSummary, MAX_BACKUP_SUMMARY_BYTES,
 };
 pub use cluster::{
-    Broker, BrokerAddRequest, BrokerAdded, Cluster, GroupMove, GroupStayed, GroupView, Groups,
-    TransferRequest, Transferred,
+    Broker, BrokerAddRequest, BrokerAdded, Cluster, ClusterResponse, GroupMove, GroupStayed,
+    GroupView, Groups, TransferRequest, Transferred,
 };
 pub use dry_run::{WouldDeliver, WouldPublish, WouldSend};
 pub use messages::{

@@ -54,7 +54,7 @@ impl InFlight {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Progress {
-    /// Durable there and equal to the leader's log. Never goes back.
+    /// Durable there and equal to the leader's log. Only `Raft::reset_progress` and a renewal lower it.
     pub(crate) matched: Index,
     /// The next entry to send.
     pub(crate) next: Index,

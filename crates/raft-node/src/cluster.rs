@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// How a cluster comes about, and how fast it notices silence. A directory that holds data knows
-/// its members; only an empty one looks at the names and addresses here.
+/// How a cluster comes about, and how fast it notices silence. A directory that holds data takes
+/// its members from its log, and the names here must not contradict them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cluster {
@@ -109,10 +109,15 @@ impl Cluster {
     /// FNV-1a of the token. Only keeps clusters apart that reach each other by mistake.
     #[must_use]
     pub fn id(&self) -> u64 {
-        self.token.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-        })
+        fnv1a(self.token.bytes())
     }
+}
+
+/// The 64-bit FNV-1a hash.
+pub(crate) fn fnv1a(bytes: impl Iterator<Item = u8>) -> u64 {
+    bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    })
 }
 
 /// Peer URLs of all but `name`.

@@ -54,7 +54,7 @@ pub enum EntranceError {
     /// The directory holds something, but not what all members have.
     #[error(
         "cannot join the cluster: the data directory was used before and holds no data of this \
-         cluster; set data_dir to a new, empty directory"
+         cluster; move it aside, or set data_dir to a new directory"
     )]
     Used,
 }

@@ -32,8 +32,9 @@ pub enum FoundingError {
     /// The group lives, and this node's data is not there any more.
     #[error(
         "the cluster already exists, but this data directory does not hold the data of member \
-         {name}; check data_dir, or remove the member from the cluster and add this node as a new \
-         one"
+         {name}; set data_dir to that member's own directory. If it is lost, remove the member \
+         from the cluster, add it again, and start it with a new data_dir and \
+         cluster.initial_state = \"existing\""
     )]
     DataLost {
         /// This node.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use arc_swap::ArcSwapOption;
 use consensus::{
     Config as RaftConfig, GroupId, Index, Membership, Multi, MultiConfig, NodeId, Raft, Term,
 };
@@ -18,6 +19,7 @@ use tokio_util::task::TaskTracker;
 use crate::alarm::Alarm;
 use crate::apply::{Apply, ApplyInput, Restored};
 use crate::beginning::Beginning;
+use crate::data_dir::{self, Summary};
 use crate::driver::{Driver, Input, Lags, Parts, Resume, Start};
 use crate::error::{Failure, OpenError, RemoveError, StartError};
 use crate::group::{Group, Leadership};
@@ -30,7 +32,9 @@ use crate::mutants::{self, Mutant};
 use crate::needs::Needs;
 use crate::restore::{self, OnDisk};
 use crate::snapshots::Snapshotter;
-use crate::transport::{self, AppliedBy, PeerService, Source, Transport, TransportConfig};
+use crate::transport::{
+    self, AppliedBy, PeerService, Source, Transport, TransportConfig, Watermark,
+};
 use crate::versions::Versions;
 use crate::{Cluster, Config, identity};
 
@@ -64,6 +68,10 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) started: Instant,
     pub(crate) versions: Versions,
+    /// The data directory as peers see it; `None` unless a guard is attached.
+    pub(crate) summary: ArcSwapOption<Summary>,
+    /// The state of the log when it was opened.
+    start: Watermark,
     /// How far the machines are, for members that lack entries of their logs.
     applied: AppliedBy,
     lags: watch::Receiver<Lags>,
@@ -110,6 +118,7 @@ impl Groups {
         let (apply_sender, apply_inbox) = mpsc::channel(APPLY_INBOX_MAX);
         let (incoming_sender, incoming) = mpsc::channel(INCOMING_MAX);
         let epoch = draw();
+        let start = Watermark { epoch, lsn: wal.durable_lsn().get(), ..Watermark::default() };
         let figures = Metrics::new(&metrics);
         let transport = Transport::new(
             transport_config(&config, node, epoch),
@@ -161,6 +170,8 @@ impl Groups {
             transport,
             recovery,
             versions: Versions::new(config.commands),
+            summary: ArcSwapOption::empty(),
+            start,
             config,
             started,
             applied: AppliedBy::default(),
@@ -193,6 +204,7 @@ impl Groups {
     pub fn peer_service(&self) -> PeerService {
         let (wal, applied) = (self.shared.wal.clone(), self.shared.applied.clone());
         let service = self.shared.transport.service().with_entries(Source { wal, applied });
+        let service = service.with_history(data_dir::serve(self.shared.clone()));
         service.with_members(members::asked(self.shared.clone()))
     }
 
@@ -245,6 +257,14 @@ impl Groups {
 
     pub(crate) fn data_dir(&self) -> &std::path::Path {
         &self.shared.config.data_dir
+    }
+
+    pub(crate) fn start_watermark(&self) -> Watermark {
+        self.shared.start
+    }
+
+    pub(crate) fn set_summary(&self, summary: Summary) {
+        self.shared.summary.store(Some(Arc::new(summary)));
     }
 
     pub(crate) fn transport(&self) -> &Transport {

@@ -32,6 +32,8 @@
 //! belongs to a group changes while it runs: see [`Members`]. A new node gets its id before it has a
 //! log, one that was removed is told.
 //!
+//! [`DataDir`] checks that the data directory is complete, current and this node's own.
+//!
 //! What is damaged on the disk of a node is not served there. The group that all nodes have is rebuilt
 //! from the others when the node starts ([`Entrance::start`]); of another one its service is told.
 //!
@@ -53,6 +55,7 @@ mod member;
 mod metrics;
 
 mod cluster;
+mod data_dir;
 mod entrance;
 mod join;
 mod members;
@@ -85,6 +88,7 @@ mod transport;
 pub use beginning::Beginning;
 pub use cluster::{Cluster, InitialState};
 pub use config::{Adopt, Config};
+pub use data_dir::{ClusterIdSource, DataDir, DataDirGuard, DirectoryError, Owner};
 pub use entrance::{Entrance, EntranceError};
 pub use error::{
     ControlError, Failure, OpenError, ProposeError, QueryError, RemoveError, StartError,

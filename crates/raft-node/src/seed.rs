@@ -31,7 +31,7 @@ const FOUNDERS: &str = "founders.json";
 /// The longest list of founders, in bytes.
 const FOUNDERS_MAX: usize = 1 << 20;
 
-/// Why a group was not seeded. The directory is of no use then: remove it.
+/// Why a group was not seeded. The partly written directory cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum SeedError {
     /// The log did not open.

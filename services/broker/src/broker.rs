@@ -37,6 +37,7 @@ pub(crate) struct Shared {
     pub(crate) groups: Groups,
     pub(crate) catalog: Group<CatalogMachine>,
     pub(crate) cluster: Cluster,
+    pub(crate) data_dir: raft_node::DataDirGuard,
     /// What this broker says of itself.
     pub(crate) announced: Announced,
     pub(crate) directory: watch::Sender<Arc<Directory>>,
@@ -88,6 +89,7 @@ impl Broker {
             catalog: member.catalog.clone(),
             announced: announced(context, member.entrance.own()),
             cluster: context.config.cluster.clone(),
+            data_dir: member.data_dir.clone(),
             directory: watch::Sender::new(Arc::default()),
             name: context.node.as_str().into(),
             peers: Peers::new(context.config.cluster.members.id(), Arc::clone(&context.peer_trust)),

@@ -104,6 +104,7 @@ async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError>
     let groups = &member.groups;
     chassis::log::observe(groups.wal(), &context.metrics, &context.health);
     let failed = groups.failed();
+    let misplaced = member.monitor_data_dir(&context).await;
     let broker = Broker::new(&context, &member, pushing);
     let mut reconcile = Reconcile::new(&broker);
     if member.is_alone {
@@ -142,6 +143,7 @@ async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError>
                         corrupt data from the other brokers, if there are any")
                 }
                 Ok(removed) = removed => removed.to_string(),
+                Ok(error) = misplaced => error.to_string(),
             }
         }),
     };
@@ -173,7 +175,7 @@ fn notice(context: &Context<Config>, broker: &Broker) {
         0 => Ok(()),
         count => Err(format!(
             "{count} replicas in this broker's log belong to no topic or queue; to reclaim their \
-             space, drain and remove the broker, then add it again with an empty data directory"
+             space, drain and remove the broker, move its data directory aside, and add it again"
         )),
     });
 }

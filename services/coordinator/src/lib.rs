@@ -93,6 +93,8 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
         leading.take_over_at_start().await?;
     }
 
+    let misplaced = member.monitor_data_dir(&context).await;
+
     let stop = || context.stop.clone();
     context.tasks.spawn(authn::note_uses(coordinator.clone(), used_tokens, stop()));
     context.tasks.spawn(publish::run(group, newest, subscribed, publish, stop()));
@@ -126,6 +128,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
                         rebuilds corrupt data from other members if there are any")
                 }
                 Ok(removed) = removed => removed.to_string(),
+                Ok(error) = misplaced => error.to_string(),
             }
         }),
     })

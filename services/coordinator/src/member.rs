@@ -6,7 +6,10 @@ use std::time::Duration;
 use chassis::health::Check;
 use chassis::{Context, ServiceConfig as _, StartError};
 use consensus::GroupId;
-use raft_node::{Commands, Entrance, EntranceError, Group, Groups, Host, Removed};
+use raft_node::{
+    ClusterIdSource, Commands, DataDir, DataDirGuard, DirectoryError, Entrance, EntranceError,
+    Group, Groups, Host, Owner, Removed,
+};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -20,6 +23,9 @@ use crate::{bootstrap, commit_hint};
 
 /// The one group of this service.
 pub(crate) const GROUP: GroupId = GroupId(1);
+/// The coordinator as the owner of a data directory.
+const OWNER: Owner =
+    Owner { service: Config::SERVICE, group: GROUP, has_data_groups: false, oldest_commands: 1 };
 /// How long a leader that stops waits for its successor.
 const HAND_OVER: Duration = Duration::from_secs(1);
 /// Between two tries to see all that the cluster had acknowledged before this node started.
@@ -33,6 +39,7 @@ pub(crate) struct Member {
     pub(crate) entrance: Entrance,
     /// It is the only voter: it leads as soon as it has started.
     pub(crate) is_alone: bool,
+    data_dir: DataDirGuard,
     links: CancellationToken,
 }
 
@@ -46,6 +53,8 @@ impl Member {
             check.fail(format!("waiting for {what}"));
         };
         let entrance = entrance(context).map_err(StartError::from_error)?;
+        let data_dir = check_data_dir(config)?;
+        data_dir.initialize().map_err(StartError::from_error)?;
         let joined = entrance.join(&config.base().data_dir, &context.tasks, waits).await;
         joined.map_err(StartError::from_error)?;
         let links = CancellationToken::new();
@@ -58,9 +67,14 @@ impl Member {
         let settings = settings(context, time);
         let groups = Groups::open(settings, host).map_err(StartError::from_error)?;
         entrance.introduce(&groups).await;
+        let members = context.members.clone();
+        let attached =
+            data_dir.attach(&groups, entrance.own(), move |id| members.set_cluster_id(id));
+        let data_dir = attached.await.map_err(StartError::from_error)?;
         context.members.set(groups.any_peer_at(&entrance.cluster()));
         context.peers.open(handlers::peers::router(groups.peer_service()));
         let beginning = entrance.beginning(&groups, waits).await.map_err(StartError::from_error)?;
+        data_dir.verify(&beginning, waits).await.map_err(StartError::from_error)?;
         bootstrap::initialize(&groups, &beginning).await.map_err(StartError::from_error)?;
         let committed = commit_hint::recover(&config.base().data_dir, &groups).await;
         let newest = Newest::default();
@@ -87,7 +101,18 @@ impl Member {
                 context.stop.clone(),
             ));
         }
-        Ok(Self { groups, group, newest, entrance, is_alone, links })
+        Ok(Self { groups, group, newest, entrance, is_alone, data_dir, links })
+    }
+
+    /// Keeps the data directory's records current. The result resolves if the node must stop.
+    pub(crate) async fn monitor_data_dir(
+        &self,
+        context: &Context<Config>,
+    ) -> oneshot::Receiver<DirectoryError> {
+        let newest = self.newest.clone();
+        let read = move || Some(newest.cluster_id()).filter(|id| *id != 0).map(|id| id.to_string());
+        let source = ClusterIdSource::StateMachine(Box::new(read));
+        self.data_dir.monitor(source, &context.tasks, context.stop.clone()).await
     }
 
     /// Starts the tasks that record the commit index and monitor the quorum.
@@ -145,12 +170,13 @@ fn settings(context: &Context<Config>, time: &Time) -> raft_node::Config {
     settings
 }
 
-/// Fails if the data directory was restored for another member, as startup does. Only reads.
-pub(crate) fn check_data_dir(config: &Config) -> Result<(), StartError> {
+/// Checks the data directory against the configuration. Only reads.
+pub(crate) fn check_data_dir(config: &Config) -> Result<DataDir, StartError> {
     let base = config.base();
     // The peer and client URLs play no part in the check.
     Entrance::at(&base.data_dir, (GROUP, &config.cluster.members), &base.node, ("", ""))
-        .map(drop)
+        .map_err(StartError::from_error)?;
+    DataDir::check(&base.data_dir, OWNER, &config.cluster.members, &base.node)
         .map_err(StartError::from_error)
 }
 

@@ -24,6 +24,18 @@ pub struct Cluster {
     pub brokers: Vec<Broker>,
 }
 
+/// The identity and the state of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ClusterResponse {
+    /// Identity of the cluster, as a decimal string. It is the same on all brokers and changes with
+    /// a restore. Absent until the responding broker has learned it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// The state of the cluster.
+    #[serde(flatten)]
+    pub cluster: Cluster,
+}
+
 /// One broker of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Broker {

@@ -234,6 +234,14 @@ impl Raft {
         self.fail_reads(leader.reads);
     }
 
+    /// Discards what `node` has acknowledged and probes its log again. The host calls this when
+    /// that node may have lost entries. It has no effect unless this node is the leader.
+    pub fn reset_progress(&mut self, node: NodeId) {
+        if matches!(&self.role, Role::Leader(leader) if leader.progress(node).is_some()) {
+            self.forget_progress(node);
+        }
+    }
+
     /// What this member had confirmed is gone there.
     pub(super) fn forget_progress(&mut self, node: NodeId) {
         let (next, reachable) = (self.log.last().next(), !self.unreachable.contains(&node));

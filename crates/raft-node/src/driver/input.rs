@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::fill::{Install, Resume};
 use crate::apply::AnyApplied;
+use crate::data_dir::GroupPosition;
 use crate::error::{ProposeError, QueryError, RemoveError};
 use crate::group::Leadership;
 use crate::member::MemberInfo;
@@ -28,6 +29,11 @@ pub(crate) enum Input {
     Met(String),
     /// Base URLs of nodes, told by the service: in place of what it told before.
     Know(BTreeMap<NodeId, String>),
+    /// Requests the log positions of all groups for a peer that was rolled back.
+    Positions {
+        node: NodeId,
+        done: oneshot::Sender<Vec<GroupPosition>>,
+    },
     /// Hands over whatever this node leads.
     ResignAll,
     Propose(Proposal),

@@ -17,6 +17,7 @@ mod forward;
 mod input;
 mod lead;
 mod observe;
+mod positions;
 mod propose;
 mod read;
 mod snapshot;
@@ -50,6 +51,7 @@ use forward::Forwards;
 pub(crate) use input::{Control, Input, PendingRead, Proposal, ReplySender, Snapshotted, Start};
 pub(crate) use observe::Lags;
 use observe::Observed;
+use positions::PeerEpochs;
 use propose::Held;
 use read::Reads;
 use snapshot::Fetched;
@@ -86,6 +88,7 @@ pub(crate) struct Driver {
     held: Held,
     observed: Observed,
     contacts: Contacts,
+    epochs: PeerEpochs,
     started: Instant,
     output: Output,
     /// What goes to the peers with this flush.
@@ -161,6 +164,7 @@ impl Driver {
             held: Held::default(),
             observed: Observed::new(metrics, lags),
             contacts: Contacts::default(),
+            epochs: PeerEpochs::new(),
             started,
             output: Output::default(),
             frames: BTreeMap::new(),
@@ -262,6 +266,7 @@ impl Driver {
                 // A reply names an index before the entries around it commit.
                 frame.replies.into_iter().for_each(|reply| self.handle_forward_reply(reply));
                 if let Some(heartbeat) = frame.heartbeat {
+                    self.note_epoch(from, heartbeat.epoch);
                     self.multi.receive_heartbeat(from, heartbeat);
                 }
                 frame.marks.iter().for_each(|mark| self.observed.mark(mark));
@@ -312,6 +317,7 @@ impl Driver {
                     self.transport.set_identity(self.card.to_json());
                 }
                 Input::Know(nodes) => self.know(nodes),
+                Input::Positions { node, done } => drop(done.send(self.positions_for(node))),
                 Input::ResignAll => {
                     self.propose_all(std::mem::take(&mut proposals));
                     self.place_now();
@@ -367,6 +373,9 @@ impl Driver {
         self.leadership.insert(group, leadership);
         self.applied.insert(group, applied);
         let membership = raft.membership().clone();
+        if positions::is_sole_voter(&raft, self.multi.node()) {
+            self.transport.watermarks().set_sole_voter(true);
+        }
         self.multi.add(group, raft);
         self.note_members(group, &membership);
         if membership.members().is_empty() {

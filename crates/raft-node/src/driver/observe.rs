@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
 
 use super::Driver;
+use super::positions::is_sole_voter;
 use crate::metrics::Metrics;
 use crate::transport::Mark;
 
@@ -157,6 +158,9 @@ impl Driver {
             return;
         }
         self.observed.lag_at = Some(now + LAG_PERIOD);
+        let node = self.multi.node();
+        let is_sole_voter = self.multi.groups().any(|(_, raft)| is_sole_voter(raft, node));
+        self.transport.watermarks().set_sole_voter(is_sole_voter);
         let (mut led, mut lags) = (0, Lags::new());
         for group in self.leadership.keys() {
             let Some(raft) = self.multi.group(*group).filter(|raft| raft.is_leader()) else {

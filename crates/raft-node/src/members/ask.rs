@@ -97,7 +97,7 @@ impl Members {
         outcome.await.map_err(|_| QueryError::Stopped)?
     }
 
-    pub(super) async fn status(&self) -> Result<Status, MemberError> {
+    pub(crate) async fn status(&self) -> Result<Status, MemberError> {
         self.control(Control::Status).await
     }
 

@@ -22,8 +22,8 @@ const ASK: Duration = Duration::from_secs(2);
 /// This node is no member any more. It cannot come back with its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this node was removed from the cluster; to rejoin, add it again and start it with a new, \
-     empty data_dir and cluster.initial_state = \"existing\""
+    "this node was removed from the cluster; to rejoin, move its data directory aside, add it \
+     again and start it with cluster.initial_state = \"existing\""
 )]
 pub struct Removed {
     /// What it was.

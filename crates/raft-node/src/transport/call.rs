@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::Trust;
 use consensus::NodeId;
-use http::{Method, Request, header};
+use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -14,12 +14,15 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::Transport;
 use super::connect::{Address, LinkError, words};
-use super::service::{CLUSTER, IDENTITY, MEMBERS, TO};
+use super::service::{CLUSTER, HISTORY, IDENTITY, MEMBERS, TO};
+use crate::data_dir::{Query, Report};
 use crate::identity::NodeCard;
 use crate::members::{Envelope, Outcome};
 
 /// The longest answer, in bytes.
 const ANSWER_MAX: usize = 256 << 10;
+/// The longest history report, in bytes. It can list every group.
+const REPORT_MAX: usize = 64 << 20;
 
 /// Why a request was not answered.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +33,16 @@ pub(crate) enum CallError {
     /// It may have been done.
     #[error(transparent)]
     Broken(LinkError),
+}
+
+impl CallError {
+    /// The status with which the peer rejected the request, if it did.
+    pub(crate) fn status(&self) -> Option<StatusCode> {
+        match self {
+            Self::NotSent(LinkError::Status { status, .. }) => Some(*status),
+            _ => None,
+        }
+    }
 }
 
 /// Who asks, and on whose time.
@@ -76,7 +89,8 @@ impl Caller<'_> {
                 let detail = words(answer.into_body()).await;
                 return Err(CallError::NotSent(LinkError::Status { status, detail }));
             }
-            let body = Limited::new(answer.into_body(), ANSWER_MAX).collect().await;
+            let max = if path == HISTORY { REPORT_MAX } else { ANSWER_MAX };
+            let body = Limited::new(answer.into_body(), max).collect().await;
             let body = body.map_err(|_| CallError::Broken(LinkError::Silent))?;
             Ok(body.to_bytes())
         };
@@ -118,6 +132,20 @@ impl Transport {
     /// As [`Caller::identify`].
     pub(crate) async fn identify(&self, url: &str) -> Result<NodeCard, CallError> {
         self.caller().identify(url).await
+    }
+
+    /// Queries the node at `url` about this node's history. `limit` includes the time to connect.
+    pub(crate) async fn history(
+        &self,
+        url: &str,
+        query: Query,
+        limit: Duration,
+    ) -> Result<Report, CallError> {
+        let body = serde_json::to_vec(&query).expect("serializing a request cannot fail");
+        let caller = self.caller();
+        let call = caller.call((url, None), (Method::POST, HISTORY), body.into(), limit);
+        let body = timeout(limit, call).await.unwrap_or(Err(CallError::Broken(LinkError::Timeout)));
+        serde_json::from_slice(&body?).map_err(|_| strange(url))
     }
 
     /// As [`Caller::ask`].

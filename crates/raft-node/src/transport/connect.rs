@@ -28,6 +28,7 @@ use super::backoff::Backoff;
 use super::frame::{Incoming, PeerFrame};
 use super::peers::{Peer, Shared};
 use super::silence::heard_within;
+use super::watermarks::{Conflict, Watermarks};
 use super::wire::{self, Hello};
 
 /// Where peers open their streams.
@@ -106,6 +107,10 @@ impl Link {
                 }
             }
             self.report(&address, &error);
+            if matches!(error, LinkError::Status { status: StatusCode::CONFLICT, .. }) {
+                let conflict = Conflict { url: address.clone(), expected: None };
+                self.shared.watermarks.note_conflict(conflict);
+            }
             // Whoever is still heard is not gone.
             if matches!(error, LinkError::Refused) {
                 if !is_gone && !self.shared.is_heard(self.peer.node) {
@@ -192,19 +197,20 @@ impl Link {
             to: self.peer.node,
             epoch: config.epoch,
             url: self.shared.own_url.load().to_string(),
+            origin: self.shared.watermarks.origin(),
         };
         let (keepalive, frame_bytes) = (config.keepalive, config.frame_bytes);
-        let peer = self.peer.clone();
+        let (peer, watermarks) = (self.peer.clone(), self.shared.watermarks.clone());
         let frames = stream::once(begun).flat_map(move |connection| {
-            let peer = peer.clone();
-            stream::unfold((peer, connection.ok()), move |(peer, connection)| async move {
+            let state = (peer.clone(), watermarks.clone(), connection.ok());
+            stream::unfold(state, move |(peer, watermarks, connection)| async move {
                 let connection = connection?;
                 let next = timeout(keepalive, peer.outbox.take(connection, frame_bytes));
                 let bytes = match next.await {
-                    Ok(frame) => encode(&peer, frame?),
+                    Ok(frame) => encode(&peer, frame?, &watermarks),
                     Err(_elapsed) => Bytes::from_static(&wire::KEEPALIVE),
                 };
-                Some((bytes, (peer, Some(connection))))
+                Some((bytes, (peer, watermarks, Some(connection))))
             })
         });
         let hello = stream::once(std::future::ready(hello.encode()));
@@ -253,7 +259,7 @@ struct OpenStream {
     answer: IncomingBody,
 }
 
-fn encode(peer: &Peer, mut frame: PeerFrame) -> Bytes {
+fn encode(peer: &Peer, mut frame: PeerFrame, watermarks: &Watermarks) -> Bytes {
     let mut bytes = BytesMut::new();
     let messages = frame.parts();
     if frame.heartbeat.is_some() && SPLIT_BYTES < frame.cost() {
@@ -261,7 +267,7 @@ fn encode(peer: &Peer, mut frame: PeerFrame) -> Bytes {
         wire::encode(&PeerFrame { heartbeat, ..PeerFrame::default() }, &mut bytes);
         peer.metrics.sent_frames.inc();
     }
-    wire::encode(&frame, &mut bytes);
+    wire::encode_with(&frame, watermarks.progress(), &mut bytes);
     peer.metrics.sent_frames.inc();
     peer.metrics.sent_messages.add(messages as u64);
     peer.metrics.sent_bytes.add(bytes.len() as u64);

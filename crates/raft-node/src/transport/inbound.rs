@@ -21,6 +21,7 @@ use super::metrics::PeerMetrics;
 use super::peers::Shared;
 use super::respond::{BodyError, PeerBody, problem};
 use super::silence::heard_within;
+use super::watermarks::{Conflict, Watermark};
 use super::wire::{DecodeError, Decoder, FRAME_MAX, HELLO_MAX, Hello, Received, VERSION};
 
 /// Numbers the streams of a process.
@@ -75,8 +76,8 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
     let number = STREAMS.fetch_add(1, Ordering::Relaxed);
     let superseded = shared.begin_inbound(hello.from, number);
     tracing::info!(peer = %hello.from, epoch = hello.epoch, "peer connected");
-    let Hello { from, url, .. } = hello;
-    let reading = Reading { shared: shared.clone(), from, url, number, superseded };
+    let Hello { from, url, epoch, .. } = hello;
+    let reading = Reading { shared: shared.clone(), from, epoch, url, number, superseded };
     shared.tasks.spawn(async move {
         let error = reading.run(frames).await;
         // Whoever listens may be gone as well.
@@ -103,6 +104,13 @@ fn check(shared: &Shared, hello: &Hello) -> Result<(), String> {
         ));
     }
     if hello.to != config.node {
+        let conflict = Conflict { url: hello.url.clone(), expected: Some(hello.to) };
+        shared.watermarks.note_conflict(conflict);
+        if let Some(detail) =
+            hello.origin.as_ref().and_then(|it| shared.watermarks.other_cluster(it))
+        {
+            return Err(detail);
+        }
         return Err(format!(
             "node ID mismatch: the receiver is {}, but the sender expected {}; the peer URL is out \
              of date, or the receiver has lost its data directory",
@@ -116,7 +124,20 @@ fn check(shared: &Shared, hello: &Hello) -> Result<(), String> {
             config.node
         ));
     }
-    Ok(())
+    check_watermark(shared, hello)
+}
+
+/// Rejects a sender that has lost writes since an earlier stream.
+fn check_watermark(shared: &Shared, hello: &Hello) -> Result<(), String> {
+    let Some(origin) = &hello.origin else { return Ok(()) };
+    let (generation, lsn) = (origin.generation, origin.start_lsn);
+    let start = Watermark { epoch: hello.epoch, generation, lsn, is_sole_voter: false };
+    if shared.watermarks.admit(hello.from, start) {
+        return Ok(());
+    }
+    Err("the sender's data directory is an older copy: the receiver has seen later writes of that \
+         node; restart the sender so that it catches up"
+        .to_owned())
 }
 
 /// The body of the answer: a line break while the stream lasts, then last words.
@@ -135,6 +156,8 @@ fn answer(keepalive: Duration, ended: oneshot::Receiver<String>) -> PeerBody {
 struct Reading {
     shared: Arc<Shared>,
     from: NodeId,
+    /// Random ID of the sender's process.
+    epoch: u64,
     /// Where it says that it is reached.
     url: String,
     number: u64,
@@ -177,6 +200,9 @@ impl Reading {
                 Ok(received) => received,
                 Err(error) => return error,
             };
+            if let Some(progress) = received.progress {
+                self.shared.watermarks.advance(self.from, self.epoch, progress);
+            }
             let frame = received.frame;
             if frame.is_empty() {
                 continue;

@@ -31,6 +31,7 @@ mod respond;
 mod service;
 mod silence;
 mod snapshots;
+mod watermarks;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -52,6 +53,7 @@ pub(crate) use frame::{Forward, ForwardOutcome, ForwardReply, Incoming, Mark, Pe
 pub use respond::{BodyError, PeerBody};
 pub(crate) use respond::{json, problem};
 pub use service::PeerService;
+pub(crate) use watermarks::{Conflict, Watermark, Watermarks};
 
 use crate::pace::Pace;
 use connect::host;
@@ -108,6 +110,7 @@ impl Transport {
             given: Arc::new(Pace::new(per_second)),
             identity: ArcSwap::from_pointee(Value::Null),
             own_url: ArcSwap::default(),
+            watermarks: Arc::default(),
         };
         Self { shared: Arc::new(shared), changing: Arc::default() }
     }
@@ -192,7 +195,16 @@ impl Transport {
 
     /// What peers reach, to be mounted on the peer listener.
     pub(crate) fn service(&self) -> PeerService {
-        PeerService { shared: self.shared.clone(), members: None, entries: None }
+        PeerService { shared: self.shared.clone(), members: None, history: None, entries: None }
+    }
+
+    pub(crate) fn watermarks(&self) -> &Watermarks {
+        &self.shared.watermarks
+    }
+
+    /// True while `node` has a stream open to this node.
+    pub(crate) fn is_heard(&self, node: NodeId) -> bool {
+        self.shared.is_heard(node)
     }
 
     /// The pace of what this node takes to bring its copies up.

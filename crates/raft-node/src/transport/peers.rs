@@ -15,6 +15,7 @@ use super::config::TransportConfig;
 use super::frame::Incoming;
 use super::metrics::{Metrics, PeerMetrics};
 use super::outbox::Outbox;
+use super::watermarks::Watermarks;
 use crate::pace::Pace;
 
 /// What all parts of a transport share.
@@ -39,6 +40,7 @@ pub(super) struct Shared {
     pub(super) identity: ArcSwap<Value>,
     /// Where this node is reached.
     pub(super) own_url: ArcSwap<String>,
+    pub(super) watermarks: Arc<Watermarks>,
 }
 
 /// Refused callers that are remembered. Ids are theirs to choose.

@@ -20,6 +20,8 @@ use crate::members::Asked;
 pub(super) const IDENTITY: &str = "/peer/v1/identity";
 /// Requests about the members of a group are POSTed here.
 pub(super) const MEMBERS: &str = "/peer/v1/members";
+/// Queries about the caller's history are POSTed here.
+pub(super) const HISTORY: &str = "/peer/v1/history";
 /// The longest of them, in bytes.
 const REQUEST_MAX: usize = 64 << 10;
 /// The cluster that the caller means, 16 hex digits. On requests, optional.
@@ -36,6 +38,8 @@ pub struct PeerService {
     pub(super) shared: Arc<Shared>,
     /// Answers requests about members.
     pub(super) members: Option<Asked>,
+    /// Handles queries about the caller's history.
+    pub(super) history: Option<Asked>,
     /// Has entries for members that lack some.
     pub(super) entries: Option<entries::Source>,
 }
@@ -44,6 +48,11 @@ impl PeerService {
     /// With somebody who answers requests about members.
     pub(crate) fn with_members(self, asked: Asked) -> Self {
         Self { members: Some(asked), ..self }
+    }
+
+    /// Adds the handler of history queries.
+    pub(crate) fn with_history(self, handler: Asked) -> Self {
+        Self { history: Some(handler), ..self }
     }
 
     /// With a log that entries are read from.
@@ -77,8 +86,9 @@ impl PeerService {
                 not_allowed("GET")
             };
         }
-        if path == MEMBERS {
-            let Some(asked) = self.members.clone().filter(|_| head.method == Method::POST) else {
+        if path == MEMBERS || path == HISTORY {
+            let handler = if path == MEMBERS { &self.members } else { &self.history };
+            let Some(asked) = handler.clone().filter(|_| head.method == Method::POST) else {
                 return not_allowed("POST");
             };
             return match Limited::new(body, REQUEST_MAX).collect().await {

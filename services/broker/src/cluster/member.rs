@@ -4,10 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::health::Check;
-use chassis::{Context, StartError};
+use chassis::{Context, ServiceConfig as _, StartError};
 use messaging::catalog::{CATALOG, MAX_BROKERS};
 use messaging::frame;
-use raft_node::{Adopt, Commands, Entrance, EntranceError, Group, Groups, Host, Removed};
+use raft_node::{
+    Adopt, ClusterIdSource, Commands, DataDir, DataDirGuard, DirectoryError, Entrance,
+    EntranceError, Group, Groups, Host, Owner, Removed,
+};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -25,11 +28,16 @@ const LOOK: Duration = Duration::from_millis(50);
 /// Between two tries to see all that the cluster had acknowledged before this broker started.
 const CATCH_UP: Duration = Duration::from_millis(50);
 
+/// The broker as the owner of a data directory.
+const OWNER: Owner =
+    Owner { service: Config::SERVICE, group: CATALOG, has_data_groups: true, oldest_commands: 4 };
+
 /// See the module.
 pub(crate) struct Member {
     pub(crate) groups: Groups,
     pub(crate) catalog: Group<CatalogMachine>,
     pub(crate) entrance: Entrance,
+    pub(crate) data_dir: DataDirGuard,
     pub(crate) time: Time,
     /// It is the only voter: it leads as soon as it has started.
     pub(crate) is_alone: bool,
@@ -49,6 +57,8 @@ impl Member {
             check.fail(format!("waiting for {what}"));
         };
         let entrance = entrance(context).map_err(StartError::from_error)?;
+        let data_dir = check_data_dir(config)?;
+        data_dir.initialize().map_err(StartError::from_error)?;
         let joined = entrance.join(&config.base.data_dir, &context.tasks, waits).await;
         joined.map_err(StartError::from_error)?;
         let links = CancellationToken::new();
@@ -62,9 +72,14 @@ impl Member {
         let groups =
             Groups::open(settings(context, time.clone()), host).map_err(StartError::from_error)?;
         entrance.introduce(&groups).await;
+        let members = context.members.clone();
+        let attached =
+            data_dir.attach(&groups, entrance.own(), move |id| members.set_cluster_id(id));
+        let data_dir = attached.await.map_err(StartError::from_error)?;
         context.members.set(groups.any_peer_at(&config.cluster.members));
         context.peers.open(crate::handlers::peers::router(late, groups.peer_service()));
         let founders = entrance.beginning(&groups, waits).await.map_err(StartError::from_error)?;
+        data_dir.verify(&founders, waits).await.map_err(StartError::from_error)?;
         let catalog = catalog::start(&groups, (&entrance, founders), (context, &check)).await?;
         let status = catalog.status().await.map_err(StartError::from_error)?;
         let is_alone = status.membership.members().into_iter().eq([groups.node()])
@@ -72,7 +87,15 @@ impl Member {
         if is_alone {
             catalog::lead_alone(&groups, &catalog, (context, &check)).await?;
         }
-        Ok(Self { groups, catalog, entrance, time, is_alone, check, links })
+        Ok(Self { groups, catalog, entrance, data_dir, time, is_alone, check, links })
+    }
+
+    /// Keeps the data directory's records current. The result resolves if the broker must stop.
+    pub(crate) async fn monitor_data_dir(
+        &self,
+        context: &Context<Config>,
+    ) -> oneshot::Receiver<DirectoryError> {
+        self.data_dir.monitor(ClusterIdSource::Members, &context.tasks, context.stop.clone()).await
     }
 
     /// Looks after this broker's membership. What is returned resolves if it is removed.
@@ -144,6 +167,13 @@ fn settings(context: &Context<Config>, time: Time) -> raft_node::Config {
     settings.trust = Arc::clone(&context.peer_trust);
     settings.adopt = Adopt::new(move |command| frame::restamp(command, time.now_ms()));
     settings
+}
+
+/// Checks the data directory against the configuration. Only reads.
+pub(crate) fn check_data_dir(config: &Config) -> Result<DataDir, StartError> {
+    let base = &config.base;
+    DataDir::check(&base.data_dir, OWNER, &config.cluster.members, &base.node)
+        .map_err(StartError::from_error)
 }
 
 fn entrance(context: &Context<Config>) -> Result<Entrance, EntranceError> {

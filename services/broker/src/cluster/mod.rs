@@ -21,7 +21,7 @@ mod reconcile;
 mod sequencer;
 
 pub(crate) use leader::watch as watch_leader;
-pub(crate) use member::Member;
+pub(crate) use member::{Member, check_data_dir};
 pub(crate) use mover::Mover;
 pub(crate) use orphans::count as count_orphans;
 pub(crate) use planner::Planner;

@@ -2,8 +2,8 @@
 
 use api::broker::{
     Broker as BrokerView, BrokerAddRequest, BrokerAdded, CLUSTER, CLUSTER_GROUPS, Cluster,
-    GroupStayed, Groups, MEMBER, MEMBER_DRAIN, MEMBER_UNDRAIN, MEMBERS, TRANSFER, TransferRequest,
-    Transferred,
+    ClusterResponse, GroupStayed, Groups, MEMBER, MEMBER_DRAIN, MEMBER_UNDRAIN, MEMBERS, TRANSFER,
+    TransferRequest, Transferred,
 };
 use api::problem::Code;
 use axum::Router;
@@ -37,10 +37,11 @@ pub(super) fn router() -> Router<Broker> {
 
 /// Get the cluster state
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster",
-    responses((status = 200, body = Cluster, description = "The brokers and their load.")))]
-async fn show(State(broker): State<Broker>) -> Result<Json<Cluster>, Problem> {
+    responses((status = 200, body = ClusterResponse, description = "The brokers and their load.")))]
+async fn show(State(broker): State<Broker>) -> Result<Json<ClusterResponse>, Problem> {
     let (catalog, members) = broker.cluster().await?;
-    Ok(Json(described(&broker, &catalog, &members)))
+    let cluster_id = broker.shared.data_dir.cluster_id();
+    Ok(Json(ClusterResponse { cluster_id, cluster: described(&broker, &catalog, &members) }))
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -124,12 +125,12 @@ async fn remove(
 #[utoipa::path(post, path = "/v1/cluster/members/{id}/drain", tag = "cluster",
     params(("id" = String, Path, description = "Id or name of the broker.")),
     responses(
-        (status = 200, body = Cluster, description = "The cluster state."),
+        (status = 200, body = ClusterResponse, description = "The cluster state."),
         (status = 404, description = "`member-not-found`")))]
 async fn drain(
     State(broker): State<Broker>,
     Path(id): Path<String>,
-) -> Result<Json<Cluster>, Problem> {
+) -> Result<Json<ClusterResponse>, Problem> {
     set_draining(broker, &id, true).await
 }
 
@@ -139,16 +140,20 @@ async fn drain(
 #[utoipa::path(post, path = "/v1/cluster/members/{id}/undrain", tag = "cluster",
     params(("id" = String, Path, description = "Id or name of the broker.")),
     responses(
-        (status = 200, body = Cluster, description = "The cluster state."),
+        (status = 200, body = ClusterResponse, description = "The cluster state."),
         (status = 404, description = "`member-not-found`")))]
 async fn undrain(
     State(broker): State<Broker>,
     Path(id): Path<String>,
-) -> Result<Json<Cluster>, Problem> {
+) -> Result<Json<ClusterResponse>, Problem> {
     set_draining(broker, &id, false).await
 }
 
-async fn set_draining(broker: Broker, id: &str, on: bool) -> Result<Json<Cluster>, Problem> {
+async fn set_draining(
+    broker: Broker,
+    id: &str,
+    on: bool,
+) -> Result<Json<ClusterResponse>, Problem> {
     let node = broker.find_broker(id).await?.node;
     with_broker_names(&broker, broker.drain_broker(node, on).await).await?;
     show(State(broker)).await

@@ -6,6 +6,7 @@ mod backup;
 mod bad_input;
 mod cluster;
 mod consumers;
+mod data_dir;
 mod dead_letters;
 mod door;
 mod events;

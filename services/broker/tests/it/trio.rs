@@ -28,7 +28,7 @@ pub(crate) struct Node {
     door: Option<(SocketAddr, Door)>,
     /// Its wall time may be set wrong.
     pub(crate) clock: Clock,
-    dir: TempDir,
+    pub(crate) dir: TempDir,
     peers: BTreeMap<String, String>,
     state: InitialState,
     /// Other settings than the usual ones.
@@ -72,7 +72,7 @@ impl Node {
         self.running.is_some()
     }
 
-    pub(crate) async fn start(&mut self) {
+    pub(crate) fn config(&self) -> Config {
         let mut config = Config::default();
         config.base.node.clone_from(&self.name);
         config.base.listen = self.listen;
@@ -82,7 +82,11 @@ impl Node {
         config.cluster.members.initial_state = self.state;
         config.cluster.settle_seconds = 0;
         (self.configure)(&mut config);
-        let clock = self.clock.clone();
+        config
+    }
+
+    pub(crate) async fn start(&mut self) {
+        let (config, clock) = (self.config(), self.clock.clone());
         let running = chassis::testing::start_where_configured(config, clock, broker::start).await;
         self.running = Some(running);
     }

@@ -7,6 +7,7 @@ mod backup;
 mod bad_input;
 mod captures;
 mod cluster_fixture;
+mod data_dir;
 mod differential;
 mod durability;
 mod elections;

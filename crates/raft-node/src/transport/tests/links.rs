@@ -206,6 +206,7 @@ async fn strangers_are_told_why_and_are_not_connected() {
             to: called,
             epoch: settings.epoch,
             url: String::new(),
+            origin: None,
         };
         let (status, text) = requests::post(two.address, hello.encode()).await;
         assert_eq!(status, 409);

@@ -66,6 +66,8 @@ pub(super) struct Hello {
     pub(super) epoch: u64,
     /// Where the sender is reached; empty if it does not say.
     pub(super) url: String,
+    /// Absent in releases that do not check their data directory.
+    pub(super) origin: Option<schema::Origin>,
 }
 
 /// A frame as it came.
@@ -73,6 +75,7 @@ pub(super) struct Hello {
 pub(super) struct Received {
     pub(super) hello: Option<Hello>,
     pub(super) frame: PeerFrame,
+    pub(super) progress: Option<schema::Progress>,
     /// Skipped.
     pub(super) unknown: Vec<Unknown>,
 }
@@ -86,6 +89,7 @@ impl Hello {
             to: self.to.0,
             epoch: self.epoch,
             url: self.url,
+            origin: self.origin,
         };
         let mut bytes = BytesMut::new();
         let frame = schema::Frame { hello: Some(hello), ..schema::Frame::default() };
@@ -99,7 +103,17 @@ pub(super) const KEEPALIVE: [u8; HEADER] = [0; HEADER];
 
 /// Appends a frame's bytes.
 pub(super) fn encode(frame: &PeerFrame, bytes: &mut BytesMut) {
+    encode_with(frame, None, bytes);
+}
+
+/// Appends a frame's bytes, including the sender's watermark.
+pub(super) fn encode_with(
+    frame: &PeerFrame,
+    progress: Option<schema::Progress>,
+    bytes: &mut BytesMut,
+) {
     let body = schema::Frame {
+        progress,
         hello: None,
         heartbeat: frame.heartbeat.map(Into::into),
         envelopes: frame.messages.iter().map(|(group, m)| message::encode(*group, m)).collect(),
@@ -177,8 +191,9 @@ fn decode(body: Bytes) -> Result<Received, DecodeError> {
         to: NodeId(hello.to),
         epoch: hello.epoch,
         url: hello.url,
+        origin: hello.origin,
     });
-    let mut received = Received { hello, ..Received::default() };
+    let mut received = Received { hello, progress: wire.progress, ..Received::default() };
     let frame = &mut received.frame;
     frame.heartbeat = wire.heartbeat.map(Into::into);
     frame.messages.reserve_exact(wire.envelopes.len());

@@ -24,6 +24,30 @@ pub(crate) struct Frame {
     pub(crate) replies: Vec<ForwardReply>,
     #[prost(message, repeated, tag = "6")]
     pub(crate) marks: Vec<Mark>,
+    #[prost(message, optional, tag = "15")]
+    pub(crate) progress: Option<Progress>,
+}
+
+/// The sender's watermark, which covers every acknowledgement and vote in the frame.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Progress {
+    #[prost(uint64, tag = "1")]
+    pub(crate) lsn: u64,
+    #[prost(bool, tag = "2")]
+    pub(crate) is_sole_voter: bool,
+}
+
+/// The sender's data directory.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Origin {
+    #[prost(uint64, tag = "1")]
+    pub(crate) generation: u64,
+    /// The durable LSN when the process started.
+    #[prost(uint64, tag = "2")]
+    pub(crate) start_lsn: u64,
+    /// Empty if the sender does not know it yet.
+    #[prost(string, tag = "3")]
+    pub(crate) cluster_id: String,
 }
 
 /// An entry that is part of a trace.
@@ -56,6 +80,8 @@ pub(crate) struct Hello {
     /// Where the sender is reached; empty if it does not say.
     #[prost(string, tag = "6")]
     pub(crate) url: String,
+    #[prost(message, optional, tag = "15")]
+    pub(crate) origin: Option<Origin>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

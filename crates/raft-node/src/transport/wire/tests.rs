@@ -157,7 +157,7 @@ fn marks_come_back_and_a_trace_of_another_kind_is_skipped() {
 #[test]
 fn a_hello_has_these_bytes() {
     let (from, to, url) = (NodeId(1), NodeId(2), "http://a:1".to_owned());
-    let hello = Hello { version: 1, cluster: 0xc1, from, to, epoch: 0xe0, url };
+    let hello = Hello { version: 1, cluster: 0xc1, from, to, epoch: 0xe0, url, origin: None };
     let bytes = hello.clone().encode();
     assert_eq!(
         hex(&bytes[HEADER..]),

@@ -1,0 +1,235 @@
+//! `POST /peer/v1/history`: what a peer knows about this node and its cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::problem::Code;
+use consensus::{GroupId, Index, NodeId, Raft, Term};
+use futures_util::future::join_all;
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use storage::Wal;
+use tokio::sync::oneshot;
+
+use super::files::RecordedMember;
+use super::{DataDirGuard, DirectoryError};
+use crate::driver::Input;
+use crate::groups;
+use crate::members::{Asked, address};
+use crate::transport::{CallError, Conflict, Watermark, json, problem};
+
+/// Time that a peer has to respond. An unresponsive peer delays a start by this much.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a response that lists all groups.
+const POSITIONS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The request body.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Query {
+    /// The caller.
+    node: NodeId,
+    /// The caller was rolled back and needs the positions of all groups.
+    is_rolled_back: bool,
+}
+
+/// The part of a report that is the same for every caller.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    /// Random ID of the process.
+    pub(super) epoch: u64,
+    pub(super) cluster_id: Option<String>,
+    pub(super) members: Vec<RecordedMember>,
+    pub(super) has_leader: bool,
+    /// The node has passed its own startup checks.
+    pub(super) is_verified: bool,
+}
+
+/// The response body.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(super) node: NodeId,
+    pub(super) summary: Summary,
+    /// The caller's watermark.
+    pub(super) watermark: Option<Watermark>,
+    /// Empty unless the caller was rolled back.
+    pub(super) groups: Vec<GroupPosition>,
+}
+
+/// The end of a group's log on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct GroupPosition {
+    pub(super) group: GroupId,
+    /// The node's current term.
+    pub(super) term: Term,
+    /// Term and index of the last entry.
+    pub(super) last: (Term, Index),
+    /// The voters, and the outgoing voters of a joint configuration. Empty if the group is not
+    /// running or has no membership yet.
+    pub(super) voter_sets: Vec<Vec<NodeId>>,
+    pub(super) learners: Vec<NodeId>,
+}
+
+impl GroupPosition {
+    pub(crate) fn of_running(group: GroupId, raft: &Raft) -> Self {
+        let status = raft.status();
+        let membership = &status.membership;
+        let sets = [&membership.voters, &membership.outgoing].into_iter();
+        let sets = sets.filter(|set| !set.is_empty()).map(|set| set.iter().copied().collect());
+        Self {
+            group,
+            term: status.term,
+            last: (raft.term_at(status.last).unwrap_or_default(), status.last),
+            voter_sets: sets.collect(),
+            learners: membership.learners.iter().copied().collect(),
+        }
+    }
+
+    pub(super) fn of_stored(group: GroupId, wal: &Wal) -> Option<Self> {
+        let state = wal.group(group)?;
+        let (term, last) = (state.hard_state.term, (state.last_term, state.last));
+        Some(Self { group, term, last, ..Self::default() })
+    }
+}
+
+/// Returns the handler of the endpoint.
+pub(crate) fn serve(shared: Arc<groups::Shared>) -> Asked {
+    Arc::new(move |body| {
+        let shared = shared.clone();
+        Box::pin(async move {
+            let query = match serde_json::from_slice(&body) {
+                Ok(query) => query,
+                Err(error) => return problem(Code::InvalidJson, format!("invalid query: {error}")),
+            };
+            match report(&shared, query).await {
+                Some(report) => {
+                    json(&serde_json::to_value(report).expect("a report is always serializable"))
+                }
+                None => problem(Code::NotFound, "this node is stopping or keeps no history"),
+            }
+        })
+    })
+}
+
+async fn report(shared: &groups::Shared, query: Query) -> Option<Report> {
+    let summary = Summary::clone(&*shared.summary.load_full()?);
+    let watermark = shared.transport.watermarks().peers().get(&query.node).copied();
+    let mut groups = Vec::new();
+    if query.is_rolled_back {
+        let (done, positions) = oneshot::channel();
+        shared.driver.send(Input::Positions { node: query.node, done }).await.ok()?;
+        groups = positions.await.ok()?;
+        let running: BTreeSet<GroupId> = groups.iter().map(|position| position.group).collect();
+        let stopped = shared.wal.groups().into_iter().filter(|group| !running.contains(group));
+        groups.extend(stopped.filter_map(|group| GroupPosition::of_stored(group, &shared.wal)));
+    }
+    Some(Report { node: shared.node, summary, watermark, groups })
+}
+
+/// The result of querying the peers.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// Reports of other members of this node's cluster, by peer URL.
+    pub(super) reports: BTreeMap<String, Report>,
+    /// Peer URLs of nodes whose release lacks the endpoint.
+    pub(super) outdated: BTreeSet<String>,
+    /// A node of another cluster, or of none yet, has responded.
+    pub(super) has_strangers: bool,
+}
+
+impl Survey {
+    /// The peer URL of a member that has seen this node further ahead than `start`.
+    pub(super) fn witness(&self, start: &Watermark) -> Option<&String> {
+        let is_ahead = |report: &Report| report.watermark.is_some_and(|it| it.is_ahead_of(start));
+        self.reports.iter().find(|(_, report)| is_ahead(report)).map(|(url, _)| url)
+    }
+}
+
+impl DataDirGuard {
+    /// Queries the recorded and configured peers, and the other side of each conflict.
+    ///
+    /// Fails if a response shows that this node must not run.
+    pub(super) async fn survey(&self, conflicts: &[Conflict]) -> Result<Survey, DirectoryError> {
+        let record = self.state().record.clone();
+        let query = Query { node: self.node(), is_rolled_back: record.is_rolled_back };
+        let timeout = if query.is_rolled_back { POSITIONS_TIMEOUT } else { TIMEOUT };
+        let conflicts: Vec<&Conflict> = conflicts.iter().chain(&record.contested_by).collect();
+        // This node's recorded URL is included, because the original of a copy listens there.
+        let recorded = record.members.iter().map(|member| &member.peer_url);
+        let urls: BTreeSet<&String> = recorded
+            .filter(|_| record.members.len() > 1)
+            .chain(self.shared.dir.initial_peers.values())
+            .chain(conflicts.iter().map(|conflict| &conflict.url))
+            .filter(|url| !url.is_empty())
+            .collect();
+        let transport = self.shared.groups.transport();
+        let responses = join_all(urls.iter().map(|url| transport.history(url, query, timeout)));
+        let responses = responses.await;
+
+        let mut survey = Survey::default();
+        for (url, response) in urls.into_iter().zip(responses) {
+            match response {
+                Ok(report) if report.node == self.node() => self.check_duplicate(url, &report)?,
+                Ok(report) if self.is_same_cluster(&record.members, &report) => {
+                    survey.reports.insert(url.clone(), report);
+                }
+                Ok(report) => {
+                    let expected = conflicts.iter().filter(|conflict| conflict.url == *url);
+                    let expected = expected.filter_map(|conflict| conflict.expected).next();
+                    self.check_contested(Conflict { url: url.clone(), expected }, &report).await?;
+                    survey.has_strangers = true;
+                }
+                Err(error) if is_outdated(&error) => drop(survey.outdated.insert(url.clone())),
+                Err(error) => tracing::debug!(url, %error, "cannot query a peer's history"),
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Node IDs are random, so one shared ID proves a common history.
+    fn is_same_cluster(&self, members: &[RecordedMember], report: &Report) -> bool {
+        let is_ours = |node| node == self.node() || members.iter().any(|own| own.node == node);
+        is_ours(report.node) || report.summary.members.iter().any(|other| is_ours(other.node))
+    }
+
+    fn check_duplicate(&self, url: &str, report: &Report) -> Result<(), DirectoryError> {
+        if report.summary.epoch == self.state().start.epoch {
+            return Ok(());
+        }
+        let (url, name) = (url.to_owned(), self.shared.dir.name.clone());
+        Err(DirectoryError::Duplicate { dir: self.path(), url, name })
+    }
+
+    /// Fails if another cluster is working and has a member with this node's name and address. A
+    /// node that is misplaced itself has no leader or no such member, so it stops no other node.
+    async fn check_contested(
+        &self,
+        conflict: Conflict,
+        report: &Report,
+    ) -> Result<(), DirectoryError> {
+        let (name, own) = (&self.shared.dir.name, address(&self.shared.own.peer_url).ok());
+        let is_here = |member: &RecordedMember| {
+            conflict.expected == Some(member.node)
+                || own.is_some() && address(&member.peer_url).ok() == own
+        };
+        let mut members = report.summary.members.iter();
+        let is_contested = members.any(|it| it.name == *name && !it.is_awaited && is_here(it));
+        if !report.summary.has_leader || !is_contested {
+            return Ok(());
+        }
+        let url = conflict.url.clone();
+        // A node that learned of the conflict from an incoming stream must not serve again at its
+        // next start until that peer reconnects.
+        if conflict.expected.is_some() {
+            self.update(|state| state.record.contested_by = Some(conflict));
+            if let Err(error) = self.store_record().await {
+                tracing::warn!(%error, "cannot record the conflict with another cluster");
+            }
+        }
+        Err(DirectoryError::OtherCluster { dir: self.path(), url, name: name.clone() })
+    }
+}
+
+fn is_outdated(error: &CallError) -> bool {
+    error.status() == Some(StatusCode::NOT_FOUND)
+}

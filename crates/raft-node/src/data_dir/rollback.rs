@@ -1,0 +1,288 @@
+//! Recovery of a node whose data directory was replaced by an older copy.
+//!
+//! The node has forgotten votes and acknowledgements. If it voted by its outdated log, it could
+//! elect a leader that lacks a committed entry. Before it starts any group, it therefore collects
+//! the log positions of enough peers to intersect every quorum that it was part of, as in the
+//! recovery protocol of Viewstamped Replication. It stores the highest position of each group as a
+//! fence ([`HardState::forgotten`]): it grants no vote to a candidate behind the fence and does not
+//! campaign before it has reached it. Ordinary replication then fills its log.
+//!
+//! Rebuilding each replica as a learner would be as safe, but it needs a working majority without
+//! this node and copies all data again. Fences also work when several members were rolled back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use consensus::{GroupId, HardState, Index, NodeId, Term, majority};
+use storage::{SubmitError, Write};
+
+use super::files::io_error;
+use super::report::{GroupPosition, Report, Survey};
+use super::{DataDirGuard, DirectoryError};
+use crate::error::StartError;
+
+/// File by which the operator accepts the loss of data that had no other replica.
+pub(super) const ACCEPT_DATA_LOSS: &str = "accept-data-loss";
+/// Pause between two rounds of queries, or two attempts to write.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Hard states per submission to the log.
+const WRITES_MAX: usize = 256;
+
+/// The highest term and log position that the peers report for one group.
+#[derive(Debug, Default)]
+struct Fence {
+    term: Term,
+    last: (Term, Index),
+    /// Peer URL of the node with the highest position.
+    url: String,
+    /// The membership at the highest position at which a peer knows it.
+    membership: Option<GroupPosition>,
+    /// Some peer lists this node as a member.
+    is_member: bool,
+}
+
+impl Fence {
+    /// True if every quorum of the group includes one of the `trusted` nodes.
+    fn is_covered(&self, node: NodeId, trusted: &BTreeSet<NodeId>) -> bool {
+        let Some(membership) = &self.membership else { return self.last.1 == Index::ZERO };
+        membership.voter_sets.iter().all(|voters| {
+            let unknown = voters.iter().filter(|voter| !trusted.contains(voter)).count();
+            unknown < majority(voters.len()) || *voters == [node]
+        })
+    }
+
+    fn is_sole_voter(&self, node: NodeId) -> bool {
+        self.membership.as_ref().is_some_and(|membership| membership.voter_sets == [[node]])
+    }
+
+    /// The node also counts as having voted in the fence's term, since it may have.
+    fn apply(&self, stored: HardState, node: NodeId) -> HardState {
+        let forgotten = stored.forgotten.max(self.last);
+        if stored.term > self.term {
+            return HardState { forgotten, ..stored };
+        }
+        HardState { term: self.term, voted_for: Some(node), forgotten, ..stored }
+    }
+}
+
+/// Merges the reports into a fence for each group that `node` may belong to.
+fn fences(node: NodeId, reports: &BTreeMap<String, Report>) -> BTreeMap<GroupId, Fence> {
+    let mut fences: BTreeMap<GroupId, Fence> = BTreeMap::new();
+    for (url, report) in reports {
+        for position in &report.groups {
+            let fence = fences.entry(position.group).or_default();
+            fence.term = fence.term.max(position.term);
+            if position.last > fence.last {
+                fence.last = position.last;
+                fence.url.clone_from(url);
+            }
+            let mut members = position.voter_sets.iter().flatten().chain(&position.learners);
+            fence.is_member |= members.any(|member| *member == node);
+            let is_newer = fence.membership.as_ref().is_none_or(|known| position.last > known.last);
+            if is_newer && !position.voter_sets.is_empty() {
+                fence.membership = Some(position.clone());
+            }
+        }
+    }
+    fences.retain(|_, fence| {
+        fence.is_member || fence.membership.as_ref().is_none_or(|known| known.last < fence.last)
+    });
+    fences
+}
+
+impl DataDirGuard {
+    /// Waits for enough peers, stores the fences, and starts a new generation.
+    pub(super) async fn recover(&self, mut waits: impl FnMut(&str)) -> Result<(), DirectoryError> {
+        tracing::error!(
+            data_dir = %self.path().display(),
+            "the data directory is an older copy; this node catches up before it votes again"
+        );
+        let stored = self.load_log().await?.unwrap_or_default();
+        self.update(|state| {
+            state.record.is_rolled_back = true;
+            if let Some((_, membership)) = stored.memberships.last() {
+                state.record.set_members(membership);
+            }
+        });
+        self.store_record().await?;
+        let mut reported = String::new();
+        let (survey, fences) = loop {
+            let survey = self.survey(&[]).await?;
+            let fences = fences(self.node(), &survey.reports);
+            self.check_sole_voter(&survey, &fences)?;
+            self.follow_newest_members(&survey, &fences);
+            let missing = self.missing_members(&survey, &fences).join(", ");
+            if missing.is_empty() {
+                break (survey, fences);
+            }
+            if missing != reported {
+                waits(&format!(
+                    "members [{missing}] to run this release and respond: the data directory is \
+                     an older copy, and only they can tell what this node has acknowledged"
+                ));
+                reported = missing;
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        };
+        self.store_fences(&fences).await?;
+        self.start_generation(&survey).await
+    }
+
+    /// Fails if the lost writes include some that no other voter has.
+    fn check_sole_voter(
+        &self,
+        survey: &Survey,
+        fences: &BTreeMap<GroupId, Fence>,
+    ) -> Result<(), DirectoryError> {
+        let wal = self.shared.groups.wal();
+        let main = self.shared.dir.owner.group;
+        let local = GroupPosition::of_stored(main, wal).unwrap_or_default().last;
+        if let Some(fence) = fences.get(&main).filter(|fence| fence.is_sole_voter(self.node()))
+            && fence.last > local
+        {
+            let url = fence.url.clone();
+            return Err(DirectoryError::OnlyVoterRolledBack { dir: self.path(), url });
+        }
+        let start = self.state().start;
+        let mut marks = survey.reports.values().filter_map(|report| report.watermark);
+        if marks.any(|mark| mark.is_sole_voter && mark.is_ahead_of(&start))
+            && !self.path().join(ACCEPT_DATA_LOSS).exists()
+        {
+            return Err(DirectoryError::OnlyReplicaRolledBack { dir: self.path() });
+        }
+        Ok(())
+    }
+
+    /// Takes the member list from the peer with the longest log, if that is ahead of this node.
+    fn follow_newest_members(&self, survey: &Survey, fences: &BTreeMap<GroupId, Fence>) {
+        let main = self.shared.dir.owner.group;
+        let local = GroupPosition::of_stored(main, self.shared.groups.wal()).unwrap_or_default();
+        let newest = fences.get(&main).filter(|fence| fence.last > local.last);
+        if let Some(report) = newest.and_then(|fence| survey.reports.get(&fence.url))
+            && !report.summary.members.is_empty()
+        {
+            self.update(|state| state.record.members.clone_from(&report.summary.members));
+        }
+    }
+
+    /// The names of the members that have not responded, or none if the responses suffice.
+    fn missing_members(&self, survey: &Survey, fences: &BTreeMap<GroupId, Fence>) -> Vec<String> {
+        let responded: BTreeSet<NodeId> = survey.reports.values().map(|it| it.node).collect();
+        let members = self.state().record.members.clone();
+        let others = members.into_iter().filter(|it| it.node != self.node() && !it.is_awaited);
+        let missing: Vec<String> =
+            others.filter(|it| !responded.contains(&it.node)).map(|it| it.name).collect();
+        // A peer that has not passed its own checks may have been rolled back too.
+        let verified = survey.reports.values().filter(|report| report.summary.is_verified);
+        let trusted: BTreeSet<NodeId> = verified.map(|report| report.node).collect();
+        let owner = self.shared.dir.owner;
+        // Two missing nodes could share a group with this one that no response mentions.
+        let are_groups_known =
+            fences.contains_key(&owner.group) && (!owner.has_data_groups || missing.len() < 2);
+        let is_covered = |fence: &Fence| fence.is_covered(self.node(), &trusted);
+        if are_groups_known && fences.values().all(is_covered) { Vec::new() } else { missing }
+    }
+
+    /// Corrupt groups are skipped: they cannot vote until they are rebuilt.
+    async fn store_fences(&self, fences: &BTreeMap<GroupId, Fence>) -> Result<(), StartError> {
+        let wal = self.shared.groups.wal();
+        let write = |(group, fence): (&GroupId, &Fence)| {
+            let stored = match wal.group(*group) {
+                Some(state) if state.faulty.is_some() => return None,
+                state => state.map(|state| state.hard_state).unwrap_or_default(),
+            };
+            Some(Write::HardState { group: *group, hard_state: fence.apply(stored, self.node()) })
+        };
+        let writes: Vec<Write> = fences.iter().filter_map(write).collect();
+        for chunk in writes.chunks(WRITES_MAX) {
+            let token = loop {
+                match wal.submit_freeing(chunk.to_vec()) {
+                    Ok(token) => break token,
+                    Err(SubmitError::QueueFull) => tokio::time::sleep(RETRY_INTERVAL).await,
+                    Err(SubmitError::DiskFull) => return Err(StartError::DiskFull),
+                    Err(_) => return Err(StartError::Stopped),
+                }
+            };
+            let mut durable = wal.durable();
+            let reached = durable.wait_for(|now| now.token >= token || now.failed.is_some()).await;
+            if !reached.is_ok_and(|now| now.failed.is_none()) {
+                return Err(StartError::Stopped);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the recovery with a generation above all that the peers remember, so that they accept
+    /// this directory and reject the one that it replaced.
+    async fn start_generation(&self, survey: &Survey) -> Result<(), DirectoryError> {
+        let marks = survey.reports.values().filter_map(|report| report.watermark);
+        let highest = marks.map(|mark| mark.generation).max().unwrap_or_default();
+        self.update(|state| {
+            state.record.generation = state.record.generation.max(highest) + 1;
+            state.record.is_rolled_back = false;
+            state.start.generation = state.record.generation;
+        });
+        self.store_record().await?;
+        let (groups, start) = (&self.shared.groups, self.state().start);
+        groups.transport().watermarks().announce(start, groups.wal().durable_lsn());
+        let consent = self.path().join(ACCEPT_DATA_LOSS);
+        if consent.exists() {
+            tracing::warn!("continuing with older data for groups that had no other replica");
+            std::fs::remove_file(&consent).map_err(io_error("remove", &consent))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(1);
+    const LOCAL: NodeId = NodeId(1);
+
+    fn report(term: u64, last: (u64, u64), voters: &[u64]) -> Report {
+        let position = GroupPosition {
+            group: GROUP,
+            term: Term(term),
+            last: (Term(last.0), Index(last.1)),
+            voter_sets: vec![voters.iter().copied().map(NodeId).collect()],
+            learners: Vec::new(),
+        };
+        Report { groups: vec![position], ..Report::default() }
+    }
+
+    fn merged(reports: [Report; 2]) -> BTreeMap<GroupId, Fence> {
+        fences(LOCAL, &["a", "b"].map(str::to_owned).into_iter().zip(reports).collect())
+    }
+
+    #[test]
+    fn fence_takes_highest_term_and_position_and_spends_vote() {
+        let fences = merged([report(5, (3, 90), &[1, 2, 3]), report(4, (4, 20), &[1, 2, 3])]);
+        let stored = HardState { term: Term(2), commit: Index(7), ..HardState::default() };
+        let expected = HardState {
+            term: Term(5),
+            voted_for: Some(LOCAL),
+            commit: Index(7),
+            forgotten: (Term(4), Index(20)),
+        };
+        assert_eq!(fences[&GROUP].apply(stored, LOCAL), expected);
+    }
+
+    #[test]
+    fn group_of_other_nodes_gets_no_fence() {
+        assert!(merged([report(2, (2, 9), &[2, 3, 4]), report(2, (2, 9), &[2, 3, 4])]).is_empty());
+    }
+
+    #[test]
+    fn responses_suffice_only_if_they_intersect_every_quorum() {
+        let is_covered = |voters: &[u64], trusted: &[u64]| {
+            let fences = merged([report(2, (2, 9), voters), Report::default()]);
+            fences[&GROUP].is_covered(LOCAL, &trusted.iter().copied().map(NodeId).collect())
+        };
+        assert!(!is_covered(&[1, 2, 3], &[2]));
+        assert!(is_covered(&[1, 2, 3], &[2, 3]));
+        assert!(!is_covered(&[1, 2, 3, 4, 5], &[2, 3]));
+        assert!(is_covered(&[1, 2, 3, 4, 5], &[2, 3, 5]));
+    }
+}

@@ -1,0 +1,160 @@
+//! Startup checks that need the log or the peers.
+
+use std::collections::BTreeSet;
+
+use consensus::{Index, Membership, Restored};
+use storage::data_dir::DataDirError;
+
+use super::preflight::{SNAPSHOTS, WAL, has_files};
+use super::report::Survey;
+use super::{DataDirGuard, DirectoryError};
+use crate::beginning::Beginning;
+use crate::error::StartError;
+use crate::members::info_of;
+use crate::restore;
+
+impl DataDirGuard {
+    /// Checks the stored membership against the configuration and the reachable peers, and recovers
+    /// from a rollback. Call it before any group starts. `waits` receives the reason for a delay.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node must not run on this directory.
+    pub async fn verify(
+        &self,
+        beginning: &Beginning,
+        waits: impl FnMut(&str),
+    ) -> Result<(), DirectoryError> {
+        if let Beginning::Met(founders) = beginning {
+            self.update(|state| state.record.set_members(founders));
+        } else {
+            let survey = self.survey(&[]).await?;
+            self.check_members(&survey)?;
+            let start = self.state().start;
+            if survey.witness(&start).is_some() || self.state().record.is_rolled_back {
+                self.recover(waits).await?;
+            }
+            let known = survey.reports.values().find_map(|it| it.summary.cluster_id.as_ref());
+            if let (None, Some(id)) = (self.cluster_id(), known) {
+                self.set_cluster_id(id);
+            }
+        }
+        self.update(|state| {
+            state.record.contested_by = None;
+            state.is_verified = true;
+        });
+        Ok(())
+    }
+
+    /// Reads the memberships from the log. `None` if the log is corrupt, which the start of the
+    /// group reports or repairs.
+    pub(super) async fn load_log(&self) -> Result<Option<Restored>, DirectoryError> {
+        let (groups, group) = (self.shared.groups.clone(), self.shared.dir.owner.group);
+        let load =
+            move || restore::load(groups.wal(), groups.snapshots(), group, &Membership::default());
+        match tokio::task::spawn_blocking(load).await.unwrap_or(Err(StartError::Stopped)) {
+            Ok(stored) => Ok(Some(stored.raft)),
+            Err(error) if error.is_damage() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Builds the record of a directory that has none: it is new or restored, or was written
+    /// by a release without records.
+    pub(super) async fn adopt(&self) -> Result<(), DirectoryError> {
+        let configured = self.shared.dir.configured_peers();
+        let stored = self.load_log().await?.unwrap_or_default();
+        let Some((_, membership)) = stored.memberships.last() else {
+            self.update(|state| state.record.known_names.extend(configured));
+            return Ok(());
+        };
+        self.check_owner(membership)?;
+        self.check_log_end(&stored, membership)?;
+        let is_compacted = stored.snapshot.is_some_and(|snapshot| snapshot.index > Index(1));
+        self.update(|state| {
+            let record = &mut state.record;
+            for (_, membership) in &stored.memberships {
+                record.set_members(membership);
+            }
+            // A list that names another member has been this cluster's configuration so far.
+            if is_compacted || !configured.is_disjoint(&record.known_names) {
+                record.unconfirmed_names = &configured - &record.known_names;
+            }
+        });
+        Ok(())
+    }
+
+    /// Checks the service and the name that this node has announced in the log.
+    fn check_owner(&self, membership: &Membership) -> Result<(), DirectoryError> {
+        let dir = &self.shared.dir;
+        let info = info_of(membership, self.node());
+        let newest = self.shared.groups.told_by(self.shared.own.clone()).commands;
+        let is_foreign =
+            info.commands != 0 && !(dir.owner.oldest_commands..=newest).contains(&info.commands);
+        if is_foreign && dir.manifest.is_none() {
+            let service = dir.owner.service;
+            return Err(DirectoryError::OtherService { dir: self.path(), service });
+        }
+        if !info.name.is_empty() && info.name != dir.name {
+            let (recorded, configured) = (info.name, dir.name.clone());
+            return Err(DataDirError::OtherNode { dir: self.path(), recorded, configured }.into());
+        }
+        Ok(())
+    }
+
+    /// A node without peers takes snapshots only of its own log, so a log that ends before the
+    /// snapshot has lost its newest segment.
+    fn check_log_end(
+        &self,
+        stored: &Restored,
+        membership: &Membership,
+    ) -> Result<(), DirectoryError> {
+        let dir = &self.shared.dir;
+        let last = self.shared.groups.wal().group(dir.owner.group).map(|state| state.last);
+        let snapshot = stored.snapshot.as_ref().map(|snapshot| snapshot.index);
+        if membership.members().len() == 1 && snapshot > Some(Index(1)) && last < snapshot {
+            return Err(dir.missing(&format!("{WAL}/ (its newest segment)")));
+        }
+        Ok(())
+    }
+
+    /// A node without peers cannot rebuild the groups whose snapshots are gone.
+    pub(super) fn check_snapshots(&self) -> Result<(), DirectoryError> {
+        let (dir, wal) = (&self.shared.dir, self.shared.groups.wal());
+        let is_compacted = |group| wal.group(group).is_some_and(|state| state.first > Index(1));
+        let members = self.state().record.members.len();
+        let is_alone = members == 1 || members == 0 && dir.configured_peers().is_empty();
+        if is_alone
+            && !has_files(&dir.path.join(SNAPSHOTS))
+            && wal.groups().into_iter().any(is_compacted)
+        {
+            return Err(dir.missing(SNAPSHOTS));
+        }
+        Ok(())
+    }
+
+    /// Fails if `cluster.initial_peers` names a node that was never a member.
+    fn check_members(&self, survey: &Survey) -> Result<(), DirectoryError> {
+        let dir = &self.shared.dir;
+        let members = survey.reports.values().flat_map(|report| &report.summary.members);
+        let confirmed: BTreeSet<String> = members.map(|member| member.name.clone()).collect();
+        let record = self.state().record.clone();
+        let mut unknown = &(&dir.configured_peers() - &record.known_names) - &confirmed;
+        // Removed members exit. If configured nodes respond to a cluster of one, it ran alone.
+        let is_contradicted =
+            record.members.len() == 1 && (survey.has_strangers || !survey.outdated.is_empty());
+        if !is_contradicted && !unknown.is_disjoint(&record.unconfirmed_names) {
+            tracing::warn!(
+                names = ?(&unknown & &record.unconfirmed_names),
+                "cluster.initial_peers lists nodes that are not members of this node's cluster; \
+                 ignoring them"
+            );
+            unknown = &unknown - &record.unconfirmed_names;
+        }
+        if unknown.is_empty() {
+            Ok(())
+        } else {
+            Err(dir.other_members(record.member_names(), &unknown))
+        }
+    }
+}

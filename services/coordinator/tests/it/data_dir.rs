@@ -1,0 +1,231 @@
+//! Data directories that are incomplete, outdated, or another node's.
+
+use std::path::Path;
+use std::time::Duration;
+
+use chassis::clock::Clock;
+use chassis::testing::{Running, start_where_configured, try_start};
+use coordinator::Config;
+use futures_util::future::join_all;
+use tempfile::TempDir;
+
+use crate::process::free_port;
+
+const RECORDS: [&str; 2] = ["manifest.json", "membership.json"];
+
+struct Node {
+    config: Config,
+    running: Option<Running<Config>>,
+}
+
+impl Node {
+    fn new(root: &TempDir, name: &str) -> Self {
+        let mut config = Config::default();
+        name.clone_into(&mut config.base.node);
+        config.base.data_dir = root.path().join(name);
+        config.base.listen = ([127, 0, 0, 1], free_port()).into();
+        config.base.peer_listen = ([127, 0, 0, 1], free_port()).into();
+        config.cluster.snapshot_entries = 5;
+        Self { config, running: None }
+    }
+
+    fn dir(&self) -> &Path {
+        &self.config.base.data_dir
+    }
+
+    async fn start(&mut self) {
+        let config = self.config.clone();
+        self.running =
+            Some(start_where_configured(config, Clock::system(), coordinator::start).await);
+    }
+
+    async fn stop(&mut self) {
+        self.running.take().unwrap().abort().await;
+    }
+
+    /// Copies the directory of the stopped node and returns a configuration for the copy.
+    fn copy(&self, name: &str) -> Config {
+        let mut config = self.config.clone();
+        config.base.data_dir.set_file_name(name);
+        let mut copy = std::process::Command::new("cp");
+        copy.args(["-a", "--sparse=always"]).args([self.dir(), &config.base.data_dir]);
+        assert!(copy.status().unwrap().success());
+        config
+    }
+
+    async fn put(&self, key: &str) {
+        let url = format!("http://{}/v1/kv/{key}", self.config.base.listen);
+        until(async || {
+            let response = reqwest::Client::new().put(&url).body("stored").send().await;
+            response.is_ok_and(|response| response.status().is_success())
+        })
+        .await;
+    }
+
+    async fn has(&self, key: &str) {
+        responds(&self.config, &format!("/v1/kv/{key}?consistency=serializable"), "stored").await;
+    }
+}
+
+async fn until(is_done: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !is_done().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), polling).await.unwrap();
+}
+
+/// Waits until the node's response to `path` contains `text`.
+async fn responds(config: &Config, path: &str, text: &str) {
+    until(async || match reqwest::get(format!("http://{}{path}", config.base.listen)).await {
+        Ok(response) => response.text().await.is_ok_and(|body| body.contains(text)),
+        Err(_) => false,
+    })
+    .await;
+}
+
+/// Starts a node on free ports and checks the error that it fails with. If the node has opened its
+/// log by then, the directory stays locked until the test ends.
+async fn assert_refused(config: Config, reason: &str) {
+    let error = try_start(config, Clock::system(), coordinator::start).await.err().unwrap();
+    assert!(error.to_string().contains(reason), "expected {reason:?} in: {error}");
+}
+
+async fn cluster(root: &TempDir) -> [Node; 3] {
+    let mut nodes = ["n1", "n2", "n3"].map(|name| Node::new(root, name));
+    let peer = |node: &Node| {
+        (node.config.base.node.clone(), format!("http://{}", node.config.base.peer_listen))
+    };
+    let peers: Vec<_> = nodes.iter().map(peer).collect();
+    for node in &mut nodes {
+        node.config.cluster.members.initial_peers.extend(peers.clone());
+    }
+    join_all(nodes.iter_mut().map(Node::start)).await;
+    nodes[0].put("first").await;
+    join_all(nodes.iter().map(|node| node.has("first"))).await;
+    nodes
+}
+
+fn remove(dir: &Path, part: &str) {
+    let path = dir.join(part);
+    if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_part_is_refused_with_and_without_records() {
+    let root = tempfile::tempdir().unwrap();
+    let mut node = Node::new(&root, "n1");
+    node.start().await;
+    // The log is compacted after the first snapshot.
+    let snapshot = node.dir().join("snapshots/0000000000000001.snapshot");
+    until(async || {
+        node.put("key").await;
+        snapshot.exists()
+    })
+    .await;
+    for key in 0..10 {
+        node.put(&key.to_string()).await;
+    }
+    node.stop().await;
+    for (number, part) in
+        ["wal", "wal/0000000000000001.wal", "node.json", "snapshots"].into_iter().enumerate()
+    {
+        for records in [&[][..], &RECORDS] {
+            let config = node.copy(&format!("{number}-{}", records.len()));
+            records.iter().chain([&part]).for_each(|part| remove(&config.base.data_dir, part));
+            assert_refused(config, &format!("`{part}` is missing")).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn contradicting_configuration_is_refused_and_own_configuration_still_starts() {
+    let root = tempfile::tempdir().unwrap();
+    let mut node = Node::new(&root, "n1");
+    node.config.cluster.snapshot_entries = 1000;
+    node.start().await;
+    node.put("key").await;
+    node.stop().await;
+    let [mut renamed, mut clustered, mut other_token] = [(); 3].map(|()| node.config.clone());
+    "n2".clone_into(&mut renamed.base.node);
+    "other".clone_into(&mut other_token.cluster.members.token);
+    let peers = [("n1", "http://127.0.0.1:1"), ("n2", "http://127.0.0.1:9")];
+    clustered.cluster.members.initial_peers = peers.map(|(n, u)| (n.into(), u.into())).into();
+
+    assert_refused(other_token, "different cluster.token").await;
+    let cases = [(renamed, "belongs to node n1"), (clustered, "also lists [n2]")];
+    for (config, reason) in cases.clone() {
+        assert_refused(config, reason).await;
+    }
+    RECORDS.iter().for_each(|record| remove(node.dir(), record));
+    for (mut config, reason) in cases {
+        config.base.data_dir = node.copy(reason).base.data_dir;
+        assert_refused(config, reason).await;
+    }
+    node.start().await;
+    node.has("key").await;
+    assert!(RECORDS.iter().all(|record| node.dir().join(record).exists()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn older_copy_elects_no_leader_that_lacks_acknowledged_write() {
+    let root = tempfile::tempdir().unwrap();
+    let [mut first, mut second, mut third] = cluster(&root).await;
+    second.stop().await;
+    let older = second.copy("older");
+    second.start().await;
+    // Only the first two nodes get this write, but the third has seen the second advance.
+    for key in ["a", "b", "c"] {
+        second.put(key).await;
+        third.has(key).await;
+    }
+    third.stop().await;
+    first.put("acknowledged").await;
+    first.stop().await;
+    second.stop().await;
+
+    third.start().await;
+    second.config = older.clone();
+    let revive = async {
+        responds(&older, "/readyz?verbose", "members [n1]").await;
+        first.start().await;
+    };
+    tokio::join!(second.start(), revive);
+    join_all([&first, &second, &third].map(|node| node.has("acknowledged"))).await;
+    first.stop().await;
+    second.put("last").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copied_foreign_or_wiped_directory_stops_only_that_node() {
+    let (root, other_root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let ([first, _second, mut third], mut other) =
+        tokio::join!(cluster(&root), cluster(&other_root));
+    join_all(other.iter_mut().map(Node::stop)).await;
+    third.stop().await;
+    let copy = third.copy("copy");
+    third.start().await;
+    assert_refused(copy, "is a copy of the directory of member n3").await;
+
+    third.stop().await;
+    let mut foreign = third.config.clone();
+    foreign.base.data_dir = other[2].dir().to_owned();
+    // The cluster counts as running once it has a leader.
+    first.put("second").await;
+    let peer = format!("http://{}/peer/v1/history", first.config.base.peer_listen);
+    until(async || {
+        let query = reqwest::Client::new().post(&peer).body(r#"{"node":1,"is_rolled_back":false}"#);
+        query.send().await.unwrap().text().await.unwrap().contains(r#""has_leader":true"#)
+    })
+    .await;
+    assert_refused(foreign, "does not belong to the running cluster").await;
+
+    third.config.base.data_dir.set_file_name("wiped");
+    third.config.cluster.members.initial_peers.clear();
+    third.start().await;
+    let failed = third.running.as_mut().unwrap().failed();
+    let reason = tokio::time::timeout(Duration::from_secs(60), failed).await.unwrap();
+    assert!(reason.contains("does not belong to the running cluster"), "{reason}");
+    first.put("last").await;
+}
