@@ -120,16 +120,14 @@ impl Groups {
         let epoch = draw();
         let start = Watermark { epoch, lsn: wal.durable_lsn().get(), ..Watermark::default() };
         let figures = Metrics::new(&metrics);
-        let transport = Transport::new(
-            transport_config(&config, node, epoch),
-            incoming_sender,
-            &transport::Host {
-                snapshots: snapshots.clone(),
-                metrics,
-                tasks: tasks.clone(),
-                stop: links,
-            },
-        );
+        let host = transport::Host {
+            snapshots: snapshots.clone(),
+            metrics,
+            tasks: tasks.clone(),
+            stop: links,
+        };
+        let transport =
+            Transport::new(transport_config(&config, node, epoch), incoming_sender, &host);
         let started = Instant::now();
         let (lag_sender, lags) = watch::channel(Lags::new());
         let driver = Driver::new(Parts {

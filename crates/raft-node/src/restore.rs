@@ -135,6 +135,10 @@ fn scan(
     let (snapshot, machine) = snapshot.unzip();
     let base = (Index(state.first.0 - 1), state.compacted_term);
     let covered = snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.index);
+    if snapshot.is_none() && base.0 > Index::ZERO {
+        let detail = format!("the snapshot file of group {group} is missing from snapshots/");
+        return Err(StartError::Damaged { group, detail });
+    }
     if covered < base.0 {
         return Err(missing(group, covered.next()));
     }

@@ -164,7 +164,7 @@ impl DataDir {
         if guard.shared.dir.record.is_none() {
             guard.adopt().await?;
         }
-        guard.check_snapshots()?;
+        guard.check_references()?;
         guard.publish(&guard.state());
         Ok(guard)
     }

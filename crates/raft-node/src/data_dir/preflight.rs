@@ -91,7 +91,7 @@ impl DataDir {
         mut members: BTreeSet<String>,
         unknown: &BTreeSet<String>,
     ) -> DirectoryError {
-        let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().cloned()).join(", ");
+        let list = |names: &BTreeSet<String>| names.iter().cloned().collect::<Vec<_>>().join(", ");
         members.insert(self.name.clone());
         let (members, unknown) = (list(&members), list(unknown));
         DirectoryError::OtherMembers { dir: self.path.clone(), members, unknown }

@@ -174,8 +174,8 @@ impl DataDirGuard {
                     survey.reports.insert(url.clone(), report);
                 }
                 Ok(report) => {
-                    let expected = conflicts.iter().filter(|conflict| conflict.url == *url);
-                    let expected = expected.filter_map(|conflict| conflict.expected).next();
+                    let mut at_url = conflicts.iter().filter(|conflict| conflict.url == *url);
+                    let expected = at_url.find_map(|conflict| conflict.expected);
                     self.check_contested(Conflict { url: url.clone(), expected }, &report).await?;
                     survey.has_strangers = true;
                 }

@@ -69,7 +69,6 @@ impl DataDirGuard {
             return Ok(());
         };
         self.check_owner(membership)?;
-        self.check_log_end(&stored, membership)?;
         let is_compacted = stored.snapshot.is_some_and(|snapshot| snapshot.index > Index(1));
         self.update(|state| {
             let record = &mut state.record;
@@ -102,33 +101,32 @@ impl DataDirGuard {
         Ok(())
     }
 
-    /// A node without peers takes snapshots only of its own log, so a log that ends before the
-    /// snapshot has lost its newest segment.
-    fn check_log_end(
-        &self,
-        stored: &Restored,
-        membership: &Membership,
-    ) -> Result<(), DirectoryError> {
-        let dir = &self.shared.dir;
-        let last = self.shared.groups.wal().group(dir.owner.group).map(|state| state.last);
-        let snapshot = stored.snapshot.as_ref().map(|snapshot| snapshot.index);
-        if membership.members().len() == 1 && snapshot > Some(Index(1)) && last < snapshot {
-            return Err(dir.missing(&format!("{WAL}/ (its newest segment)")));
+    /// Fails if the log or the snapshots refer to a file that is gone, and no peer can rebuild it.
+    pub(super) fn check_references(&self) -> Result<(), DirectoryError> {
+        let (dir, groups) = (&self.shared.dir, &self.shared.groups);
+        let (wal, record) = (groups.wal(), self.state().record.clone());
+        let members = record.members.len();
+        if members > 1 || members == 0 && !dir.configured_peers().is_empty() {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    /// A node without peers cannot rebuild the groups whose snapshots are gone.
-    pub(super) fn check_snapshots(&self) -> Result<(), DirectoryError> {
-        let (dir, wal) = (&self.shared.dir, self.shared.groups.wal());
-        let is_compacted = |group| wal.group(group).is_some_and(|state| state.first > Index(1));
-        let members = self.state().record.members.len();
-        let is_alone = members == 1 || members == 0 && dir.configured_peers().is_empty();
-        if is_alone
-            && !has_files(&dir.path.join(SNAPSHOTS))
-            && wal.groups().into_iter().any(is_compacted)
+        if let Some(fault) = wal.group(dir.owner.group).and_then(|state| state.faulty)
+            && !dir.path.join(WAL).join(&fault.file).exists()
         {
+            return Err(dir.missing(&format!("{WAL}/{}", fault.file)));
+        }
+        let is_compacted = |group| wal.group(group).is_some_and(|state| state.first > Index(1));
+        if !has_files(&dir.path.join(SNAPSHOTS)) && wal.groups().into_iter().any(is_compacted) {
             return Err(dir.missing(SNAPSHOTS));
+        }
+        // Only a snapshot from a peer can be ahead of the log, or an initial one by one entry.
+        let is_ahead = |group| match (groups.snapshots().reader(group), wal.group(group)) {
+            (Ok(Some(snapshot)), Some(state)) if state.faulty.is_none() => {
+                snapshot.index() > state.last.next()
+            }
+            _ => false,
+        };
+        if record.known_names.len() == 1 && wal.groups().into_iter().any(is_ahead) {
+            return Err(dir.missing(&format!("{WAL}/ (its newest segment)")));
         }
         Ok(())
     }

@@ -140,6 +140,23 @@ async fn missing_part_is_refused_with_and_without_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn log_that_ends_before_snapshot_is_refused() {
+    let root = tempfile::tempdir().unwrap();
+    let mut node = Node::new(&root, "n1");
+    node.start().await;
+    node.stop().await;
+    let older = node.copy("older");
+    node.start().await;
+    for key in 0..40 {
+        node.put(&key.to_string()).await;
+    }
+    node.stop().await;
+    remove(node.dir(), "wal");
+    std::fs::rename(older.base.data_dir.join("wal"), node.dir().join("wal")).unwrap();
+    assert_refused(node.config, "its newest segment").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn contradicting_configuration_is_refused_and_own_configuration_still_starts() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::new(&root, "n1");
