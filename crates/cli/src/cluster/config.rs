@@ -81,7 +81,10 @@ fn replication(cluster: &Cluster, node: Node, nodes: &[Node]) -> String {
         true => "lease",
         false => "manual",
     };
-    let mut text = format!("\n[replication]\nfailover = \"{failover}\"\nrole = \"{role}\"\n");
+    let mut text = format!("\n[replication]\nfailover = \"{failover}\"\n");
+    if failover != "lease" {
+        let _ = writeln!(text, "role = \"{role}\"");
+    }
     for member in members {
         let _ = write!(
             text,
