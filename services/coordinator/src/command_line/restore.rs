@@ -54,6 +54,12 @@ struct Options {
 enum RestoreError {
     #[error("cannot read {}", path.display())]
     Unreadable { path: PathBuf, source: std::io::Error },
+    #[error(
+        "{} is a directory, not a backup; start its node and run `quartet coordinator snapshot \
+         --stale FILE`",
+        path.display()
+    )]
+    Directory { path: PathBuf },
     #[error("cannot restore {}", path.display())]
     Backup { path: PathBuf, source: BackupError },
     #[error(transparent)]
@@ -112,6 +118,9 @@ pub(super) fn run(arguments: Vec<String>) -> ExitCode {
 fn restore(options: &Options) -> Result<(Store, Revision), RestoreError> {
     let dir = &options.data_dir;
     let founders = options.founders()?;
+    if options.from.is_dir() {
+        return Err(RestoreError::Directory { path: options.from.clone() });
+    }
     let target = RestoreTarget::prepare(dir)?;
     let path = || options.from.clone();
     let file = std::fs::read(&options.from)

@@ -93,4 +93,8 @@ async fn options_are_validated_and_each_cause_is_printed_once() {
     }
     let (is_ok, text) = run("--name a --initial-cluster a=https://a:1,b=https://b:1");
     assert!(is_ok, "{text}");
+    std::fs::remove_file(dir.path().join("backup")).unwrap();
+    std::fs::create_dir(dir.path().join("backup")).unwrap();
+    let (is_ok, text) = run("--mark-compacted");
+    assert!(!is_ok && text.contains("is a directory, not a backup"), "{text}");
 }
