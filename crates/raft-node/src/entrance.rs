@@ -66,8 +66,8 @@ fn url(address: &str) -> String {
 /// See the module.
 #[derive(Clone, Debug)]
 pub struct Entrance {
-    group: GroupId,
-    cluster: Cluster,
+    pub(crate) group: GroupId,
+    pub(crate) cluster: Cluster,
     own: MemberInfo,
     seed: Option<Seed>,
     prepare_snapshot: PrepareSnapshot,

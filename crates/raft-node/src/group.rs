@@ -365,6 +365,17 @@ impl<M: StateMachine> Group<M> {
         let _ = self.shared.driver.send(input).await;
     }
 
+    /// Makes this node the only member of a group that has permanently lost its majority: see
+    /// [`Raft::force_sole_voter`](consensus::Raft::force_sole_voter). The change is durable when a
+    /// later [`barrier`](Self::barrier) succeeds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the group does not run on this node.
+    pub async fn force_sole_voter(&self, min_generation: u64) -> Result<(), ControlError> {
+        self.control(|done| Control::Force(min_generation, done)).await
+    }
+
     async fn control<T>(
         &self,
         control: impl FnOnce(oneshot::Sender<T>) -> Control,

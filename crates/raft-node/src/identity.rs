@@ -27,6 +27,9 @@ pub(crate) struct NodeCard {
     /// Whom it has met as a founder: digest of the first entry that it would write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) met: Option<String>,
+    /// The node is checking whether it may force a new cluster. The transport sets this field.
+    #[serde(default, skip_serializing)]
+    pub(crate) forcing: bool,
     /// The members of each group that it has, in hex by decimal group id.
     groups: BTreeMap<String, Vec<String>>,
 }
@@ -38,6 +41,7 @@ impl NodeCard {
             info,
             seed: None,
             met: None,
+            forcing: false,
             groups: BTreeMap::new(),
         }
     }

@@ -63,6 +63,9 @@ mod members;
 mod founding;
 mod renew;
 
+mod addresses;
+mod force;
+
 mod driver;
 
 mod apply;
@@ -93,6 +96,7 @@ pub use entrance::{Entrance, EntranceError};
 pub use error::{
     ControlError, Failure, OpenError, ProposeError, QueryError, RemoveError, StartError,
 };
+pub use force::{Fenced, ForceError, ForceRequest, PendingRecovery};
 pub use founding::FoundingError;
 pub use group::{Applied, Group, Leadership, ReadBack};
 pub use groups::{Groups, Host};

@@ -6,6 +6,7 @@
 mod election;
 mod explore;
 mod follower;
+mod force;
 mod founding;
 mod leader;
 mod members;

@@ -8,9 +8,10 @@ use crate::message::{AppendOutcome, AppendReply, Message, VoteReply};
 use crate::mutants::{self, Mutant};
 
 impl Raft {
-    /// A message from another member. It may be late, doubled or out of order.
+    /// A message from another member. It may be late, duplicated or out of order. A message from
+    /// before a forced recovery is ignored.
     pub fn receive(&mut self, from: NodeId, message: Message) {
-        if self.poisoned {
+        if self.poisoned || message.term().generation() < self.term().generation() {
             return;
         }
         match message.term().cmp(&self.term()) {

@@ -14,6 +14,7 @@
 
 mod error;
 mod files;
+mod forced;
 mod monitor;
 mod preflight;
 mod report;

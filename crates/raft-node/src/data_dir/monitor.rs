@@ -94,7 +94,7 @@ impl DataDirGuard {
         failure
     }
 
-    pub(super) async fn store_record(&self) -> Result<(), DirectoryError> {
+    pub(crate) async fn store_record(&self) -> Result<(), DirectoryError> {
         let (record, dir) = (self.state().record.clone(), self.path());
         blocking(move || record.store(&dir)).await
     }

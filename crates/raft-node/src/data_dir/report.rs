@@ -170,6 +170,8 @@ impl DataDirGuard {
         for (url, response) in urls.into_iter().zip(responses) {
             match response {
                 Ok(report) if report.node == self.node() => self.check_duplicate(url, &report)?,
+                // What a former member has seen of this node belongs to an abandoned history.
+                Ok(report) if transport.is_fenced(report.node) => {}
                 Ok(report) if self.is_same_cluster(&record.members, &report) => {
                     survey.reports.insert(url.clone(), report);
                 }

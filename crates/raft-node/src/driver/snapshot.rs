@@ -161,6 +161,11 @@ impl Driver {
             }
             Control::Transfer(to, done) => drop(done.send(raft.transfer(to))),
             Control::Resign => raft.resign(),
+            Control::Force(min_generation, done) => {
+                raft.force_sole_voter(min_generation);
+                // The caller may have left.
+                let _ = done.send(());
+            }
         }
     }
 }

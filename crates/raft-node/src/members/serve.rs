@@ -9,7 +9,7 @@ use consensus::GroupId;
 use http::Response;
 
 use super::ask::{Envelope, Outcome};
-use super::{Changed, Members};
+use super::{Changed, MemberList, Members};
 use crate::groups;
 use crate::transport::{PeerBody, json, problem};
 
@@ -45,8 +45,10 @@ async fn carry_out(shared: Arc<groups::Shared>, envelope: Envelope) -> Outcome {
     match request {
         Some(request) => members.ask_or_pass_on(&request, pass_on).await,
         None => {
-            let list = members.list().await?;
-            Ok(Changed { node: shared.node, list, ..Changed::default() })
+            let status = members.status().await?;
+            let (since, membership) = &status.settled;
+            let list = MemberList::of(*since, membership);
+            Ok(Changed { node: shared.node, list, term: status.term })
         }
     }
 }

@@ -156,6 +156,8 @@ impl Transport {
         envelope: &Envelope,
         limit: Duration,
     ) -> Result<Outcome, CallError> {
-        self.caller().ask((url, to), envelope, limit).await
+        // The member may have been found at another URL than the stored one.
+        let dialed = to.and_then(|node| self.dialed_url(node));
+        self.caller().ask((dialed.as_deref().unwrap_or(url), to), envelope, limit).await
     }
 }

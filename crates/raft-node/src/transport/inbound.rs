@@ -69,6 +69,7 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
         shared.report_mismatch(hello.from, &detail);
         return problem(Code::Conflict, detail);
     }
+    shared.overrides().note_advertised(hello.from, &hello.url);
     frames.decoder.allow(FRAME_MAX);
     frames.metrics = Some(shared.metrics.peer(hello.from));
     let (last_words, ended) = oneshot::channel();
@@ -115,6 +116,12 @@ fn check(shared: &Shared, hello: &Hello) -> Result<(), String> {
             "node ID mismatch: the receiver is {}, but the sender expected {}; the peer URL is out \
              of date, or the receiver has lost its data directory",
             config.node, hello.to
+        ));
+    }
+    if shared.overrides().is_fenced(hello.from) {
+        return Err(format!(
+            "node {} is fenced: the receiver continued without it after --force-new-cluster",
+            hello.from
         ));
     }
     if hello.from == config.node {

@@ -26,6 +26,7 @@ mod frame;
 mod inbound;
 mod metrics;
 mod outbox;
+mod overrides;
 mod peers;
 mod respond;
 mod service;
@@ -111,6 +112,7 @@ impl Transport {
             identity: ArcSwap::from_pointee(Value::Null),
             own_url: ArcSwap::default(),
             watermarks: Arc::default(),
+            overrides: Mutex::default(),
         };
         Self { shared: Arc::new(shared), changing: Arc::default() }
     }
@@ -159,6 +161,7 @@ impl Transport {
         let old = self.shared.peers.load_full();
         let mut new = BTreeMap::new();
         let mut added = Vec::new();
+        let urls = self.shared.overrides().apply(urls);
         for (node, url) in urls {
             if node == self.shared.config.node {
                 continue;

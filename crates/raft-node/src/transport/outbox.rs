@@ -189,6 +189,10 @@ impl Outbox {
     }
 
     /// Never held across an await, and consistent after a panic elsewhere.
+    pub(super) fn is_connected(&self) -> bool {
+        self.lock().is_connected
+    }
+
     fn lock(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -41,6 +41,7 @@ pub(super) struct Shared {
     /// Where this node is reached.
     pub(super) own_url: ArcSwap<String>,
     pub(super) watermarks: Arc<Watermarks>,
+    pub(super) overrides: Mutex<super::overrides::Overrides>,
 }
 
 /// Refused callers that are remembered. Ids are theirs to choose.

@@ -81,7 +81,7 @@ impl PeerService {
         }
         if path == IDENTITY {
             return if is_get {
-                respond::json(&self.shared.identity.load())
+                respond::json(&self.shared.identity_card())
             } else {
                 not_allowed("GET")
             };
