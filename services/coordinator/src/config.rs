@@ -33,6 +33,10 @@ pub struct Config {
     pub access: Access,
     /// HTTP health checks of registered instances that may run at the same time.
     pub max_concurrent_checks: usize,
+    /// Continue as the only member after the permanent loss of a majority.
+    pub force_new_cluster: bool,
+    /// Added to the revision by `force_new_cluster`, so that no revision is issued twice.
+    pub force_bump_revision: u64,
     /// The nodes that make up the store together.
     pub cluster: Cluster,
 }
@@ -154,6 +158,8 @@ impl Default for Config {
             auth: Auth::default(),
             access: Access::default(),
             max_concurrent_checks: 32,
+            force_new_cluster: false,
+            force_bump_revision: 1_000_000_000,
             cluster: Cluster::default(),
         }
     }
@@ -161,6 +167,7 @@ impl Default for Config {
 
 impl ServiceConfig for Config {
     const SERVICE: &'static str = "coordinator";
+    const FORCE_NEW_CLUSTER: bool = true;
     /// Its handlers judge key by key, and know users besides tokens.
     const RULES: &'static [Rule] = &[rule("*", Need::Own, Need::Own)];
     const HELP: &'static str =
@@ -204,6 +211,10 @@ impl ServiceConfig for Config {
             return Err("auth.token_ttl_seconds must be between 1 and 31536000".into());
         }
         self.access.validate()?;
+        // Clients read revisions as JSON numbers, which are exact up to 2^53.
+        if self.force_bump_revision > 1_000_000_000_000 {
+            return Err("force_bump_revision must be at most 1000000000000".into());
+        }
         self.cluster.validate(&self.base.node)?;
         if !(1..=Semaphore::MAX_PERMITS).contains(&self.max_waiters) {
             return Err(format!("max_waiters must be between 1 and {}", Semaphore::MAX_PERMITS));

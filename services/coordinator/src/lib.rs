@@ -32,6 +32,7 @@ mod bootstrap;
 mod commit_hint;
 mod config;
 mod coordinator;
+mod force;
 mod identity;
 mod leading;
 mod line;
@@ -110,6 +111,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     context.tasks.spawn(member.clone().leave(context.draining.clone()));
 
     let removed = member.keep(&context);
+    let fenced = member.entrance.fenced(&groups);
     let identity = Identity::new(&member);
     let (failed, ended) = (groups.failed(), member.group.ended());
     let app = handlers::App::new(coordinator, identity, groups, member.monitor(&context), &context);
@@ -127,6 +129,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
                     format!("{failure}; keep the data directory and restart the node, which \
                         rebuilds corrupt data from other members if there are any")
                 }
+                fenced = fenced => fenced.to_string(),
                 Ok(removed) = removed => removed.to_string(),
                 Ok(error) = misplaced => error.to_string(),
             }

@@ -73,6 +73,8 @@ impl Member {
         let data_dir = attached.await.map_err(StartError::from_error)?;
         context.members.set(groups.any_peer_at(&entrance.cluster()));
         context.peers.open(handlers::peers::router(groups.peer_service()));
+        let recovered = crate::force::recover(config, &entrance, &groups, &data_dir).await;
+        recovered.map_err(StartError::from_error)?;
         let beginning = entrance.beginning(&groups, waits).await.map_err(StartError::from_error)?;
         data_dir.verify(&beginning, waits).await.map_err(StartError::from_error)?;
         bootstrap::initialize(&groups, &beginning).await.map_err(StartError::from_error)?;
@@ -134,6 +136,12 @@ impl Member {
 
     /// Looks after this node's membership. What is returned resolves if it is removed.
     pub(crate) fn keep(&self, context: &Context<Config>) -> oneshot::Receiver<Removed> {
+        let health = context.health.clone();
+        let report = move |state: Result<(), String>| {
+            health.notice("addresses", move || state.clone());
+        };
+        let monitor = self.entrance.monitor_addresses(&self.groups, report);
+        context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(monitor));
         self.entrance.keep(&self.groups, (&context.tasks, context.stop.clone()))
     }
 

@@ -126,6 +126,15 @@ impl Machine {
         Self(Arc::clone(&newest.0))
     }
 
+    /// Replaces the store outside the log. Only a machine that no group runs may do this.
+    pub(crate) fn amend(&mut self, change: impl FnOnce(Store) -> Store) {
+        let mut state = self.0.lock();
+        let store = change(std::mem::take(&mut state.store));
+        self.0.note(&store);
+        state.store = store;
+        state.snapshot = None;
+    }
+
     fn newest(&self) -> Snapshot {
         self.0.lock().snapshot()
     }

@@ -198,6 +198,8 @@ const IGNORED: &[&str] = &[
 
 /// Ours by the same name, with the same meaning: it alone makes no command line one for an etcd.
 const SHARED: &str = "data-dir";
+/// Also a native flag, so it must not select etcd's default name and data directory.
+const FORCE_NEW_CLUSTER: &str = "force-new-cluster";
 
 /// Reads a command line that may be one for an etcd.
 pub(super) fn translate(given: Given) -> Result<Translated, FlagError> {
@@ -221,6 +223,15 @@ pub(super) fn translate(given: Given) -> Result<Translated, FlagError> {
         flags.insert(flag, value);
     }
     let mut notes = etcd_warnings::unknown_variables(&environment, is_etcd);
+    if let Some(value) = flags.remove(FORCE_NEW_CLUSTER) {
+        // Go's spellings of a boolean. The settings reject any other value.
+        let value = match value.as_str() {
+            "1" | "t" | "T" | "TRUE" | "True" => "true",
+            "0" | "f" | "F" | "FALSE" | "False" => "false",
+            other => other,
+        };
+        ours.extend(["--set".to_owned(), format!("force_new_cluster={value}")]);
+    }
     if flags.keys().any(|flag| flag != SHARED) {
         notes.extend(etcd_warnings::overridden_settings(&flags, &ours, &environment));
         ours.extend(settings(&flags, &mut notes)?);

@@ -48,6 +48,18 @@ impl Store {
         }
         self
     }
+
+    /// The store with which the member `survivor` continues after the loss of a majority.
+    ///
+    /// It differs from a restored store in two ways. Idempotency keys stay, because clients retry
+    /// the requests that were in flight, and so do the survivor's own alarms.
+    #[must_use]
+    pub fn forced(mut self, restoring: Restoring, survivor: u64) -> Self {
+        let requests = std::mem::take(&mut self.requests);
+        let alarms =
+            self.alarms.iter().filter(|(member, _)| *member == survivor).copied().collect();
+        Self { requests, alarms, ..self.restored(restoring) }
+    }
 }
 
 #[cfg(test)]

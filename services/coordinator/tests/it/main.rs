@@ -12,6 +12,7 @@ mod differential;
 mod durability;
 mod elections;
 mod etcd_refusals;
+mod force;
 mod idempotency;
 mod kv;
 mod lease_expiry;

@@ -1,0 +1,220 @@
+//! `--force-new-cluster` and changed peer addresses, with real processes.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::process::Child;
+use std::time::Duration;
+
+use reqwest::{Client, Method};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::process::{command, free_port};
+
+const FORCE: &str = "--force-new-cluster";
+
+struct Node {
+    name: String,
+    port: u16,
+    peer_port: u16,
+    dir: TempDir,
+    child: Option<Child>,
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+impl Node {
+    fn new(number: usize) -> Self {
+        let (name, dir) = (format!("n{number}"), tempfile::tempdir().unwrap());
+        Self { name, port: free_port(), peer_port: free_port(), dir, child: None }
+    }
+
+    fn peer_url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.peer_port)
+    }
+
+    fn start(&mut self, peers: &Value, flags: &[&str]) {
+        let mut command = command(self.dir.path());
+        command
+            .args(["--node", &self.name, "--listen", &format!("127.0.0.1:{}", self.port)])
+            .args(["--peer-listen", &format!("127.0.0.1:{}", self.peer_port)])
+            .args(["--set", &format!("cluster.initial_peers={peers}")])
+            .args(flags)
+            .stderr(File::create(self.dir.path().join("log")).unwrap());
+        self.child = Some(command.spawn().unwrap());
+    }
+
+    fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.dir.path().join("log")).unwrap()
+    }
+
+    /// Waits until the process fails, and returns its log.
+    async fn failure(&mut self) -> String {
+        let mut status = None;
+        until(async || {
+            status = self.child.as_mut().unwrap().try_wait().unwrap();
+            status.is_some()
+        })
+        .await;
+        assert_eq!(status.unwrap().code(), Some(1), "{}", self.log());
+        self.log()
+    }
+
+    async fn try_call(&self, method: Method, path: &str, body: &str) -> Option<(bool, String)> {
+        let request =
+            Client::new().request(method, format!("http://127.0.0.1:{}{path}", self.port));
+        let response = request.body(body.to_owned()).send().await.ok()?;
+        Some((response.status().is_success(), response.text().await.ok()?))
+    }
+
+    /// Retries a request until it succeeds, and returns the response body.
+    async fn call(&self, method: Method, path: &str, body: &str) -> String {
+        let mut reply = None;
+        until(async || {
+            reply = self.try_call(method.clone(), path, body).await.filter(|(is_ok, _)| *is_ok);
+            reply.is_some()
+        })
+        .await;
+        reply.unwrap().1
+    }
+
+    async fn json(&self, method: Method, path: &str, body: &str) -> Value {
+        serde_json::from_str(&self.call(method, path, body).await).unwrap()
+    }
+
+    /// The stored peer URLs by member name.
+    async fn members(&self) -> Value {
+        let list = self.json(Method::POST, "/v3/cluster/member/list", "{}").await;
+        let members = list["members"].as_array().unwrap().iter();
+        members.map(|m| (m["name"].as_str().unwrap_or(""), m["peerURLs"][0].clone())).collect()
+    }
+}
+
+async fn until(mut holds: impl AsyncFnMut() -> bool) {
+    let poll = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), poll).await.unwrap();
+}
+
+fn peers_of(nodes: &[Node]) -> Value {
+    json!(nodes.iter().map(|node| (&node.name, node.peer_url())).collect::<BTreeMap<_, _>>())
+}
+
+/// A cluster in which every member has the key `a`.
+async fn cluster(size: usize) -> (Vec<Node>, Value) {
+    let mut nodes: Vec<_> = (1..=size).map(Node::new).collect();
+    let peers = peers_of(&nodes);
+    for node in &mut nodes {
+        node.start(&peers, &[]);
+    }
+    nodes[0].call(Method::PUT, "/v1/kv/a", "1").await;
+    for node in &nodes {
+        node.call(Method::GET, "/v1/kv/a", "").await;
+    }
+    (nodes, peers)
+}
+
+#[tokio::test]
+async fn forced_survivor_keeps_data_reissues_no_id_and_fences_old_majority() {
+    let (mut nodes, peers) = cluster(3).await;
+    nodes[0].kill();
+    let lost_lease = nodes[1].json(Method::POST, "/v3/lease/grant", r#"{"TTL":600}"#).await;
+    let lost_write = nodes[1].json(Method::PUT, "/v1/kv/lost", "1").await;
+    nodes.iter_mut().for_each(Node::kill);
+
+    nodes[0].start(&peers, &[FORCE]);
+    assert_eq!(nodes[0].call(Method::GET, "/v1/kv/a", "").await, "1");
+    assert_eq!(nodes[0].members().await, peers_of(&nodes[..1]));
+    let lease = nodes[0].json(Method::POST, "/v3/lease/grant", r#"{"TTL":600}"#).await;
+    assert_ne!(lease["ID"], lost_lease["ID"]);
+    let write = nodes[0].json(Method::PUT, "/v1/kv/b", "2").await;
+    assert!(write["revision"].as_u64() > lost_write["revision"].as_u64(), "{write}");
+
+    // The fence survives a restart with the old configuration.
+    nodes[0].kill();
+    nodes[0].start(&peers, &[]);
+    assert_eq!(nodes[0].call(Method::GET, "/v1/kv/b", "").await, "2");
+    for node in &mut nodes[1..] {
+        node.start(&peers, &[]);
+    }
+    for node in &mut nodes[1..] {
+        assert!(node.failure().await.contains("fenced: member n1 continued without it"));
+    }
+    assert_eq!(nodes[0].call(Method::GET, "/v1/kv/b", "").await, "2");
+    nodes[0].kill();
+    nodes[1].start(&peers, &[FORCE]);
+    assert!(nodes[1].failure().await.contains("this node is fenced"));
+}
+
+#[tokio::test]
+async fn flag_left_in_place_does_not_remove_new_members() {
+    let (mut nodes, peers) = cluster(2).await;
+    nodes.iter_mut().for_each(Node::kill);
+    nodes[1] = Node::new(2);
+    nodes[0].start(&peers, &[FORCE]);
+    let add = json!({ "name": "n2", "peer_url": nodes[1].peer_url() }).to_string();
+    nodes[0].call(Method::POST, "/v1/cluster/members", &add).await;
+    let grown = peers_of(&nodes);
+    nodes[1].start(&grown, &["--set", "cluster.initial_state=existing"]);
+    assert_eq!(nodes[1].call(Method::GET, "/v1/kv/a", "").await, "1");
+
+    nodes.iter_mut().for_each(Node::kill);
+    nodes[0].start(&peers, &[FORCE]);
+    assert_eq!(nodes[0].members().await, grown);
+    assert!(nodes[0].log().contains("ignoring --force-new-cluster"));
+}
+
+#[tokio::test]
+async fn flag_is_refused_while_majority_is_reachable() {
+    let (mut nodes, peers) = cluster(3).await;
+    nodes[0].kill();
+    nodes[2].kill();
+    nodes[0].start(&peers, &[FORCE]);
+    assert!(nodes[0].failure().await.contains("this node and n2 form a majority"));
+    nodes[0].start(&peers, &[]);
+    nodes[0].call(Method::PUT, "/v1/kv/b", "2").await;
+    assert_eq!(nodes[0].members().await, peers);
+}
+
+#[tokio::test]
+async fn members_at_new_addresses_name_mismatch_and_update_membership() {
+    for size in [1, 3] {
+        let (mut nodes, _) = cluster(size).await;
+        let old = nodes[0].peer_url();
+        for node in &mut nodes {
+            node.kill();
+            node.peer_port = free_port();
+        }
+        let peers = peers_of(&nodes);
+        nodes[0].start(&peers, &[]);
+        if size > 1 {
+            let expected = format!("stored as {old} but configured as {}", nodes[0].peer_url());
+            until(async || {
+                let ready = nodes[0].try_call(Method::GET, "/readyz?verbose", "").await;
+                ready.is_some_and(|(_, text)| text.contains(&expected))
+            })
+            .await;
+        }
+        for node in &mut nodes[1..] {
+            node.start(&peers, &[]);
+        }
+        for node in &nodes {
+            assert_eq!(node.call(Method::GET, "/v1/kv/a", "").await, "1");
+            until(async || node.members().await == peers).await;
+        }
+    }
+}
