@@ -23,7 +23,7 @@ pub use backup::{
 };
 pub use cluster::{
     Broker, BrokerAddRequest, BrokerAdded, Cluster, ClusterResponse, GroupMove, GroupStayed,
-    GroupView, Groups, TransferRequest, Transferred,
+    GroupView, Groups, RecoverRequest, RecoverResponse, TransferRequest, Transferred,
 };
 pub use dry_run::{WouldDeliver, WouldPublish, WouldSend};
 pub use messages::{
@@ -66,6 +66,8 @@ pub const MEMBER_DRAIN: &str = "/v1/cluster/members/{id}/drain";
 pub const MEMBER_UNDRAIN: &str = "/v1/cluster/members/{id}/undrain";
 /// Lets other brokers lead.
 pub const TRANSFER: &str = "/v1/cluster/transfer";
+/// Recovers groups that have permanently lost their majority.
+pub const RECOVER: &str = "/v1/cluster/recover";
 /// All topics.
 pub const TOPICS: &str = "/v1/topics";
 /// One topic.

@@ -17,6 +17,8 @@ pub struct Config {
     /// What all services share.
     #[serde(flatten)]
     pub base: Base,
+    /// Continue as the only broker after the permanent loss of a majority.
+    pub force_new_cluster: bool,
     /// Who may do what.
     pub auth: Auth,
     /// Limits of messages and consumers.
@@ -136,6 +138,7 @@ impl Default for Config {
             base: Base::new("broker", 7070, 7071),
             auth: Auth::default(),
             broker: Limits::default(),
+            force_new_cluster: false,
             cluster: Cluster::default(),
         }
     }
@@ -143,6 +146,7 @@ impl Default for Config {
 
 impl ServiceConfig for Config {
     const SERVICE: &'static str = "broker";
+    const FORCE_NEW_CLUSTER: bool = true;
     const RULES: &'static [Rule] = crate::handlers::RULES;
 
     fn subcommands() -> Vec<clap::Command> {

@@ -100,13 +100,16 @@ async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError>
     context.bounds.set(handlers::BOUNDS);
     let pushing = Pushing::new(&context.config)?;
     let late = Late::default();
-    let member = Member::open(&context, &late).await?;
+    let mut member = Member::open(&context, &late).await?;
     let groups = &member.groups;
     chassis::log::observe(groups.wal(), &context.metrics, &context.health);
     let failed = groups.failed();
     let misplaced = member.monitor_data_dir(&context).await;
     let broker = Broker::new(&context, &member, pushing);
     let mut reconcile = Reconcile::new(&broker);
+    if let Some(recovery) = member.recovery.take() {
+        cluster::recover_groups(&broker, &mut reconcile, recovery).await?;
+    }
     if member.is_alone {
         // Whoever is alone serves everything from the first request on.
         match reconcile.follow().await {
@@ -126,6 +129,7 @@ async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError>
     context.tasks.spawn(cluster::count_orphans(broker.clone()));
     late.set(&broker);
     let (ended, removed) = (member.catalog.ended(), member.keep(&context));
+    let fenced = member.entrance.fenced(&member.groups);
     context.tasks.spawn(member.leave(broker.clone()));
     cluster::watch_leader(broker.clone(), &context.health);
     watch_logs(&context, &broker);
@@ -142,6 +146,7 @@ async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError>
                     format!("the catalog failed: {failure}; restart this broker to rebuild its \
                         corrupt data from the other brokers, if there are any")
                 }
+                fenced = fenced => fenced.to_string(),
                 Ok(removed) = removed => removed.to_string(),
                 Ok(error) = misplaced => error.to_string(),
             }
@@ -171,11 +176,13 @@ fn notice(context: &Context<Config>, broker: &Broker) {
         Some(what) => Err(what),
     });
     let of = broker.clone();
-    context.health.notice("copies", move || match of.shared.orphans.load(Ordering::Relaxed) {
+    context.health.notice("copies", move || {
+        of.check_no_lost_groups()?;
+        match of.shared.orphans.load(Ordering::Relaxed) {
         0 => Ok(()),
         count => Err(format!(
             "{count} replicas in this broker's log belong to no topic or queue; to reclaim their \
              space, drain and remove the broker, move its data directory aside, and add it again"
         )),
-    });
+    }});
 }

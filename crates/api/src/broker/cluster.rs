@@ -187,6 +187,29 @@ pub struct Transferred {
     pub stayed: Vec<GroupStayed>,
 }
 
+/// A request to recover the groups that have permanently lost their majority.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RecoverRequest {
+    /// Ids or names of brokers that will never return. They are removed from the cluster.
+    pub lost: Vec<String>,
+    /// Re-creates the groups of which no replica survived, with their settings but without their
+    /// messages.
+    pub recreate_empty: bool,
+}
+
+/// The partitions, queues and stream groups that had lost their majority, by outcome.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct RecoverResponse {
+    /// Groups that continue from a surviving replica. Writes that did not reach it are lost.
+    pub recovered: Vec<String>,
+    /// Groups that were re-created because of `recreate_empty`.
+    pub recreated: Vec<String>,
+    /// Groups of which no replica survived. They stay unavailable until they are re-created or
+    /// deleted.
+    pub lost: Vec<String>,
+}
+
 /// A group whose leadership could not be transferred.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct GroupStayed {

@@ -14,7 +14,7 @@ use raft_node::{
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::{catalog, sequencer};
+use super::{catalog, force, sequencer};
 use crate::broker::Broker;
 use crate::config::Config;
 use crate::route::Late;
@@ -41,6 +41,8 @@ pub(crate) struct Member {
     pub(crate) time: Time,
     /// It is the only voter: it leads as soon as it has started.
     pub(crate) is_alone: bool,
+    /// A forced recovery whose partitions and queues are still to be recovered.
+    pub(crate) recovery: Option<raft_node::PendingRecovery>,
     /// Fails until this broker has everything that was acknowledged before.
     check: Check,
     links: CancellationToken,
@@ -78,6 +80,7 @@ impl Member {
         let data_dir = attached.await.map_err(StartError::from_error)?;
         context.members.set(groups.any_peer_at(&config.cluster.members));
         context.peers.open(crate::handlers::peers::router(late, groups.peer_service()));
+        let recovery = force::recover_catalog(config, &entrance, &groups, &data_dir).await?;
         let founders = entrance.beginning(&groups, waits).await.map_err(StartError::from_error)?;
         data_dir.verify(&founders, waits).await.map_err(StartError::from_error)?;
         let catalog = catalog::start(&groups, (&entrance, founders), (context, &check)).await?;
@@ -87,7 +90,7 @@ impl Member {
         if is_alone {
             catalog::lead_alone(&groups, &catalog, (context, &check)).await?;
         }
-        Ok(Self { groups, catalog, entrance, data_dir, time, is_alone, check, links })
+        Ok(Self { groups, catalog, entrance, data_dir, time, is_alone, recovery, check, links })
     }
 
     /// Keeps the data directory's records current. The result resolves if the broker must stop.
@@ -100,6 +103,12 @@ impl Member {
 
     /// Looks after this broker's membership. What is returned resolves if it is removed.
     pub(crate) fn keep(&self, context: &Context<Config>) -> oneshot::Receiver<Removed> {
+        let health = context.health.clone();
+        let report = move |state: Result<(), String>| {
+            health.notice("addresses", move || state.clone());
+        };
+        let monitor = self.entrance.monitor_addresses(&self.groups, report);
+        context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(monitor));
         self.entrance.keep(&self.groups, (&context.tasks, context.stop.clone()))
     }
 

@@ -12,18 +12,25 @@
 
 mod brokers;
 mod catalog;
+mod force;
 mod leader;
+mod lost;
 mod member;
 mod mover;
 mod orphans;
 mod planner;
 mod reconcile;
+mod recover;
+mod recover_replica;
 mod sequencer;
 
+pub(crate) use force::recover_groups;
 pub(crate) use leader::watch as watch_leader;
 pub(crate) use member::{Member, check_data_dir};
 pub(crate) use mover::Mover;
 pub(crate) use orphans::count as count_orphans;
 pub(crate) use planner::Planner;
 pub(crate) use reconcile::Reconcile;
+pub(crate) use recover::RecoverError;
+pub(crate) use recover_replica::RecoverReplica;
 pub(crate) use sequencer::{CatalogWrite, SettingsVersion};

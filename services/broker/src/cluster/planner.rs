@@ -81,6 +81,9 @@ impl Planner {
         let status = catalog.status().await.map_err(|_| crate::error::LogError::Stopped)?;
         let state = catalog.local(|machine| machine.0.clone()).await?;
         self.mark(&state, &status).await?;
+        for command in super::lost::cleanup(&state, &status.membership) {
+            self.propose(&command).await?;
+        }
         self.plan(&state).await?;
         self.let_vote(&state, &status).await;
         Ok(())

@@ -2,8 +2,8 @@
 
 use api::broker::{
     Broker as BrokerView, BrokerAddRequest, BrokerAdded, CLUSTER, CLUSTER_GROUPS, Cluster,
-    ClusterResponse, GroupStayed, Groups, MEMBER, MEMBER_DRAIN, MEMBER_UNDRAIN, MEMBERS, TRANSFER,
-    TransferRequest, Transferred,
+    ClusterResponse, GroupStayed, Groups, MEMBER, MEMBER_DRAIN, MEMBER_UNDRAIN, MEMBERS, RECOVER,
+    RecoverRequest, RecoverResponse, TRANSFER, TransferRequest, Transferred,
 };
 use api::problem::Code;
 use axum::Router;
@@ -20,6 +20,7 @@ use serde::Deserialize;
 
 use super::places::{group_view, name_of};
 use crate::broker::Broker;
+use crate::cluster::RecoverError;
 use crate::directory::Home;
 use crate::error::AdminError;
 use crate::transfer::Handovers;
@@ -32,6 +33,7 @@ pub(super) fn router() -> Router<Broker> {
         .route(MEMBER, delete(remove))
         .route(MEMBER_DRAIN, post(drain))
         .route(MEMBER_UNDRAIN, post(undrain))
+        .route(RECOVER, post(recover))
         .route(TRANSFER, post(transfer))
 }
 
@@ -157,6 +159,31 @@ async fn set_draining(
     let node = broker.find_broker(id).await?.node;
     with_broker_names(&broker, broker.drain_broker(node, on).await).await?;
     show(State(broker)).await
+}
+
+/// Recover from lost brokers
+///
+/// Removes brokers that will never return, and continues every group that needed them for its
+/// majority from its most recent replica. Acknowledged messages can be lost. The catalog must have a
+/// quorum. A failed request can be sent again.
+#[utoipa::path(post, path = "/v1/cluster/recover", tag = "cluster",
+    request_body = RecoverRequest,
+    responses(
+        (status = 200, body = RecoverResponse, description = "The outcome for each group."),
+        (status = 404, description = "`member-not-found`"),
+        (status = 409, description = "`conflict`: a broker in `lost` is running, or another broker \
+            that the recovery needs is unavailable.")))]
+async fn recover(
+    State(broker): State<Broker>,
+    Json(request): Json<RecoverRequest>,
+) -> Result<Json<RecoverResponse>, Problem> {
+    broker.listed()?;
+    broker.recover(&request).await.map(Json).map_err(|error| match error {
+        RecoverError::Admin(error) => error.into(),
+        RecoverError::BrokerUp(_)
+        | RecoverError::Unavailable { .. }
+        | RecoverError::NoBroker(_) => Problem::new(Code::Conflict, error),
+    })
 }
 
 /// Transfer leadership
@@ -360,5 +387,5 @@ fn command(node: NodeId, members: &MemberList) -> String {
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(show, groups, add, remove, drain, undrain, transfer))]
+#[openapi(paths(show, groups, add, remove, drain, undrain, recover, transfer))]
 pub(super) struct Api;

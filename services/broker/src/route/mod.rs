@@ -108,6 +108,7 @@ impl Broker {
             Route::Member { leader: Some(leader), .. } if leader != me => leader,
             Route::Member { .. } => return Err(LogError::NoLeader { hint: None }.into()),
             Route::Elsewhere => {
+                self.check_not_lost(&port.placement())?;
                 let mut others = port.others(me);
                 // Those who were asked in vain come last.
                 others.sort_by_key(|node| self.shared.peers.is_silent(*node));

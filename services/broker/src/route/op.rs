@@ -111,6 +111,7 @@ pub(crate) enum Kind {
     OldestLook,
     WriteCatalog,
     Backup,
+    RecoverReplica,
 }
 
 /// Who can carry out an operation.

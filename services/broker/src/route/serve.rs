@@ -14,7 +14,7 @@ use super::wire::{self, Head};
 use super::{At, By, Handle as _, Kind, Late, Op, Route, run_here};
 use crate::backup::SourceRequest;
 use crate::broker::Broker;
-use crate::cluster::CatalogWrite;
+use crate::cluster::{CatalogWrite, RecoverReplica};
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::host::Whole;
@@ -73,6 +73,7 @@ pub(crate) async fn serve(late: &Late, body: &[u8]) -> Result<Vec<u8>, Problem> 
         Kind::OldestLook => run::<stats::OldestLook>(broker, group, op).await,
         Kind::WriteCatalog => write_catalog(broker, op).await,
         Kind::Backup => backup(broker, group, op).await,
+        Kind::RecoverReplica => recover_replica(broker, group, op).await,
     };
     answer.ok_or_else(|| {
         refused("cannot decode the peer operation; the brokers may run different releases")
@@ -87,6 +88,9 @@ fn check(broker: &Broker, head: &Head) -> Result<(), Problem> {
         return Err(refused(
             "the calling broker belongs to another cluster; compare cluster.token on both brokers",
         ));
+    }
+    if broker.shared.groups.is_fenced(head.from) {
+        return Err(refused("the calling broker was removed by --force-new-cluster"));
     }
     if head.to != broker.node() {
         return Err(refused("the request is for another broker that previously used this address"));
@@ -119,6 +123,11 @@ async fn backup(broker: &Broker, group: GroupId, request: &[u8]) -> Option<Vec<u
     let request: SourceRequest = wire::decode(request)?;
     let reply = Box::pin(request.execute(broker, group)).await;
     Some(wire::encode_answer(&Ok::<_, MessageError>(reply)))
+}
+
+async fn recover_replica(broker: &Broker, group: GroupId, request: &[u8]) -> Option<Vec<u8>> {
+    let request: RecoverReplica = wire::decode(request)?;
+    Some(wire::encode_answer(&request.execute(broker, group).await))
 }
 
 async fn carry_out<O: Op>(

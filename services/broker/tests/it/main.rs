@@ -10,6 +10,7 @@ mod data_dir;
 mod dead_letters;
 mod door;
 mod events;
+mod force;
 mod growth;
 mod json_input;
 mod keyed;

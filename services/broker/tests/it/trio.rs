@@ -91,6 +91,22 @@ impl Node {
         self.running = Some(running);
     }
 
+    /// Starts the broker with `force_new_cluster`.
+    pub(crate) async fn start_forced(&mut self) {
+        let force = |config: &mut Config| config.force_new_cluster = true;
+        let configure = std::mem::replace(&mut self.configure, force);
+        self.start().await;
+        self.configure = configure;
+    }
+
+    /// Waits until the broker stops by itself, and returns the reason.
+    pub(crate) async fn failure(&mut self) -> String {
+        let mut running = self.running.take().unwrap();
+        let reason = tokio::time::timeout(Duration::from_secs(60), running.failed()).await;
+        running.abort().await;
+        reason.unwrap()
+    }
+
     /// Cuts connections and stops without draining.
     pub(crate) async fn kill(&mut self) {
         self.running.take().unwrap().abort().await;
@@ -107,6 +123,26 @@ impl Trio {
     pub(crate) async fn start_with(configure: fn(&mut Config)) -> Self {
         let node = |number| Node { configure, ..Node::new(number) };
         Self::start_of((1..=3).map(node).collect()).await
+    }
+
+    /// Five brokers, so that the catalog survives the loss of two.
+    pub(crate) async fn start_five() -> Self {
+        Self::start_of((1..=5).map(Node::new).collect()).await
+    }
+
+    /// Stops all brokers and restarts them at new peer addresses. Returns the new URLs by name.
+    pub(crate) async fn change_peer_addresses(&mut self) -> BTreeMap<String, String> {
+        for node in &mut self.nodes {
+            node.kill().await;
+            node.peer_listen = free_address();
+        }
+        let peers: BTreeMap<_, _> =
+            self.nodes.iter().map(|node| (node.name.clone(), node.peer_url())).collect();
+        for node in &mut self.nodes {
+            node.peers.clone_from(&peers);
+            node.start().await;
+        }
+        peers
     }
 
     /// Four brokers, so that each partition has one that has no copy of it; with doors.

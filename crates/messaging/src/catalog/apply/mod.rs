@@ -7,6 +7,7 @@ mod places;
 mod queues;
 mod refused;
 mod streams;
+mod survivor;
 mod topics;
 
 use bytes::Bytes;

@@ -1,0 +1,77 @@
+//! `--force-new-cluster` for the broker: first the catalog, then every group that this broker hosts.
+
+use std::time::Duration;
+
+use chassis::StartError;
+use consensus::{GroupId, Index};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use raft_node::{DataDirGuard, Entrance, Groups, PendingRecovery};
+
+use super::{Reconcile, RecoverReplica};
+use crate::broker::Broker;
+use crate::config::Config;
+use crate::state_machine::CatalogMachine;
+
+/// Groups that are forced concurrently, so that they share their fsyncs.
+const CONCURRENCY: usize = 64;
+/// Pause between attempts to start the replicas, as on a full disk.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Makes this broker the only one in the catalog, if the settings request it. The result must be
+/// passed to [`recover_groups`] before the broker serves.
+pub(super) async fn recover_catalog(
+    config: &Config,
+    entrance: &Entrance,
+    groups: &Groups,
+    data_dir: &DataDirGuard,
+) -> Result<Option<PendingRecovery>, StartError> {
+    let local = groups.clone();
+    let amend = move |catalog: &mut CatalogMachine| {
+        catalog.0.keep_only(local.node(), |group| is_usable(&local, group));
+    };
+    let request = config.force_new_cluster.into();
+    let recovery = entrance.recover(data_dir, request, CatalogMachine::default(), amend).await;
+    recovery.map_err(StartError::from_error)
+}
+
+/// Whether this broker has a replica of `group` that is neither empty, corrupt nor half received.
+fn is_usable(groups: &Groups, group: GroupId) -> bool {
+    let state = groups.wal().group(group);
+    state.is_some_and(|state| state.last != Index::ZERO && state.faulty.is_none() && !state.filling)
+}
+
+/// Makes this broker the only member of every group that it hosts, and logs the lost groups.
+pub(crate) async fn recover_groups(
+    broker: &Broker,
+    reconcile: &mut Reconcile,
+    recovery: PendingRecovery,
+) -> Result<(), StartError> {
+    loop {
+        // The result shows in `behind`, together with replicas that are not started yet.
+        let _ = reconcile.follow().await;
+        let Some(reason) = broker.shared.behind.borrow().clone() else { break };
+        tracing::warn!(reason, "cannot complete --force-new-cluster yet; retrying");
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    let directory = broker.directory();
+    let groups: Vec<GroupId> = directory.groups.keys().copied().collect();
+    let forced = stream::iter(groups).map(|group| {
+        let broker = broker.clone();
+        async move { RecoverReplica::Force.execute(&broker, group).await }
+    });
+    let states: Result<Vec<_>, _> = forced.buffer_unordered(CONCURRENCY).try_collect().await;
+    let states = states.map_err(|error| {
+        StartError::with_source(
+            "cannot complete --force-new-cluster; start this broker again",
+            error,
+        )
+    })?;
+    tracing::warn!(
+        groups = states.iter().flatten().count(),
+        "continuing from this broker's replicas; messages and acks that did not reach it are lost"
+    );
+    for title in broker.lost_groups() {
+        tracing::error!(title, remedy = super::lost::REMEDY, "no replica of a group survived");
+    }
+    recovery.finish(&broker.shared.groups).map_err(StartError::from_error)
+}

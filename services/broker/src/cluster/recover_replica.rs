@@ -1,0 +1,87 @@
+//! The part of a forced recovery that runs on the broker that hosts a replica.
+
+use std::time::Duration;
+
+use consensus::{GroupId, Index, Membership, Term};
+use serde::{Deserialize, Serialize};
+
+use crate::broker::Broker;
+use crate::directory::Home;
+use crate::error::{LogError, MessageError};
+use crate::route::{Call, Kind, Port};
+use crate::state_machine::Hosted;
+
+/// Pause while a forced replica elects itself.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A request to the broker that hosts a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum RecoverReplica {
+    /// Only reports the replica's state.
+    Inspect,
+    /// Makes the replica the only member of its group, and waits until that is durable.
+    Force,
+}
+
+/// The state of a replica that a group can continue from.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaState {
+    pub(super) last_term: Term,
+    pub(super) last_index: Index,
+    pub(super) membership: Membership,
+}
+
+impl Call for RecoverReplica {
+    const KIND: Kind = Kind::RecoverReplica;
+    const MAY_REPEAT: bool = false;
+    type Answer = Option<ReplicaState>;
+
+    fn wait_ms(&self) -> u64 {
+        0
+    }
+}
+
+impl RecoverReplica {
+    /// Returns `None` if this broker runs no replica of `group`, or one that lacks messages.
+    pub(crate) async fn execute(
+        self,
+        broker: &Broker,
+        group: GroupId,
+    ) -> Result<Option<ReplicaState>, MessageError> {
+        let home = broker.directory().groups.get(&group).cloned();
+        match home.ok_or(LogError::NotHere)? {
+            Home::Queue(queue) => self.run(broker, &queue.port).await,
+            Home::Partition(partition) => self.run(broker, &partition.port).await,
+            Home::Streams(streams) => self.run(broker, &streams.port).await,
+        }
+    }
+
+    async fn run<M: Hosted>(
+        self,
+        broker: &Broker,
+        port: &Port<M>,
+    ) -> Result<Option<ReplicaState>, MessageError> {
+        let placement = port.placement();
+        // A replica that is about to start must not be mistaken for a lost one.
+        if port.is_to_start() || (!port.is_here() && placement.duty(broker.node()).is_some()) {
+            return Err(LogError::NotHere.into());
+        }
+        let Some(group) = port.group().filter(|group| !group.is_filling()) else { return Ok(None) };
+        if self == Self::Force {
+            // An empty replica does not know the terms of the lost ones, which ack ids contain.
+            // Every recovery advances the placement's generation, so that is an upper bound.
+            let is_empty = !broker.shared.groups.has(port.id);
+            let min_generation = if is_empty { placement.generation } else { 0 };
+            group.force_sole_voter(min_generation).await.map_err(|_| LogError::Stopped)?;
+            while group.barrier().await.is_err() {
+                group.status().await.map_err(|_| LogError::Stopped)?;
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        let status = group.status().await.map_err(|_| LogError::Stopped)?;
+        let log = broker.shared.groups.wal().group(port.id);
+        let (last_term, last_index) = log.map(|log| (log.last_term, log.last)).unwrap_or_default();
+        let membership = Membership::clone(&status.membership);
+        Ok(Some(ReplicaState { last_term, last_index, membership }))
+    }
+}

@@ -1,0 +1,116 @@
+//! Recovery from the permanent loss of a majority, and from changed peer addresses.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::server::data;
+use crate::trio::{Trio, all_up};
+
+fn replicas(queue: &Value) -> Vec<usize> {
+    let names = queue["placement"]["replicas"].as_array().unwrap().iter();
+    names.map(|name| name.as_str().unwrap()[1..].parse::<usize>().unwrap() - 1).collect()
+}
+
+/// Creates a queue with one message that every replica has, and returns the replicas' brokers.
+async fn queue_with_message(trio: &Trio, name: &str, count: u8) -> Vec<usize> {
+    let path = format!("/v1/queues/{name}");
+    let hosts = replicas(&trio.put(0, &path, json!({ "replicas": count })).await);
+    for host in &hosts {
+        trio.until(*host, &path, |_| true).await;
+    }
+    // A replica responds only after it has applied the entry itself.
+    for host in &hosts {
+        trio.send_surely(*host, &format!("{path}/messages"), name).await;
+    }
+    hosts
+}
+
+async fn receive(trio: &Trio, node: usize, queue: &str) -> Vec<Value> {
+    let path = format!("/v1/queues/{queue}/receive");
+    let mut received = trio.post(node, &path, json!({ "max": 10 })).await;
+    serde_json::from_value(received["messages"].take()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn forced_broker_keeps_its_groups_names_lost_ones_and_fences_old_members() {
+    let mut trio = Trio::start().await;
+    queue_with_message(&trio, "kept", 3).await;
+    let lost_host = queue_with_message(&trio, "lost", 1).await[0];
+    let survivor = (lost_host + 1) % 3;
+    let others = [lost_host, (lost_host + 2) % 3];
+    trio.until(survivor, "/v1/queues/lost", |_| true).await;
+    trio.nodes[survivor].kill().await;
+    // The lost history gives this message the id that the survivor's next message gets.
+    trio.send_surely(lost_host, "/v1/queues/kept/messages", "unreplicated").await;
+    let stale_ack = receive(&trio, lost_host, "kept").await[1]["ack_id"].clone();
+    for node in others {
+        trio.nodes[node].kill().await;
+    }
+
+    trio.nodes[survivor].start_forced().await;
+    assert!(all_up(&trio.get(survivor, "/v1/cluster").await, 1));
+    trio.send_surely(survivor, "/v1/queues/kept/messages", "new").await;
+    assert_eq!(data(&receive(&trio, survivor, "kept").await), ["kept", "new"]);
+    let acked = trio.post(survivor, "/v1/queues/kept/ack", json!({ "ack_ids": [stale_ack] })).await;
+    assert_eq!(acked["results"][0]["result"], "late");
+
+    trio.until_ready(survivor, "no replica survived of queue `lost`").await;
+    assert_eq!(trio.send(survivor, "/v1/queues/lost/messages", "x").await.status(), 503);
+    let outcome = trio.post(survivor, "/v1/cluster/recover", json!({ "recreate_empty": true }));
+    assert_eq!(outcome.await["recreated"], json!(["queue `lost`"]));
+    trio.send_surely(survivor, "/v1/queues/lost/messages", "again").await;
+    assert_eq!(data(&receive(&trio, survivor, "lost").await), ["again"]);
+
+    for node in others {
+        trio.nodes[node].start().await;
+    }
+    for node in others {
+        let reason = trio.nodes[node].failure().await;
+        assert!(reason.contains("this node is fenced"), "{reason}");
+    }
+    trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn group_without_majority_recovers_and_regrows_while_catalog_has_quorum() {
+    let mut trio = Trio::start_five().await;
+    let hosts = queue_with_message(&trio, "q", 3).await;
+    let (survivor, lost) = (hosts[0], &hosts[1..]);
+    let names: Vec<_> = lost.iter().map(|node| trio.nodes[*node].name.clone()).collect();
+    let recover = json!({ "lost": names });
+    let request = |trio: &Trio| trio.request(survivor, Method::POST, "/v1/cluster/recover");
+    assert_eq!(request(&trio).json(&recover).send().await.unwrap().status(), 409);
+
+    for node in lost {
+        trio.nodes[*node].kill().await;
+    }
+    let mut outcome = Value::Null;
+    // The catalog may first have to elect a leader.
+    for _ in 0..100 {
+        outcome = request(&trio).json(&recover).send().await.unwrap().json().await.unwrap();
+        if outcome["recovered"].is_array() {
+            break;
+        }
+    }
+    assert_eq!(outcome, json!({ "recovered": ["queue `q`"], "recreated": [], "lost": [] }));
+    assert_eq!(data(&receive(&trio, survivor, "q").await), ["q"]);
+    trio.until(survivor, "/v1/queues/q", |queue| replicas(queue).len() == 3).await;
+    trio.until(survivor, "/v1/cluster", |seen| all_up(seen, 3) && seen["leaving"] == 0).await;
+    trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn brokers_at_new_peer_addresses_find_each_other() {
+    let mut trio = Trio::start().await;
+    queue_with_message(&trio, "q", 3).await;
+    let urls = trio.change_peer_addresses().await;
+    for node in 0..3 {
+        let is_updated = |seen: &Value| {
+            let mut brokers = seen["brokers"].as_array().unwrap().iter();
+            brokers.all(|broker| broker["peer_url"] == urls[broker["name"].as_str().unwrap()])
+        };
+        trio.until(node, "/v1/cluster", |seen| all_up(seen, 3) && is_updated(seen)).await;
+        trio.until(node, "/v1/queues/q", |queue| queue["stats"]["messages"] == 1).await;
+    }
+    trio.stop().await;
+}
