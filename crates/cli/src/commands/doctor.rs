@@ -3,13 +3,14 @@
 //! It asks through the gateway, and then each node that the gateway knows. What nodes find themselves, such as
 //! a clock that is wrong or a full disk, they say with their readiness.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod conflicts;
+
+use std::collections::BTreeSet;
 
 use anyhow::bail;
 use api::gateway::{AvailabilityList, EndpointHealth, EndpointView, UpstreamList};
-use api::replica::{ReplicationStatus, Role, Verification};
+use api::replica::{ReplicationStatus, Verification};
 use api::{broker, coordinator};
-use client::etcd::RejectionKind;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,7 @@ use super::Session;
 use crate::cluster::Service;
 use crate::http::{Http, Request};
 use crate::output::{Output, Table, count, say};
+use conflicts::{conflict_kind, of_memberships, of_primaries};
 
 /// A queue fuller than this, in percent, refuses messages soon.
 const FULL_PERCENT: u64 = 90;
@@ -57,6 +59,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     findings.extend(of_upstreams(&upstreams));
     findings.extend(of_gateway(session).await);
     findings.extend(of_nodes(session, &upstreams).await);
+    findings.extend(of_memberships(session, &upstreams).await);
     findings.extend(look(session, "/coordinator/v1/cluster", of_coordinators).await);
     findings.extend(look(session, "/broker/v1/cluster", of_brokers).await);
     findings.extend(look(session, "/broker/v1/queues", of_queues).await);
@@ -154,12 +157,6 @@ fn of_upstreams(list: &UpstreamList) -> Vec<Finding> {
         }
     };
     ejected.map(finding).collect()
-}
-
-/// Classifies a reason that a node or the gateway has reported.
-fn conflict_kind(reason: &str) -> Option<RejectionKind> {
-    let kinds = [RejectionKind::ConflictingCluster, RejectionKind::DuplicateName];
-    kinds.into_iter().find(|kind| reason.contains(kind.title()))
 }
 
 /// The nodes of services, without what only routes lead to.
@@ -385,22 +382,6 @@ fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
     findings
 }
 
-/// Reports groups in which more than one node acts as the primary.
-fn of_primaries(replicas: &[(&str, ReplicationStatus)]) -> Vec<Finding> {
-    let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (url, status) in replicas.iter().filter(|(_, status)| status.role == Role::Primary) {
-        groups.entry(&status.group).or_default().push(format!("{} at {url}", status.node));
-    }
-    let finding = |(group, nodes): (&str, Vec<String>)| {
-        grave(
-            format!("replica group {group} has {} primaries: {}", nodes.len(), nodes.join(", ")),
-            "Keep the primary that has your data. Stop the others, and keep their data \
-             directories; see docs/operations/conflicting-clusters.md.",
-        )
-    };
-    groups.into_iter().filter(|(_, nodes)| nodes.len() > 1).map(finding).collect()
-}
-
 fn of_digests(verified: &Verification) -> Vec<Finding> {
     let said: BTreeSet<_> = verified.nodes.iter().filter_map(|node| node.digest.as_ref()).collect();
     if said.len() < 2 {
@@ -414,6 +395,7 @@ fn of_digests(verified: &Verification) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use client::etcd::RejectionKind;
     use serde_json::json;
 
     use super::*;
