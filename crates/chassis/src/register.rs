@@ -1,7 +1,7 @@
 //! Registration: a leased key in the coordinator says where this node is reached.
 //!
 //! The coordinator may be away, now or later: the node serves all the same, and tries again.
-//! If the registration is rejected, a stateful node is not ready and a gateway shows a notice.
+//! If the registration is rejected, a broker or replica is not ready; other nodes show a notice.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -61,10 +61,11 @@ fn report_rejection(registration: &Registration, context: &Context<ServiceInfo>)
         Some(rejection) => Err(format!("{rejection}. {}", rejection.kind.remedy())),
         None => Ok(()),
     };
-    if context.config.is_stateful {
+    if context.config.is_stateful && context.config.service != "coordinator" {
         context.health.probe(CHECK, probe);
     } else {
-        // A stateless node with a duplicate name still serves requests correctly.
+        // A gateway with a duplicate name still serves requests correctly. A coordinator must stay
+        // reachable behind its load balancer, or it could never retry its own registration.
         context.health.notice(CHECK, probe);
     }
 }
