@@ -27,6 +27,9 @@ pub struct ClusterIdentity {
     /// The node is configured as the primary of its group.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     static_primary: bool,
+    /// The node is a member of a group that elects its primary.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    elects: bool,
 }
 
 impl ClusterIdentity {
@@ -46,6 +49,7 @@ impl ClusterIdentity {
             group: meta.get("group").cloned(),
             groups: groups.map(str::to_owned).collect(),
             static_primary: meta.get("role").is_some_and(|role| role == "primary"),
+            elects: meta.contains_key("group") && !meta.contains_key("role"),
         }
     }
 
@@ -88,7 +92,10 @@ impl ClusterIdentity {
             return !shares_slots && (self.is_published() || other.is_published());
         }
         if !self.is_published() || !other.is_published() {
-            return self.static_primary && other.static_primary;
+            // A static primary is the only node of its group that can accept writes.
+            let may_lead = |node: &Self| node.static_primary || node.elects;
+            return (self.static_primary && may_lead(other))
+                || (other.static_primary && self.elects);
         }
         self.id().zip(other.id()).is_some_and(|(own, other)| own != other)
     }
@@ -143,7 +150,7 @@ impl ClusterRecord {
         if identity.id().is_none() {
             return;
         }
-        let identity = ClusterIdentity { static_primary: false, ..identity.clone() };
+        let identity = ClusterIdentity { static_primary: false, elects: false, ..identity.clone() };
         self.barred.retain(|barred| !barred.is_same_cluster(&identity));
         if !self.contains(&identity) {
             self.clusters
@@ -288,6 +295,8 @@ mod tests {
             ("cluster_id=a group=x groups=x,y", "cluster_id=b group=v groups=v,w", true),
             ("cluster_id=a group=main groups=main,second", "group=second", false),
             ("group=main", "group=second", false),
+            ("cluster_id=a group=main", "group=main", false),
+            ("cluster_id=a group=main role=primary", "group=main", true),
             ("cluster_id=a group=main role=primary", "group=main role=primary", true),
             ("cluster_id=a group=main role=replica", "group=main role=primary", false),
         ] {
