@@ -28,6 +28,9 @@ const FORGOTTEN_SECONDS: f64 = 600.0;
 /// A replica further behind than this loses more than anybody expects, in milliseconds.
 const LAG_MS: u64 = 10_000;
 
+/// The coordinator's cluster status through the gateway. etcd does not serve it.
+const COORDINATOR_CLUSTER: &str = "/coordinator/v1/cluster";
+
 /// Remedy for a gateway whose watch on the coordinator is lost.
 const STALE_REMEDY: &str = "Restore the coordinator's quorum, and check coordinator.endpoints and \
                             the network between the gateway and the coordinators.";
@@ -57,10 +60,16 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let discovered: Vec<_> = endpoints(&upstreams).map(|(service, _)| service).collect();
     let mut findings = of_availability(&session.http.json(seen).await?, &discovered);
     findings.extend(of_upstreams(&upstreams));
-    findings.extend(of_gateway(session).await);
-    findings.extend(of_nodes(session, &upstreams).await);
-    findings.extend(of_memberships(session, &upstreams).await);
-    findings.extend(look(session, "/coordinator/v1/cluster", of_coordinators).await);
+    // An unresponsive coordinator makes each of these wait for a timeout.
+    let (nodes, memberships, coordinators) = tokio::join!(
+        Box::pin(of_nodes(session, &upstreams)),
+        Box::pin(of_memberships(session, &upstreams)),
+        Box::pin(look(session, COORDINATOR_CLUSTER, of_coordinators)),
+    );
+    if !nodes.iter().any(|finding| finding.then == STALE_REMEDY) {
+        findings.extend(of_gateway(session).await);
+    }
+    findings.extend(nodes.into_iter().chain(memberships).chain(coordinators));
     findings.extend(look(session, "/broker/v1/cluster", of_brokers).await);
     findings.extend(look(session, "/broker/v1/queues", of_queues).await);
     findings.extend(look(session, "/broker/v1/topics", of_topics).await);
@@ -119,6 +128,7 @@ async fn look<T: DeserializeOwned>(
             }
         },
         Err(error) if error.to_string().contains("no-endpoint") => Vec::new(),
+        Err(error) if error.status == Some(404) && path == COORDINATOR_CLUSTER => Vec::new(),
         Err(error) => vec![grave(format!("{path}: {error}"), "Check the log of that service.")],
     }
 }
@@ -213,13 +223,14 @@ async fn of_nodes(session: &Session, list: &UpstreamList) -> Vec<Finding> {
         .filter(|reason| conflict_kind(reason).is_some())
         .collect();
     let asked = endpoints(list).map(async |(_, node)| {
-        let answer = readiness(session, format!("{node}/readyz?verbose")).await;
-        let version: Option<Version> =
-            session.http.json(Request::get(format!("{node}/version"))).await.ok();
+        let (answer, version) = tokio::join!(
+            readiness(session, format!("{node}/readyz?verbose")),
+            session.http.json::<Version>(Request::get(format!("{node}/version"))),
+        );
         let mut findings = answer
             .map_or_else(Vec::new, |answer: Readiness| of_readiness(node, answer, &conflicts));
         findings.extend(is_open(node).await);
-        (findings, version)
+        (findings, version.ok())
     });
     let (findings, versions): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
     let versions: BTreeSet<String> = versions.into_iter().flatten().map(|it| it.version).collect();
