@@ -133,14 +133,13 @@ impl Admission {
 
     /// Returns true if `other` was left by a crashed process that this one succeeds.
     fn is_predecessor(&self, node: &RegistrationConfig, other: &Registered) -> bool {
-        let listener = other.value.meta.get(Registration::LISTENER_KEY);
-        let has_our_socket = address(&other.value) == address(&node.value)
-            && (listener.is_none() || listener == node.value.meta.get(Registration::LISTENER_KEY));
         let has_moved = other.name == node.instance
             && other.reachability == Reachability::Refuses
             && !other.identity().conflicts_with(&identity(node))
             && self.contested.is_none();
-        !self.has_evicted && !other.lease.is_none() && (has_our_socket || has_moved)
+        !self.has_evicted
+            && !other.lease.is_none()
+            && (is_same_socket(&node.value, &other.value) || has_moved)
     }
 
     /// Keeps a stateful node rejected for the grace period after its competitor has disappeared,
@@ -274,6 +273,19 @@ fn grace(node: &RegistrationConfig) -> Duration {
 
 fn identity(node: &RegistrationConfig) -> ClusterIdentity {
     ClusterIdentity::from_meta(&node.value.meta)
+}
+
+/// Returns true if both registrations stand for one listening socket, which only one process can
+/// hold. A registration without a listener listens on its registered address.
+fn is_same_socket(one: &InstanceValue, other: &InstanceValue) -> bool {
+    let is_same_address = address(one) == address(other);
+    let listens_on = |listener: &str, value| listener.ends_with(&format!("/{}", address(value)));
+    match (one.meta.get(Registration::LISTENER_KEY), other.meta.get(Registration::LISTENER_KEY)) {
+        (None, None) => is_same_address,
+        (Some(listener), None) => is_same_address || listens_on(listener, other),
+        (None, Some(listener)) => listens_on(listener, one),
+        (Some(listener), Some(others)) => is_same_address && listener == others,
+    }
 }
 
 /// `host:port`, with an IPv6 address in brackets.

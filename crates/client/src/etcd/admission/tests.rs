@@ -152,3 +152,12 @@ fn duplicate_with_same_advertised_address_does_not_evict_incumbent() {
     registry.advance(15);
     assert_eq!(registry.attempt(&mut duplicate), DUPLICATE);
 }
+
+#[test]
+fn restart_with_new_advertised_address_on_same_socket_registers_immediately() {
+    let mut registry = Registry::with_cluster(1);
+    let mut restarted = node("n1", 2, "old");
+    let key = Registration::LISTENER_KEY;
+    restarted.config.value.meta.insert(key.to_owned(), "machine/host:1".to_owned());
+    assert_eq!(registry.attempt(&mut restarted), None);
+}
