@@ -87,6 +87,7 @@ impl StateMachine for PartitionMachine {
     }
 
     fn snapshot(&self) -> Encode {
+        self.2.note_snapshot();
         let encode = self.0.snapshot();
         Box::new(move |file| file.write_all(&encode()))
     }
@@ -127,6 +128,7 @@ impl StateMachine for QueueMachine {
     }
 
     fn snapshot(&self) -> Encode {
+        self.3.note_snapshot();
         let encode = self.0.snapshot();
         Box::new(move |file| file.write_all(&encode()))
     }
@@ -165,6 +167,7 @@ impl StateMachine for StreamsMachine {
     }
 
     fn snapshot(&self) -> Encode {
+        self.captures.note_snapshot();
         let encode = self.streams.snapshot();
         Box::new(move |file| file.write_all(&encode()))
     }

@@ -5,15 +5,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use consensus::Index;
 use messaging::export::Export;
-use messaging::partition::PartitionDraft;
-use messaging::queue::{QueueDraft, QueueReply};
+use messaging::frame::Command;
+use messaging::partition::{PartitionCommand, PartitionDraft};
+use messaging::queue::{QueueCommand, QueueDraft, QueueReply};
+use messaging::stream::StreamCommand;
 use raft_node::Entry;
+use tokio::sync::watch;
 
 use crate::state_machine::{Hosted, PartitionMachine, QueueMachine, StreamsMachine};
 
 /// One backup's hold on one replica. Dropping it releases the log entries.
 #[derive(Debug, Default)]
-pub(super) struct Capture(Mutex<Stage>);
+pub(super) struct Capture {
+    stage: Mutex<Stage>,
+    /// Set when the replica takes a snapshot, which then retains the entries of this capture.
+    delayed_compaction: watch::Sender<bool>,
+}
 
 #[derive(Debug, Default)]
 enum Stage {
@@ -34,8 +41,21 @@ pub(super) enum Draft {
 }
 
 impl Capture {
+    fn new(stage: Stage) -> Arc<Self> {
+        Arc::new(Self { stage: Mutex::new(stage), delayed_compaction: watch::Sender::default() })
+    }
+
+    /// Resolves when the capture is dropped, to whether it has delayed a compaction.
+    pub(super) fn released(&self) -> impl Future<Output = bool> + use<> {
+        let mut delayed = self.delayed_compaction.subscribe();
+        async move {
+            while delayed.changed().await.is_ok() {}
+            *delayed.borrow()
+        }
+    }
+
     fn stage(&self) -> MutexGuard<'_, Stage> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -65,6 +85,13 @@ impl Captures {
         }
     }
 
+    /// Records that the replica takes a snapshot.
+    pub(crate) fn note_snapshot(&self) {
+        for capture in self.0.iter().filter_map(Weak::upgrade) {
+            capture.delayed_compaction.send_replace(true);
+        }
+    }
+
     /// Adds the entries of all captures to those that the state machine retains.
     pub(crate) fn pin(&self, mut ranges: Vec<RangeInclusive<Index>>) -> Vec<RangeInclusive<Index>> {
         let own = ranges.len();
@@ -91,6 +118,9 @@ impl Captures {
 
 /// A state machine that a backup can capture.
 pub(super) trait Capturable: Hosted {
+    /// A command that is harmless at any time.
+    fn no_op() -> impl Command;
+
     fn captures(&mut self) -> &mut Captures;
 
     fn draft(&self) -> Draft;
@@ -103,7 +133,7 @@ pub(super) trait Capturable: Hosted {
 
     /// Fixes which messages count as settled.
     fn open(&mut self) -> Arc<Capture> {
-        let capture = Arc::new(Capture(Mutex::new(Stage::Open(self.draft()))));
+        let capture = Capture::new(Stage::Open(self.draft()));
         let captures = &mut self.captures().0;
         captures.retain(|other| other.strong_count() > 0);
         captures.push(Arc::downgrade(&capture));
@@ -127,6 +157,10 @@ pub(super) trait Capturable: Hosted {
 }
 
 impl Capturable for QueueMachine {
+    fn no_op() -> impl Command {
+        QueueCommand::Delivered { progress: Vec::new() }
+    }
+
     fn captures(&mut self) -> &mut Captures {
         &mut self.3
     }
@@ -147,6 +181,10 @@ impl Capturable for QueueMachine {
 }
 
 impl Capturable for PartitionMachine {
+    fn no_op() -> impl Command {
+        PartitionCommand::Trim
+    }
+
     fn captures(&mut self) -> &mut Captures {
         &mut self.2
     }
@@ -166,6 +204,10 @@ impl Capturable for PartitionMachine {
 }
 
 impl Capturable for StreamsMachine {
+    fn no_op() -> impl Command {
+        StreamCommand::Expire { streams: Vec::new() }
+    }
+
     fn captures(&mut self) -> &mut Captures {
         &mut self.captures
     }
@@ -194,12 +236,26 @@ mod tests {
     #[test]
     fn pinned_entries_are_merged_until_capture_is_dropped() {
         let sealed = Stage::Sealed(ranges(&[(1, 2), (5, 9), (20, 30)]));
-        let capture = Arc::new(Capture(Mutex::new(sealed)));
+        let capture = Capture::new(sealed);
         let captures = Captures(vec![Arc::downgrade(&capture)]);
         let own = ranges(&[(3, 3), (6, 7), (25, u64::MAX)]);
         assert_eq!(captures.pin(own.clone()), ranges(&[(1, 3), (5, 9), (20, u64::MAX)]));
         drop(capture);
         assert_eq!(captures.pin(own.clone()), own);
+    }
+
+    #[tokio::test]
+    async fn released_capture_reports_whether_snapshot_was_taken() {
+        for takes_snapshot in [false, true] {
+            let mut machine = QueueMachine::default();
+            let capture = machine.open();
+            let released = capture.released();
+            if takes_snapshot {
+                drop(raft_node::StateMachine::snapshot(&machine));
+            }
+            drop(capture);
+            assert_eq!(released.await, takes_snapshot);
+        }
     }
 
     #[test]

@@ -143,6 +143,7 @@ impl SourceRequest {
         }
         let open = |machine: &mut M| (machine.open(), machine.has_moved_messages());
         let (capture, has_moved_messages) = group.local(open).await?;
+        compact_after_release(broker, group, &capture);
         Sessions::insert(broker, self.backup, port.id, Source::Open(capture));
         Ok(SourceReply::Opened { has_moved_messages })
     }
@@ -196,6 +197,20 @@ impl SourceRequest {
         let Source::Reading(reader) = &mut *source else { return Err(SourceError::Lost) };
         reader.read(number).await.map(SourceReply::Chunk)
     }
+}
+
+/// An unchanged group takes no snapshot, so it would keep the entries that the capture has pinned
+/// until its next write. A no-op makes it release them with its next periodic snapshot.
+fn compact_after_release<M: Capturable>(broker: &Broker, group: Group<M>, capture: &Capture) {
+    let (owner, released) = (broker.clone(), capture.released());
+    let compact = async move {
+        if released.await {
+            let no_op = owner.payload(&M::no_op());
+            // After a failure the group is gone, or has an election, which also appends an entry.
+            let _ = group.propose_freeing(no_op).await;
+        }
+    };
+    broker.shared.tasks.spawn(broker.shared.stop.clone().run_until_cancelled_owned(compact));
 }
 
 /// Receives the records of a group from the thread that encodes them.
