@@ -33,10 +33,12 @@ pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
 pub mod snapshot;
+mod space;
 
 pub use config::Config;
 pub use consensus::{Entry, EntryKind};
 pub use error::{Fault, OpenError, ReadError, SubmitError, WriteError};
 pub use file_system::{File, FileSystem, Lock, RealFileSystem};
+pub use space::{SpaceReserve, free_bytes};
 pub use types::{Durable, GroupState, IoToken, Write};
 pub use wal::{DurableLsn, Job, JobDone, Log, LogView, Recovery, Stats, Told, Wal, WalFiles};

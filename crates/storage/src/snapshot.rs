@@ -175,6 +175,14 @@ impl SnapshotStore {
         Ok(header.len)
     }
 
+    /// Size of the snapshots that are being written to `dir` on the real file system.
+    #[must_use]
+    pub fn unfinished_bytes(dir: &Path) -> u64 {
+        let files = dir.read_dir().into_iter().flatten().flatten();
+        let unfinished = files.filter(|it| it.file_name().to_string_lossy().ends_with(TEMPORARY));
+        unfinished.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+    }
+
     /// The newest snapshot of a group, or `None` if there never was one.
     pub fn load(&self, group: GroupId) -> Result<Option<Snapshot>, SnapshotError> {
         let path = self.path(group);

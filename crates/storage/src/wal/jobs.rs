@@ -8,7 +8,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use consensus::GroupId;
 
@@ -23,7 +23,7 @@ use crate::file_system::{File, FileSystem};
 use crate::mutants::{self, Mutant};
 
 /// Spares in waiting: one is reserved for what frees space on a full disk.
-const SPARES: usize = 2;
+pub(crate) const SPARES: usize = 2;
 /// Zeros are written in pieces of this size, so that a job can be stopped soon.
 const ZEROS: usize = 1 << 20;
 
@@ -43,6 +43,10 @@ pub(crate) struct Housekeeping {
     full: bool,
     /// Try again although it is full.
     pub(crate) retry: bool,
+    /// A rewrite may be attempted although the disk is full.
+    retry_rewrite: bool,
+    /// Spares to delete because the owner of the log needs the space.
+    surplus: Vec<Spare>,
     /// Something may have become dead.
     dirty: bool,
     /// Something may have become worth rewriting.
@@ -124,6 +128,8 @@ pub struct Told {
     pub(crate) cancel: AtomicBool,
     /// The log is about to wait for it.
     pub(crate) hurry: AtomicBool,
+    /// Free space that a second spare must leave on the file system.
+    pub(crate) keep_free_bytes: AtomicU64,
 }
 
 /// A piece of work that the log wants done.
@@ -184,7 +190,11 @@ impl Job {
     ) -> Result<Outcome, WriteError> {
         let (name, temporary) = (spare_name(number), format!("{number:016x}.new"));
         let (from, to) = (self.dir.join(&temporary), self.dir.join(&name));
+        let keep_free = write_zeros.map_or(0, |told| told.keep_free_bytes.load(Ordering::Relaxed));
         let create = || {
+            if keep_free > 0 && crate::free_bytes(&self.dir)? < size.saturating_add(keep_free) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
             let file = self.file_system.create(&from)?;
             file.allocate(size)?;
             if let Some(told) = write_zeros
@@ -262,8 +272,8 @@ impl Log {
         if self.housekeeping.running || self.failed.is_some() {
             return None;
         }
-        let work = self.discard_work().or_else(|| self.prepare_work());
-        let work = work.or_else(|| self.rewrite_work())?;
+        let work = self.discard_work().or_else(|| self.surplus_work());
+        let work = work.or_else(|| self.prepare_work()).or_else(|| self.rewrite_work())?;
         self.housekeeping.running = true;
         let (file_system, dir) = (Arc::clone(&self.file_system), self.dir.clone());
         Some(Job { file_system, dir, work })
@@ -286,7 +296,7 @@ impl Log {
     }
 
     fn rewrite_work(&mut self) -> Option<Work> {
-        if self.housekeeping.full && !self.housekeeping.retry {
+        if self.housekeeping.full && !std::mem::take(&mut self.housekeeping.retry_rewrite) {
             return None;
         }
         if !std::mem::take(&mut self.housekeeping.mostly_dead) {
@@ -294,8 +304,12 @@ impl Log {
         }
         let rewrite = Rewrite::choose(self, self.housekeeping.next_number)?;
         self.housekeeping.next_number += 1;
-        self.housekeeping.retry = false;
         Some(Work::Rewrite(rewrite))
+    }
+
+    fn surplus_work(&mut self) -> Option<Work> {
+        let Spare { name, .. } = self.housekeeping.surplus.pop()?;
+        Some(Work::Discard { files: vec![Discard { name, recycle: None }] })
     }
 
     fn discard_work(&mut self) -> Option<Work> {
@@ -358,6 +372,29 @@ impl Log {
     /// then while [`is_full`](Self::is_full).
     pub fn retry_space(&mut self) {
         self.housekeeping.retry = true;
+        self.housekeeping.retry_rewrite = true;
+    }
+
+    /// Schedules the deletion of all but `spares` spare segments.
+    pub(crate) fn release_spares(&mut self, spares: usize) {
+        let keep = &mut self.housekeeping;
+        keep.surplus.extend(keep.spares.drain(spares.min(keep.spares.len())..));
+    }
+
+    /// Seals the active segment early if entries are rejected for lack of space although most of
+    /// it is dead. Only a sealed segment can be recycled, and without entries it would never fill.
+    pub(crate) fn seal_dead_segment(&mut self) -> Result<(), Arc<WriteError>> {
+        let keep = &self.housekeeping;
+        let is_stuck = self.space_for(Purpose::Grow) == Err(SubmitError::DiskFull);
+        if !is_stuck || keep.running || keep.dirty || keep.spares.is_empty() {
+            return Ok(());
+        }
+        let used = self.active.position.at - self.active.start;
+        let live = self.view.state().segments.get(&self.active.number).map(|it| it.live_bytes);
+        if self.staged_bytes() == 0 && live.is_some_and(|live| live <= used / 4) {
+            self.rotate().map_err(|error| self.fail(error))?;
+        }
+        Ok(())
     }
 
     /// True while space could not be reserved.
@@ -373,7 +410,7 @@ mod tests {
 
     /// Counts what is written.
     #[derive(Default)]
-    struct Counter(std::sync::atomic::AtomicU64);
+    struct Counter(AtomicU64);
 
     impl File for Counter {
         fn size(&self) -> io::Result<u64> {
@@ -403,7 +440,7 @@ mod tests {
     fn a_segment_that_the_log_waits_for_is_there_at_once() {
         const SIZE: u64 = 3 * ZEROS as u64 + 5;
         let check = |cancel: bool, hurry: bool, finished: bool, written: u64| {
-            let told = Told { cancel: cancel.into(), hurry: hurry.into() };
+            let told = Told { cancel: cancel.into(), hurry: hurry.into(), ..Told::default() };
             let file = Counter::default();
             assert_eq!(fill_with_zeros(&file, SIZE, &told).unwrap(), finished);
             assert_eq!(file.0.into_inner(), written);

@@ -239,6 +239,24 @@ impl Wal {
         self.threads.shared.view.pinning(segments)
     }
 
+    /// Deletes, in the background, recycled segments that the log does not need to accept writes.
+    /// Call it when other files on the same disk need the space.
+    pub fn shrink(&self) {
+        self.threads.shared.shrink_to(jobs::SPARES);
+    }
+
+    /// Like [`shrink`](Self::shrink), but keeps only the spare that space-reclaiming writes need.
+    /// Set [`keep_free`](Self::keep_free) first, or the log allocates the other one again.
+    pub fn shrink_to_reserve(&self) {
+        self.threads.shared.shrink_to(1);
+    }
+
+    /// Leaves `bytes` of the real file system to other files: the log reports a full disk instead of
+    /// taking that space for a second spare segment.
+    pub fn keep_free(&self, bytes: u64) {
+        self.threads.shared.keep_free(bytes);
+    }
+
     /// Counters and sizes, as of the last batch.
     #[must_use]
     pub fn stats(&self) -> Stats {

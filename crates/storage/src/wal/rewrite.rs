@@ -63,7 +63,10 @@ impl Rewrite {
             **number != log.active.number && segment.open.is_some() && !stuck.contains(number)
         };
         let sealed: Vec<(&u64, &Segment)> = state.segments.iter().filter(sealed).collect();
-        let sources = choose_sources(&sealed, &log.config);
+        let sources = match log.is_full() {
+            true => choose_cheapest(&sealed, &log.config).into_iter().collect(),
+            false => choose_sources(&sealed, &log.config),
+        };
         if sources.is_empty() {
             return None;
         }
@@ -140,6 +143,14 @@ fn copy_run(plan: &Plan, writer: &mut ColdWriter<'_>, cancel: &AtomicBool) -> Re
             None => return Ok(true),
         }
     }
+}
+
+/// The segment to move on a full disk: the one that needs the least free space, among those that
+/// would return at least 1/8 of a segment.
+fn choose_cheapest(sealed: &[(&u64, &Segment)], config: &Config) -> Option<u64> {
+    let gain = |segment: &Segment| segment.size.saturating_sub(segment.live_bytes);
+    let worthwhile = sealed.iter().filter(|(_, segment)| gain(segment) >= config.segment_bytes / 8);
+    worthwhile.min_by_key(|(_, segment)| segment.live_bytes).map(|(number, _)| **number)
 }
 
 /// The segments to move, oldest first, if any.

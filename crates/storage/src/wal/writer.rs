@@ -66,6 +66,8 @@ struct Queue {
     admission: Admission,
     room: Room,
     done: Option<JobDone>,
+    /// Number of spares to keep; the owner of the log needs the space of the others.
+    shrink_to: Option<usize>,
     stopping: bool,
     failed: bool,
     stats: Stats,
@@ -107,6 +109,7 @@ impl Shared {
             admission,
             room: Room::of(log),
             done: None,
+            shrink_to: None,
             stopping: false,
             failed: false,
             stats: log.stats(),
@@ -197,6 +200,15 @@ impl Shared {
         self.wake.notify_one();
     }
 
+    pub(crate) fn keep_free(&self, bytes: u64) {
+        self.told.keep_free_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn shrink_to(&self, spares: usize) {
+        self.queue().shrink_to = Some(spares);
+        self.wake.notify_one();
+    }
+
     fn job_done(&self, done: JobDone) {
         self.queue().done = Some(done);
         self.wake.notify_one();
@@ -251,8 +263,7 @@ impl Writer {
     /// Runs until the handles are gone or the log fails.
     pub(crate) fn run(mut self) {
         loop {
-            self.look_for_space();
-            if let Err(error) = self.give_work() {
+            if let Err(error) = self.look_for_space().and_then(|()| self.give_work()) {
                 return self.fail(error);
             }
             let input = self.take();
@@ -280,7 +291,7 @@ impl Writer {
         let mut queue = self.shared.queue();
         loop {
             let idle = queue.submits.is_empty() && queue.done.is_none() && !queue.stopping;
-            if !idle || self.log.staged_bytes() > 0 {
+            if !idle || queue.shrink_to.is_some() || self.log.staged_bytes() > 0 {
                 break;
             }
             let Some(patience) = patience else {
@@ -294,6 +305,9 @@ impl Writer {
             if quiet {
                 break;
             }
+        }
+        if let Some(spares) = queue.shrink_to.take() {
+            self.log.release_spares(spares);
         }
         let mut taken = Input {
             submits: VecDeque::new(),
@@ -354,11 +368,13 @@ impl Writer {
         queue.stats = stats;
     }
 
-    fn look_for_space(&mut self) {
+    fn look_for_space(&mut self) -> Result<(), Arc<WriteError>> {
         if self.log.is_full() && self.retried.elapsed() >= FULL_RETRY {
             self.retried = now();
             self.log.retry_space();
+            self.log.seal_dead_segment()?;
         }
+        Ok(())
     }
 
     fn give_work(&mut self) -> Result<(), Arc<WriteError>> {
