@@ -1,6 +1,7 @@
 //! The owner of the machines: applies what is committed, answers proposers and readers, and lets a
 //! group be snapshotted when its log has grown.
 
+mod full_disk;
 mod running;
 
 use std::any::Any;
@@ -22,6 +23,7 @@ use crate::driver::ReplySender;
 use crate::machine::AnyMachine;
 use crate::needs::Needs;
 use crate::snapshots::Snapshotter;
+use full_disk::FullDisk;
 use running::Running;
 
 /// Bytes of entries applied before another group has its turn.
@@ -157,6 +159,7 @@ pub(crate) struct Apply {
     snapshot_interval: Duration,
     /// More of them are rewritten.
     hot_segments: u64,
+    full_disk: FullDisk,
     groups: BTreeMap<GroupId, Running>,
     /// Groups with more to apply than one turn.
     behind: VecDeque<GroupId>,
@@ -185,6 +188,7 @@ impl Apply {
             snapshot_entries: config.snapshot_entries,
             snapshot_interval: config.snapshot_interval,
             hot_segments: config.wal.hot_segments as u64,
+            full_disk: FullDisk::new(config),
             groups: BTreeMap::new(),
             behind: VecDeque::new(),
             due: VecDeque::new(),
@@ -204,7 +208,10 @@ impl Apply {
                 biased;
                 () = stop.cancelled() => return,
                 _ = interval.tick() => self.snapshot_changed(),
-                _ = look.tick() => self.snapshot_pinning(),
+                _ = look.tick() => {
+                    self.snapshot_pinning();
+                    self.reclaim_space();
+                }
                 input = self.inbox.recv() => match input {
                     Some(input) => self.handle(input).await,
                     None => return,

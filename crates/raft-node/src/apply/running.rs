@@ -94,6 +94,12 @@ impl Running {
         (bytes <= self.log_bytes || entries <= log_entries) && self.snapshot_bytes <= self.log_bytes
     }
 
+    /// Whether the log has grown by `bytes` and the disk, with `free` bytes, has little more room
+    /// than the next snapshot may need.
+    pub(super) fn is_cramped(&self, bytes: u64, free: u64) -> bool {
+        self.log_bytes >= bytes && free / 2 < self.snapshot_bytes + self.log_bytes
+    }
+
     /// Whether it has taken entries since the snapshot that was begun last.
     pub(super) fn has_grown(&self) -> bool {
         self.covered < self.applied

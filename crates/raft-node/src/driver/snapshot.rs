@@ -25,8 +25,8 @@ pub(super) struct Fetched {
 }
 
 impl Driver {
-    /// A snapshot of this node is on disk, so the log may be cut: alone up to it, else up to the
-    /// one before, so that members that lag a little get entries and not the snapshot.
+    /// Compacts the log behind a new snapshot. A group with other members keeps the entries since
+    /// the previous snapshot for followers that lag a little, unless the disk is full.
     pub(super) fn handle_snapshotted(&mut self, snapshotted: Snapshotted) {
         let Snapshotted { group, snapshot, keep } = snapshotted;
         let Some(raft) = self.multi.touch(group) else { return };
@@ -36,7 +36,8 @@ impl Driver {
             return;
         }
         let is_alone = raft.membership().members().len() == 1;
-        let through = if is_alone { snapshot.index } else { previous };
+        let is_full = self.disk.wal().stats().disk_full;
+        let through = if is_alone || is_full { snapshot.index } else { previous };
         raft.handle_snapshotted(snapshot, through);
         if Index::ZERO < through {
             let keep = kept_by(keep, through);

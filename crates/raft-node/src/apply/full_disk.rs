@@ -1,0 +1,75 @@
+//! Space reclamation on a full disk.
+//!
+//! A delete frees nothing until a snapshot lets the log be compacted, and a log that rejects new
+//! entries never grows enough to make a snapshot due.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use consensus::GroupId;
+use storage::SpaceReserve;
+
+use super::Apply;
+use super::running::Running;
+use crate::Config;
+
+/// Checks between two attempts to write a snapshot that has failed.
+const RETRY_CHECKS: u64 = 5;
+/// Checks with free space before the reserve is allocated again.
+const RECOVERED_CHECKS: u64 = 10;
+
+/// State of the periodic check for a full disk.
+pub(super) struct FullDisk {
+    reserve: Arc<SpaceReserve>,
+    data_dir: PathBuf,
+    checks: u64,
+    /// The check at which the reserve is allocated next.
+    acquire_at: u64,
+}
+
+impl FullDisk {
+    /// The reserve has room to rewrite a segment of which half is live.
+    pub(super) fn new(config: &Config) -> Self {
+        let reserve = SpaceReserve::new(&config.data_dir, config.wal.segment_bytes / 2);
+        Self {
+            reserve: Arc::new(reserve),
+            data_dir: config.data_dir.clone(),
+            checks: 0,
+            acquire_at: 0,
+        }
+    }
+}
+
+impl Apply {
+    /// Runs once a second. Snapshots every group that has changed if the disk is full, and else
+    /// those whose next snapshot might not fit later.
+    pub(super) fn reclaim_space(&mut self) {
+        let state = &mut self.full_disk;
+        state.checks += 1;
+        let is_full = self.wal.stats().disk_full;
+        let free = storage::free_bytes(&state.data_dir).unwrap_or(u64::MAX);
+        let is_cramped = |running: &Running| running.is_cramped(self.snapshot_bytes, free);
+        let retries = state.checks.is_multiple_of(RETRY_CHECKS);
+        let is_due = |running: &Running| match is_full {
+            true => running.has_grown() || (retries && running.has_changed()),
+            false => is_cramped(running),
+        };
+        let due = self.groups.iter().filter(|(_, running)| is_due(running));
+        let due: Vec<GroupId> = due.map(|(group, _)| *group).collect();
+        let releases = is_full || !due.is_empty();
+        // The WAL must not take the released space for another segment.
+        let held = if releases { 0 } else { state.reserve.held_bytes() };
+        self.wal.keep_free(state.reserve.bytes().saturating_sub(held));
+        if releases {
+            state.reserve.release();
+            state.acquire_at = state.checks + RECOVERED_CHECKS;
+        } else if state.checks >= state.acquire_at {
+            state.acquire_at = state.checks + RECOVERED_CHECKS;
+            let reserve = Arc::clone(&state.reserve);
+            tokio::task::spawn_blocking(move || reserve.acquire());
+        }
+        for group in due {
+            self.snapshot(group);
+        }
+    }
+}
