@@ -8,6 +8,21 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 #[derive(Clone, Debug)]
 pub struct Clock(Source);
 
+/// A reading of the machine's uptime.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Uptime {
+    boot_id: String,
+    ms: u64,
+}
+
+impl Uptime {
+    /// Milliseconds since an earlier reading. `None` if the machine has rebooted in between.
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Option<u64> {
+        self.ms.checked_sub(earlier.ms).filter(|_| self.boot_id == earlier.boot_id)
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Source {
     System,
@@ -62,6 +77,20 @@ impl Clock {
                 *start + Duration::from_millis(elapsed_ms.load(Ordering::SeqCst))
             }
         }
+    }
+
+    /// Time since the machine booted, including suspension. Unlike [`Clock::now`], it can be
+    /// compared between processes. `None` for a manual clock, or without `/proc`.
+    #[must_use]
+    pub fn uptime(&self) -> Option<Uptime> {
+        if matches!(self.0, Source::Manual { .. }) {
+            return None;
+        }
+        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
+        let seconds = uptime.split(' ').next()?.parse().ok()?;
+        let ms = Duration::try_from_secs_f64(seconds).ok()?.as_millis() as u64;
+        Some(Uptime { boot_id: boot_id.trim().to_owned(), ms })
     }
 
     /// Milliseconds since 1970: for what is stored or shown. May go back when the machine's time

@@ -31,6 +31,7 @@ mod operations;
 pub mod auth;
 pub mod bounds;
 pub mod clock;
+pub mod clock_file;
 pub mod deadline;
 pub mod extract;
 pub mod faces;
