@@ -9,6 +9,7 @@ use raft_node::{Group, Leadership, ProposeError, QueryError};
 use telemetry::trace::{InSpan as _, Span};
 use tokio::sync::{Notify, mpsc, watch};
 
+use crate::capacity::Capacity;
 use crate::metrics::Metrics;
 use crate::state_machine::{Machine, Newest};
 use crate::store::{
@@ -48,7 +49,7 @@ struct Inner {
     /// Somebody watches who did not before.
     subscribed: Arc<Notify>,
     time: Time,
-    quota_bytes: u64,
+    capacity: Capacity,
     metrics: Metrics,
     used_tokens: mpsc::Sender<TokenDigest>,
 }
@@ -63,7 +64,10 @@ pub enum Failure {
          max_request_bytes"
     )]
     TooLarge { len: usize, max: usize },
-    #[error("the disk is full, so writes are rejected; add free space on this node")]
+    #[error(
+        "the disk is full, so writes are rejected; delete keys and then compact the history with \
+         POST /v1/compact, or add free space"
+    )]
     DiskFull,
     #[error("the cluster has no leader; retry shortly")]
     NoLeader,
@@ -99,12 +103,12 @@ impl Coordinator {
         (group, newest): (Group<Machine>, Newest),
         (published, subscribed): (watch::Receiver<Snapshot>, Arc<Notify>),
         time: Time,
-        quota_bytes: u64,
+        capacity: Capacity,
         metrics: Metrics,
     ) -> (Self, mpsc::Receiver<TokenDigest>) {
         let (used_tokens, used) = mpsc::channel(USED_TOKENS_MAX);
         let inner =
-            Inner { group, newest, published, subscribed, time, quota_bytes, metrics, used_tokens };
+            Inner { group, newest, published, subscribed, time, capacity, metrics, used_tokens };
         (Self { inner: Arc::new(inner), actor: Actor::Caller(Caller::Node) }, used)
     }
 
@@ -212,6 +216,11 @@ impl Coordinator {
         receiver
     }
 
+    /// Whether this node's disk has room for a snapshot of the store.
+    pub(crate) fn has_disk_space(&self) -> bool {
+        self.inner.capacity.fits_snapshot(self.inner.newest.used_bytes())
+    }
+
     /// The store's clock.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
@@ -260,7 +269,7 @@ impl Coordinator {
 
     #[must_use]
     pub fn quota_bytes(&self) -> u64 {
-        self.inner.quota_bytes
+        self.inner.capacity.quota_bytes
     }
 
     #[must_use]
@@ -348,7 +357,7 @@ impl Coordinator {
             .attr("db.system.name", "quartet.coordinator")
             .attr("db.operation.name", command.name())
             .start();
-        let stamp = Stamp { now_ms: self.now_ms(), quota_bytes: self.inner.quota_bytes };
+        let stamp = Stamp { now_ms: self.now_ms(), quota_bytes: self.inner.capacity.quota_bytes };
         let caller = match &self.actor {
             Actor::Caller(caller) => *caller,
             actor => {
@@ -361,6 +370,7 @@ impl Coordinator {
         let proposed = async {
             match command.is_freeing() {
                 true => group.propose_freeing(encoded).await,
+                false if command.is_txn() && !self.has_disk_space() => Err(ProposeError::DiskFull),
                 false => group.propose(encoded).await,
             }
         };

@@ -48,6 +48,7 @@ mod time;
 mod upkeep;
 mod watching;
 
+mod capacity;
 mod checks;
 mod command_line;
 mod registry;
@@ -85,8 +86,10 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let quota = config.quota_bytes;
     let subscribed = Arc::new(Notify::new());
     let watched = (published, Arc::clone(&subscribed));
+    let capacity =
+        capacity::Capacity { quota_bytes: quota, data_dir: config.base.data_dir.clone() };
     let (coordinator, used_tokens) =
-        Coordinator::new((group.clone(), newest.clone()), watched, time, quota, metrics);
+        Coordinator::new((group.clone(), newest.clone()), watched, time, capacity, metrics);
     Metrics::observe(&context.metrics, newest.clone(), group.leadership(), quota);
     let mut leading = Leading::new(coordinator.clone());
     if member.is_alone {

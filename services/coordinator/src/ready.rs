@@ -25,8 +25,8 @@ pub(crate) fn watch(
         None => Ok(()),
         Some(error) => Err(error.to_string()),
     });
-    let wal = groups.wal().clone();
-    health.probe("disk", move || match wal.stats().disk_full {
+    let (wal, of) = (groups.wal().clone(), coordinator.clone());
+    health.probe("disk", move || match wal.stats().disk_full || !of.has_disk_space() {
         false => Ok(()),
         true => {
             Err("the disk is full: writes are rejected; reads, deletes and compaction still work"

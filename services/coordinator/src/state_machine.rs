@@ -26,6 +26,7 @@ struct Shared {
     auth_enabled: AtomicBool,
     /// The last stamp, which every command goes on from.
     now_ms: AtomicU64,
+    used_bytes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -95,6 +96,10 @@ impl Newest {
         self.0.now_ms.load(Relaxed)
     }
 
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.0.used_bytes.load(Relaxed)
+    }
+
     pub(crate) fn is_auth_enabled(&self) -> bool {
         self.0.auth_enabled.load(Relaxed)
     }
@@ -109,6 +114,7 @@ impl Shared {
         self.cluster_id.store(store.cluster_id(), Relaxed);
         self.auth_enabled.store(store.auth.is_enabled(), Relaxed);
         self.now_ms.store(store.now_ms(), Relaxed);
+        self.used_bytes.store(store.used_bytes(), Relaxed);
     }
 }
 

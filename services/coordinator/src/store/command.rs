@@ -132,6 +132,14 @@ impl Command {
         }
     }
 
+    /// Whether it is a transaction, with or without an idempotency key.
+    pub(crate) fn is_txn(&self) -> bool {
+        match self {
+            Self::Once { command, .. } => command.is_txn(),
+            command => matches!(command, Self::Txn(_)),
+        }
+    }
+
     /// Whether it lets something go or a start needs it, so that a full disk takes it.
     #[must_use]
     pub fn is_freeing(&self) -> bool {
