@@ -15,7 +15,6 @@ use messaging::ids::{Name, SubscriptionId};
 use messaging::partition::PartitionCommand;
 use messaging::queue::QueueCommand;
 use messaging::subscription::Position;
-use raft_node::Group;
 use serde::{Deserialize, Serialize};
 
 use crate::broker::Broker;
@@ -245,7 +244,7 @@ pub(crate) async fn configure_queue(at: &At<QueueHandle>) -> Result<(), MessageE
     if group.local(|machine| machine.0.version()).await? < entry.version {
         let (version, config) = (entry.version, entry.config.clone());
         let configure = broker.payload(&QueueCommand::Configure { version, config });
-        propose_leading(group, at.term()?, (configure, false)).await?;
+        propose_leading(group, at.term()?, (configure, true)).await?;
     }
     Ok(())
 }
@@ -266,11 +265,11 @@ pub(crate) async fn configure_partition(at: &At<PartitionHandle>) -> Result<(), 
     if version < entry.version {
         let (version, retention) = (entry.version, entry.retention);
         let configure = broker.payload(&PartitionCommand::Configure { version, retention });
-        propose_leading(group, term, (configure, false)).await?;
+        propose_leading(group, term, (configure, true)).await?;
     }
     for (name, subscription) in &entry.subscriptions {
         if has.get(&subscription.id).is_none_or(|has| *has < subscription.version) {
-            let start = position(group, subscription.start_in(partition.number)).await?;
+            let start = position(at, subscription.start_in(partition.number)).await?;
             let command = PartitionCommand::PutSubscription {
                 id: subscription.id,
                 name: name.clone(),
@@ -292,14 +291,14 @@ pub(crate) async fn configure_partition(at: &At<PartitionHandle>) -> Result<(), 
 }
 
 /// A start as it is logged: times are looked up here, as only the log knows them.
-pub(crate) async fn position(
-    group: &Group<PartitionMachine>,
-    start: Start,
-) -> Result<Position, LogError> {
+pub(crate) async fn position(at: &At<PartitionHandle>, start: Start) -> Result<Position, LogError> {
     Ok(match start {
         Start::Earliest => Position::Earliest,
         Start::Latest => Position::Latest,
         Start::Offset(offset) => Position::Offset(offset),
-        Start::Time(time) => Position::Offset(log::offset_at(group, time).await?.0),
+        Start::Time(time) => {
+            let time = at.broker.skew().to_service(time);
+            Position::Offset(log::offset_at(&at.group, time).await?.0)
+        }
     })
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
 use chassis::clock::Clock;
+use chassis::clock_file::Skew;
 use consensus::NodeId;
 use messaging::catalog::{self, Announced};
 use messaging::frame::{self, Records};
@@ -148,7 +149,17 @@ impl Broker {
         &self.shared.draining
     }
 
-    /// Milliseconds since 1970.
+    /// Converts between cluster time and the wall-clock time of the API.
+    pub(crate) fn skew(&self) -> Skew {
+        self.shared.time.skew()
+    }
+
+    /// Formats a cluster time for a response.
+    pub(crate) fn timestamp(&self, cluster_ms: u64) -> String {
+        crate::handlers::rfc3339(self.skew().to_wall(cluster_ms))
+    }
+
+    /// Cluster time in milliseconds.
     pub(crate) fn now_ms(&self) -> u64 {
         self.shared.time.now_ms()
     }

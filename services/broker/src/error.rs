@@ -30,7 +30,10 @@ pub(crate) enum LogError {
         max: usize,
     },
     /// Nothing was done.
-    #[error("the disk is full; delete topics or acknowledge queued messages to free space")]
+    #[error(
+        "the disk is full; acknowledge or purge queued messages, delete queues, topics or streams, \
+         lower a topic's retention, or add free space, then retry in a few seconds"
+    )]
     DiskFull,
     /// Nothing was done: nobody here may decide.
     #[error("no leader is available; retry shortly")]

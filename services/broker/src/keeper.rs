@@ -100,7 +100,8 @@ async fn tend_queue(at: &At<QueueHandle>) -> Result<Next, MessageError> {
     let more = look.progress.len() == MAX_PROGRESS || look.doomed.len() == MAX_DOOMED;
     if !look.progress.is_empty() {
         let command = QueueCommand::Delivered { progress: look.progress.clone() };
-        let command = (broker.payload(&command), false);
+        // Consumers must be able to drain a full disk.
+        let command = (broker.payload(&command), true);
         if let Err(error) = propose_leading(group, term, command).await {
             group.local(move |machine| machine.0.report_again(&look.progress)).await?;
             return Err(error.into());
@@ -164,7 +165,8 @@ async fn tend_partition(at: &At<PartitionHandle>) -> Result<Next, MessageError> 
             more |= delivered.progress.len() == MAX_PROGRESS;
             let (id, delivered) = (*id, delivered.clone());
             let command = PartitionCommand::Delivered { id, delivered: delivered.clone() };
-            let command = (broker.payload(&command), false);
+            // Consumers must be able to drain a full disk.
+            let command = (broker.payload(&command), true);
             if let Err(error) = propose_leading(group, term, command).await {
                 let again = move |machine: &mut PartitionMachine| {
                     if let Some(mut leading) = machine.0.subscription_mut(id) {

@@ -158,7 +158,9 @@ impl Op for Locate {
         Ok(match self.from {
             Start::Offset(offset) => offset,
             Start::Earliest => 0,
-            Start::Time(time) => log::offset_at(&at.group, time).await?.0,
+            Start::Time(time) => {
+                log::offset_at(&at.group, at.broker.skew().to_service(time)).await?.0
+            }
             Start::Latest => at.group.query(|machine| machine.0.next()).await?.0,
         })
     }

@@ -251,7 +251,7 @@ impl Op for Seek {
             let floor = group.query(move |machine| machine.0.subscription(id).map(|it| it.floor()));
             return Ok(Some(floor.await?.unwrap_or_default()));
         };
-        let to: Position = position(group, to).await?;
+        let to: Position = position(&at, to).await?;
         let seek = (broker.payload(&PartitionCommand::Seek { id, to }), false);
         let sought = match propose_leading(group, at.term()?, seek).await? {
             PartitionReply::Sought(offset) => Some(offset.0),

@@ -16,6 +16,9 @@ pub const BACKUP_MISSING: &str = "x-backup-missing";
 pub struct BackupSummary {
     /// When the backup was taken, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
+    /// The cluster's time, in which the backup holds its deadlines, minus the wall clock.
+    #[serde(default)]
+    pub clock_skew_ms: i64,
     /// Number of topics.
     pub topics: usize,
     /// Number of queues.

@@ -73,8 +73,10 @@ impl Broker {
 fn summary(plan: &Plan) -> BackupSummary {
     let groups = plan.catalog.groups().iter();
     let missing = groups.filter(|(id, _)| plan.origins[id] == Origin::Missing);
+    let (now_ms, skew) = (plan.lease.broker().now_ms(), plan.lease.broker().skew());
     BackupSummary {
-        taken_ms: plan.lease.broker().now_ms(),
+        taken_ms: skew.to_wall(now_ms),
+        clock_skew_ms: skew.ms(),
         topics: plan.catalog.topics().len(),
         queues: plan.catalog.queues().len(),
         stale: plan.is_stale,

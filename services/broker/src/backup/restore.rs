@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use api::broker::BackupSummary;
 use chassis::clock::Clock;
+use chassis::clock_file::{ClockFile, Skew};
 use chassis::problem::chain;
 use clap::{CommandFactory as _, Parser};
 use consensus::{GroupId, Index, Membership, Term};
@@ -44,6 +45,8 @@ enum RestoreError {
     Target(#[from] DataDirError),
     #[error(transparent)]
     Import(#[from] SeedError),
+    #[error("cannot write the clock file")]
+    Clock(#[source] io::Error),
     #[error("cannot start the async runtime")]
     Runtime(#[source] io::Error),
 }
@@ -79,7 +82,7 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
 }
 
 fn report(summary: &BackupSummary, data_dir: &Path) {
-    let BackupSummary { taken_ms, topics, queues, stale, missing } = summary;
+    let BackupSummary { taken_ms, topics, queues, stale, missing, .. } = summary;
     let count = |count: usize, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let (topics, queues) = (count(*topics, "topic"), count(*queues, "queue"));
     let taken = crate::handlers::rfc3339(*taken_ms);
@@ -104,6 +107,10 @@ fn restore(from: &Path, data_dir: &Path) -> Result<BackupSummary, RestoreError> 
     // Ack ids name the term of their delivery. No earlier cluster has reached this one.
     let importer = Importer::open(target.path(), Term(now))?;
     runtime.block_on(Restore { reader, importer, now }.run())?;
+    let cluster_ms = Skew::from_ms(summary.clock_skew_ms).to_service(now);
+    ClockFile::new(target.path(), Clock::system())
+        .create(cluster_ms)
+        .map_err(RestoreError::Clock)?;
     target.commit()?;
     Ok(summary)
 }

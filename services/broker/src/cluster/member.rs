@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chassis::clock_file::ClockFile;
 use chassis::health::Check;
 use chassis::{Context, ServiceConfig as _, StartError};
 use messaging::catalog::{CATALOG, MAX_BROKERS};
@@ -70,9 +71,12 @@ impl Member {
             links: links.clone(),
             metrics: context.metrics.clone(),
         };
-        let time = Time::new(context.clock.clone());
+        let clock_file = ClockFile::new(&config.base.data_dir, context.clock.clone());
+        let time = Time::new(context.clock.clone(), clock_file.resume());
         let groups =
             Groups::open(settings(context, time.clone()), host).map_err(StartError::from_error)?;
+        let recorded = time.clone();
+        context.tasks.spawn(clock_file.record(move || recorded.now_ms(), context.stop.clone()));
         entrance.introduce(&groups).await;
         let members = context.members.clone();
         let attached =

@@ -115,12 +115,20 @@ impl CatalogWrite {
         )
     }
 
-    /// Commands that reclaim space are accepted on a full disk.
-    fn reclaims_space(&self) -> bool {
-        matches!(
-            self.command,
-            CatalogCommand::DeleteTopic { .. } | CatalogCommand::DeleteQueue { .. }
-        )
+    /// Commands that reclaim space are accepted on a full disk. So are changes to an existing
+    /// topic, which may lower its retention, unless they add partitions.
+    fn reclaims_space(&self, broker: &Broker) -> bool {
+        match &self.command {
+            CatalogCommand::DeleteTopic { .. }
+            | CatalogCommand::DeleteQueue { .. }
+            | CatalogCommand::DeleteSubscription { .. } => true,
+            CatalogCommand::PutTopic { name, partitions, .. }
+            | CatalogCommand::PutTopicAs { name, partitions, .. } => {
+                let current = broker.directory().topic(name).map(|it| it.partition_count()).ok();
+                current.is_some_and(|current| partitions.is_none_or(|count| count == current))
+            }
+            _ => false,
+        }
     }
 
     /// Executes the write on the catalog leader.
@@ -153,7 +161,7 @@ impl CatalogWrite {
 
     async fn propose(&self, broker: &Broker, term: Term) -> Result<WriteReply, MessageError> {
         let catalog = &broker.shared.catalog;
-        let proposal = (broker.payload(&self.command), self.reclaims_space());
+        let proposal = (broker.payload(&self.command), self.reclaims_space(broker));
         let changed = match propose_leading(catalog, term, proposal).await? {
             Ok(changed) => changed,
             Err(refused) => {
@@ -171,7 +179,7 @@ impl CatalogWrite {
 /// Commits a no-op. When it returns, every earlier entry is applied on this broker.
 async fn flush(broker: &Broker, term: Term) -> Result<(), LogError> {
     let no_op = broker.payload(&CatalogCommand::SetPreferred { moves: Vec::new() });
-    match propose_leading(&broker.shared.catalog, term, (no_op, false)).await {
+    match propose_leading(&broker.shared.catalog, term, (no_op, true)).await {
         Ok(_) => Ok(()),
         // The write itself was not proposed.
         Err(ProposeError::Indeterminate) => Err(LogError::NoLeader { hint: None }),
@@ -204,7 +212,7 @@ impl Broker {
 
     async fn propose_directly(&self, write: &CatalogWrite) -> Result<AppliedWrite, AdminError> {
         let (catalog, payload) = (&self.shared.catalog, self.payload(&write.command));
-        let proposed = match write.reclaims_space() {
+        let proposed = match write.reclaims_space(self) {
             true => catalog.propose_freeing(payload).await,
             false => catalog.propose(payload).await,
         };

@@ -243,11 +243,11 @@ impl Source {
         Ok(match self {
             Self::Subscription(topic, name) => {
                 let taken = broker.pull((topic, name), ask).await?;
-                taken.into_iter().map(outgoing::delivered).collect()
+                taken.into_iter().map(|it| outgoing::delivered(it, broker.skew())).collect()
             }
             Self::Queue(queue) => {
                 let taken = broker.receive(queue, ask).await?;
-                taken.into_iter().map(outgoing::job).collect()
+                taken.into_iter().map(|it| outgoing::job(it, broker.skew())).collect()
             }
         })
     }

@@ -187,7 +187,8 @@ async fn read(
     let mut reader = broker.reader(&topic, query.partition, &from, max).await?;
     let messages = reader.read(Patience { wait, deadline }).await?;
     let next = reader.cursor();
-    let messages: Vec<_> = messages.into_iter().map(outgoing::message).collect();
+    let messages: Vec<_> =
+        messages.into_iter().map(|it| outgoing::message(it, broker.skew())).collect();
     match accept {
         Accept::Lines => lines(&messages, &next),
         _ => Ok(Json(Messages { messages, next }).into_response()),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api::broker::{DeadLetter, Delivery, Message, PeekedMessage};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use chassis::clock_file::Skew;
 use messaging::frame::{DeadLetterNote, Envelope, Record};
 use messaging::ids::Millis;
 use serde_json::value::{RawValue, to_raw_value};
@@ -51,7 +52,7 @@ fn write_digits(place: &mut [u8], mut number: u32) {
 }
 
 /// A message of a topic.
-pub(super) fn message(read: ReadMessage) -> Message {
+pub(super) fn message(read: ReadMessage, skew: Skew) -> Message {
     let ReadMessage { partition, message } = read;
     let Envelope { key, content_type, attributes, .. } = message.record.envelope;
     let (data, data_base64) = data(&content_type, &message.record.body);
@@ -63,19 +64,19 @@ pub(super) fn message(read: ReadMessage) -> Message {
         data_base64,
         content_type,
         attributes: attributes.into_iter().collect(),
-        published_at: rfc3339(message.at_ms),
+        published_at: rfc3339(skew.to_wall(message.at_ms)),
     }
 }
 
 /// The same as JSON.
-pub(crate) fn text(read: ReadMessage) -> String {
-    serde_json::to_string(&message(read)).expect("encoding a message as JSON cannot fail")
+pub(crate) fn text(read: ReadMessage, skew: Skew) -> String {
+    serde_json::to_string(&message(read, skew)).expect("encoding a message as JSON cannot fail")
 }
 
 /// A message of a subscription.
-pub(super) fn delivered(delivered: Delivered) -> Delivery {
+pub(super) fn delivered(delivered: Delivered, skew: Skew) -> Delivery {
     let Delivered { ack_id, partition, taken, at_ms, record } = delivered;
-    let parts = Parts::from(record);
+    let parts = Parts::new(record, skew);
     Delivery {
         id: format!("{partition}:{}", taken.id),
         ack_id: ack_id.text(),
@@ -89,16 +90,16 @@ pub(super) fn delivered(delivered: Delivered) -> Delivery {
         data_base64: parts.data_base64,
         content_type: parts.content_type,
         attributes: parts.attributes,
-        published_at: rfc3339(at_ms),
-        ack_deadline: rfc3339(taken.until),
+        published_at: rfc3339(skew.to_wall(at_ms)),
+        ack_deadline: rfc3339(skew.to_wall(taken.until)),
         dead_letter: parts.dead_letter,
     }
 }
 
 /// A message of a queue.
-pub(super) fn job(job: Job) -> Delivery {
+pub(super) fn job(job: Job, skew: Skew) -> Delivery {
     let Job { ack_id, receipt, record } = job;
-    let parts = Parts::from(record);
+    let parts = Parts::new(record, skew);
     Delivery {
         id: receipt.taken.id.to_string(),
         ack_id: ack_id.text(),
@@ -112,16 +113,16 @@ pub(super) fn job(job: Job) -> Delivery {
         data_base64: parts.data_base64,
         content_type: parts.content_type,
         attributes: parts.attributes,
-        published_at: rfc3339(receipt.stored.sent_ms),
-        ack_deadline: rfc3339(receipt.taken.until),
+        published_at: rfc3339(skew.to_wall(receipt.stored.sent_ms)),
+        ack_deadline: rfc3339(skew.to_wall(receipt.taken.until)),
         dead_letter: parts.dead_letter,
     }
 }
 
 /// A message of a queue that nobody takes.
-pub(super) fn peeked(peeked: Peeked) -> PeekedMessage {
+pub(super) fn peeked(peeked: Peeked, skew: Skew) -> PeekedMessage {
     let Peeked { id, deliveries, stored, record } = peeked;
-    let parts = Parts::from(record);
+    let parts = Parts::new(record, skew);
     PeekedMessage {
         id: id.0.to_string(),
         deliveries,
@@ -131,7 +132,7 @@ pub(super) fn peeked(peeked: Peeked) -> PeekedMessage {
         data_base64: parts.data_base64,
         content_type: parts.content_type,
         attributes: parts.attributes,
-        published_at: rfc3339(stored.sent_ms),
+        published_at: rfc3339(skew.to_wall(stored.sent_ms)),
         dead_letter: parts.dead_letter,
     }
 }
@@ -145,20 +146,20 @@ struct Parts {
     dead_letter: Option<DeadLetter>,
 }
 
-impl From<Record> for Parts {
-    fn from(record: Record) -> Self {
+impl Parts {
+    fn new(record: Record, skew: Skew) -> Self {
         let Envelope { key, content_type, attributes, dead_letter } = record.envelope;
         let (data, data_base64) = data(&content_type, &record.body);
         let attributes = attributes.into_iter().collect();
-        let dead_letter = dead_letter.map(|note| shown(*note));
+        let dead_letter = dead_letter.map(|note| shown(*note, skew));
         Self { key, data, data_base64, content_type, attributes, dead_letter }
     }
 }
 
-fn shown(note: DeadLetterNote) -> DeadLetter {
+fn shown(note: DeadLetterNote, skew: Skew) -> DeadLetter {
     let DeadLetterNote { source, source_id, reason, failure, deliveries, .. } = note;
     let DeadLetterNote { moved_ms, history, .. } = note;
-    let moved_at = rfc3339(moved_ms);
+    let moved_at = rfc3339(skew.to_wall(moved_ms));
     DeadLetter { source, source_id, reason, failure, deliveries, moved_at, history }
 }
 

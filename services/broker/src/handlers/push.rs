@@ -15,7 +15,6 @@ use client::webhook::sign;
 use messaging::catalog::{self, CatalogRefused, MAX_PUSH_URL, NewPush, Push, Secret};
 use messaging::ids::Name;
 
-use super::outgoing::rfc3339;
 use super::settings::{invalid, milliseconds, seconds};
 use super::subscriptions::describe;
 use crate::broker::Broker;
@@ -84,7 +83,7 @@ async fn rotate(
     let keep_seconds = Some(keep_seconds.unwrap_or(KEEP.1));
     let keep_ms = milliseconds("keep_seconds", keep_seconds, (0.0, KEEP.0))?.unwrap_or_default();
     broker.rotate_secret((topic, name), secret.clone(), keep_ms).await?;
-    let former_until = rfc3339(broker.now_ms().saturating_add(keep_ms));
+    let former_until = broker.timestamp(broker.now_ms().saturating_add(keep_ms));
     Ok(Json(RotatedSecret { secret: sign::show(&secret.0), former_until }))
 }
 
@@ -208,14 +207,18 @@ pub(super) fn shown(push: &Push) -> PushSpec {
     }
 }
 
-pub(super) fn shown_pause(push: &Push) -> Option<PushPaused> {
+pub(super) fn shown_pause(broker: &Broker, push: &Push) -> Option<PushPaused> {
     let (reason, since) = push.paused.as_ref()?;
-    Some(PushPaused { reason: reason.clone(), since: rfc3339(*since) })
+    Some(PushPaused { reason: reason.clone(), since: broker.timestamp(*since) })
 }
 
-pub(super) fn shown_failing(failing: Failing) -> PushFailing {
+pub(super) fn shown_failing(broker: &Broker, failing: Failing) -> PushFailing {
     let Failing { reason, since_ms, next_ms, .. } = failing;
-    PushFailing { reason, since: rfc3339(since_ms), next_try: next_ms.map(rfc3339) }
+    PushFailing {
+        reason,
+        since: broker.timestamp(since_ms),
+        next_try: next_ms.map(|ms| broker.timestamp(ms)),
+    }
 }
 
 /// Who has caused a secret to be drawn sees it, this once.

@@ -21,7 +21,6 @@ use messaging::ids::Name;
 use serde::Deserialize;
 
 use super::messages::PublishQuery;
-use super::outgoing::rfc3339;
 use super::places::places;
 use super::rules::may_send_to;
 use super::{age_seconds, created, incoming, outgoing, settings, traceparent};
@@ -219,7 +218,9 @@ async fn peek(
     let wait = settings::wait(query.wait_seconds)?;
     if let Some(id) = query.correlation_id {
         let found = broker.answer(&queue, &id, (Patience { wait, deadline }, true)).await?;
-        return Ok(Json(Peeked { messages: found.into_iter().map(outgoing::peeked).collect() }));
+        return Ok(Json(Peeked {
+            messages: found.into_iter().map(|it| outgoing::peeked(it, broker.skew())).collect(),
+        }));
     }
     if !wait.is_zero() {
         let detail =
@@ -228,7 +229,9 @@ async fn peek(
     }
     let max = settings::count("limit", query.limit, (DEFAULT_RECEIVE, MAX_RECEIVE))?;
     let peeked = broker.peek(&queue, max).await?;
-    Ok(Json(Peeked { messages: peeked.into_iter().map(outgoing::peeked).collect() }))
+    Ok(Json(Peeked {
+        messages: peeked.into_iter().map(|it| outgoing::peeked(it, broker.skew())).collect(),
+    }))
 }
 
 /// Nothing can be said of how to purge: who tries to has something else in mind.
@@ -305,7 +308,7 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueView
             replicas: Some(queue.entry.replicas.into()),
             ..settings::shown_queue(&queue.entry.config)
         },
-        created_at: rfc3339(queue.entry.created_ms),
+        created_at: broker.timestamp(queue.entry.created_ms),
         stats: QueueStats {
             messages: stats.messages,
             bytes: stats.bytes,

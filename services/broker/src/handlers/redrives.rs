@@ -15,7 +15,6 @@ use http::{HeaderName, StatusCode};
 use messaging::ids::Name;
 use messaging::queue::{MoveOrder, MoveState, MoveTask};
 
-use super::outgoing::rfc3339;
 use super::rules::may_send_to;
 use crate::broker::Broker;
 use crate::error::MessageError;
@@ -59,7 +58,7 @@ async fn begin(
     let order = MoveOrder { rate: rate_per_second, max, ..order };
     let task = broker.begin_move(&from, order).await?;
     let location = format!("{}/{}", REDRIVES.replace("{queue}", queue.as_str()), task.id);
-    Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(view(&from, task))))
+    Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(view(&broker, &from, task))))
 }
 
 /// List redrive tasks
@@ -74,7 +73,7 @@ async fn list(
     Path(queue): Path<Name>,
 ) -> Result<Json<RedriveList>, Problem> {
     let (from, tasks) = tasks(&broker, &queue).await?;
-    let redrives = tasks.into_iter().map(|task| view(&from, task)).collect();
+    let redrives = tasks.into_iter().map(|task| view(&broker, &from, task)).collect();
     Ok(Json(RedriveList { redrives }))
 }
 
@@ -92,7 +91,7 @@ async fn show(
     Path((queue, id)): Path<(Name, u64)>,
 ) -> Result<Json<RedriveView>, Problem> {
     let (from, task) = task(&broker, &queue, id).await?;
-    Ok(Json(view(&from, task)))
+    Ok(Json(view(&broker, &from, task)))
 }
 
 /// Cancel a redrive task
@@ -111,7 +110,7 @@ async fn cancel(
 ) -> Result<Json<RedriveView>, Problem> {
     let (from, _) = task(&broker, &queue, id).await?;
     let task = broker.cancel_move(&from, id).await?;
-    Ok(Json(view(&from, task)))
+    Ok(Json(view(&broker, &from, task)))
 }
 
 /// The redrives that begin at this queue: of those in its dead-letter queue, only its own.
@@ -130,7 +129,7 @@ async fn task(broker: &Broker, queue: &Name, id: u64) -> Result<(Name, MoveTask)
     }
 }
 
-fn view(from: &Name, task: MoveTask) -> RedriveView {
+fn view(broker: &Broker, from: &Name, task: MoveTask) -> RedriveView {
     let state = match task.state {
         MoveState::Running => RedriveState::Running,
         MoveState::Done => RedriveState::Done,
@@ -148,8 +147,8 @@ fn view(from: &Name, task: MoveTask) -> RedriveView {
         left: task.left,
         remaining: if state == RedriveState::Running { task.ahead() } else { 0 },
         reason: task.reason,
-        began_at: rfc3339(task.begun_ms),
-        ended_at: (task.ended_ms != 0).then(|| rfc3339(task.ended_ms)),
+        began_at: broker.timestamp(task.begun_ms),
+        ended_at: (task.ended_ms != 0).then(|| broker.timestamp(task.ended_ms)),
     }
 }
 

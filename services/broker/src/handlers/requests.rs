@@ -85,7 +85,7 @@ async fn request(
     let batch = Batch { jobs: Vec::new(), idempotency_key, tracestate };
     let patience = Patience { wait, deadline };
     let found = broker.request(&queue, (job, batch), (patience, is_kept)).await;
-    let reply = found.map_err(problem)?.map(outgoing::peeked);
+    let reply = found.map_err(problem)?.map(|it| outgoing::peeked(it, broker.skew()));
     let requested = Requested { correlation_id: id.clone(), reply };
     if requested.reply.is_some() {
         return Ok(Json(requested).into_response());
@@ -125,7 +125,9 @@ async fn find(
     let patience = Patience { wait: settings::wait(query.wait_seconds)?, deadline };
     let id = correlation(&queue, &caller, &query.correlation_id);
     let found = broker.late_answer(&queue, &id, patience).await.map_err(problem)?;
-    Ok(Json(Peeked { messages: found.into_iter().map(outgoing::peeked).collect() }))
+    Ok(Json(Peeked {
+        messages: found.into_iter().map(|it| outgoing::peeked(it, broker.skew())).collect(),
+    }))
 }
 
 fn problem(error: RequestError) -> Problem {

@@ -15,7 +15,6 @@ use messaging::catalog::{CatalogCommand, NewPush, Secret};
 use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
 
-use super::outgoing::rfc3339;
 use super::rules::may_send_to;
 use super::{age_seconds, created, position, push, settings};
 use crate::broker::Broker;
@@ -192,9 +191,12 @@ pub(super) async fn describe(
         topic: topic.name.to_string(),
         name: name.to_string(),
         config: settings::shown_subscription(&subscription.entry),
-        created_at: rfc3339(subscription.entry.created_ms),
-        push_paused: subscription.entry.push.as_ref().and_then(push::shown_pause),
-        push_failing: broker.push_failing(topic, &subscription).await.map(push::shown_failing),
+        created_at: broker.timestamp(subscription.entry.created_ms),
+        push_paused: subscription.entry.push.as_ref().and_then(|it| push::shown_pause(broker, it)),
+        push_failing: broker
+            .push_failing(topic, &subscription)
+            .await
+            .map(|it| push::shown_failing(broker, it)),
         stats: SubscriptionStats {
             lag: stats.lag,
             in_flight: stats.depth.in_flight,

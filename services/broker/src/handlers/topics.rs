@@ -10,7 +10,6 @@ use http::StatusCode;
 use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
 
-use super::outgoing::rfc3339;
 use super::places::places;
 use super::{age_seconds, created, settings};
 use crate::broker::Broker;
@@ -131,7 +130,7 @@ async fn describe(broker: &Broker, topic: &TopicHandle) -> Result<TopicView, Pro
         replicas: topic.entry.replicas.into(),
         retention: settings::shown_retention(topic.entry.retention),
         compact_by_key: topic.entry.compacted,
-        created_at: rfc3339(topic.entry.created_ms),
+        created_at: broker.timestamp(topic.entry.created_ms),
         subscriptions: topic.subscriptions.keys().map(Name::to_string).collect(),
         messages: partition_stats.iter().map(|stats| stats.messages).sum(),
         bytes: partition_stats.iter().map(|stats| stats.bytes).sum(),

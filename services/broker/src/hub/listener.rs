@@ -176,8 +176,8 @@ impl Listener {
             return Ok(None);
         };
         let end = last.offset + 1;
-        let number = self.partition.number;
-        let write = |message| outgoing::text(ReadMessage { partition: number, message });
+        let (number, skew) = (self.partition.number, self.broker.skew());
+        let write = |message| outgoing::text(ReadMessage { partition: number, message }, skew);
         Ok(Some(Run::new(messages, end, write)))
     }
 }

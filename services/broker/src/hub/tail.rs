@@ -138,7 +138,7 @@ async fn follow(
         tail.push(
             broker,
             Run::new(fed.messages, from.offset, |message| {
-                outgoing::text(ReadMessage { partition: number, message })
+                outgoing::text(ReadMessage { partition: number, message }, broker.skew())
             }),
         );
         let listeners = u32::try_from(tail.changes.receiver_count()).unwrap_or(u32::MAX);

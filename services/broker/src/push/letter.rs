@@ -10,6 +10,7 @@ use telemetry::trace::{TraceContext, insert_traceparent};
 
 use crate::event::{self, Event};
 use crate::pull::Delivered;
+use crate::time::Time;
 
 /// What a letter is about.
 pub(super) struct Subject<'a> {
@@ -29,7 +30,7 @@ pub(super) fn id(message: &Delivered) -> String {
 pub(super) fn write(
     subject: &Subject<'_>,
     (url, push): (&Url, &Push),
-    now_ms: u64,
+    time: &Time,
     context: TraceContext,
 ) -> Letter {
     let (id, message) = (id(subject.message), subject.message);
@@ -47,7 +48,7 @@ pub(super) fn write(
     if let PushFormat::Raw = push.format {
         raw(&mut headers, envelope);
     } else {
-        let event = Event::of(envelope, (subject.topic, &id, message.at_ms));
+        let event = Event::of(envelope, (subject.topic, &id, time.skew().to_wall(message.at_ms)));
         if push.format == PushFormat::CloudeventsBinary {
             put(&mut headers, header::CONTENT_TYPE.as_str(), &envelope.content_type);
             for (name, value) in event.headers() {
@@ -58,25 +59,26 @@ pub(super) fn write(
             body = event.document(&envelope.content_type, &body);
         }
     }
-    sign_and_seal((headers, body), (url, push), (&id, now_ms), context)
+    sign_and_seal((headers, body), (url, push), (&id, time), context)
 }
 
 /// A made-up message, to see whether anybody is there.
-pub(super) fn test((url, push): (&Url, &Push), now_ms: u64, context: TraceContext) -> Letter {
+pub(super) fn test((url, push): (&Url, &Push), time: &Time, context: TraceContext) -> Letter {
     let mut headers = HeaderMap::new();
     put(&mut headers, header::CONTENT_TYPE.as_str(), "application/json");
     let body = Bytes::from_static(br#"{"type":"quartet.test"}"#);
-    let id = format!("msg_test_{now_ms}");
-    sign_and_seal((headers, body), (url, push), (&id, now_ms), context)
+    let id = format!("msg_test_{}", time.now_ms());
+    sign_and_seal((headers, body), (url, push), (&id, time), context)
 }
 
 fn sign_and_seal(
     (mut headers, body): (HeaderMap, Bytes),
     (url, push): (&Url, &Push),
-    (id, now_ms): (&str, u64),
+    (id, time): (&str, &Time),
     context: TraceContext,
 ) -> Letter {
-    let seconds = now_ms / 1_000;
+    let now_ms = time.now_ms();
+    let seconds = time.skew().to_wall(now_ms) / 1_000;
     put(&mut headers, "webhook-id", id);
     put(&mut headers, "webhook-timestamp", &seconds.to_string());
     let secrets = push.secrets(now_ms).map(|secret| &secret.0[..]);

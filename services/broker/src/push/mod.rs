@@ -151,7 +151,7 @@ impl Broker {
         let push = subscription.entry.push.as_ref()?;
         let url: Url = push.url.parse().ok()?;
         let context = current().unwrap_or_else(TraceContext::random);
-        let letter = letter::test((&url, push), self.now_ms(), context);
+        let letter = letter::test((&url, push), &self.shared.time, context);
         let called = self.shared.pushing.caller.post(letter).await;
         let (judgement, ..) = judge(&called);
         let detail = match &called {

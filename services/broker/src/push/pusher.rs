@@ -15,7 +15,6 @@ use super::health::News;
 use super::judge::{Judgement, judge};
 use super::letter::{self, Subject};
 use crate::directory::{PartitionHandle, SubscriptionHandle};
-use crate::handlers::rfc3339;
 use crate::pull::{Delivered, Take};
 use crate::route::{At, Moment, Op as _};
 use crate::settle::{Act, SettleMessages};
@@ -166,7 +165,7 @@ impl Pusher {
         let letter = letter::write(
             &subject,
             (&self.webhook.url, &self.push),
-            broker.now_ms(),
+            &broker.shared.time,
             span.context(),
         );
         let called = broker.shared.pushing.caller.post(letter).in_span(&span).await;
@@ -216,11 +215,11 @@ impl Pusher {
         match news {
             None => (),
             Some(News::Fails(since)) => {
-                let since = rfc3339(since);
+                let since = self.at.broker.timestamp(since);
                 tracing::warn!(%topic, %subscription, since, reason, "webhook requests are failing");
             }
             Some(News::IsWell(since)) => {
-                let since = rfc3339(since);
+                let since = self.at.broker.timestamp(since);
                 tracing::info!(%topic, %subscription, since, "webhook requests succeed again");
             }
         }

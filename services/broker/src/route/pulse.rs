@@ -5,8 +5,7 @@
 //! connection of its own: one who does not say it within an election's time is asked for nothing
 //! more, and what waits there goes elsewhere. That costs one small call for all who wait.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::http::{Client, Config};
@@ -18,7 +17,7 @@ use telemetry::trace::TraceContext;
 use tokio::sync::watch;
 
 use crate::broker::Broker;
-use crate::time::{MAX_APART, Time};
+use crate::time::{Clocks, MAX_APART, Time};
 
 /// Where a broker says what time it is, on the peer listener.
 pub(crate) const PATH: &str = "/peer/v1/broker/time";
@@ -28,14 +27,18 @@ const MAX_BYTES: usize = 64 << 10;
 const REST: Duration = Duration::from_secs(5);
 /// An answer that took longer says too little about a clock.
 const MAX_WAY_MS: u64 = 500;
-/// In place of a time that nobody knows.
-const UNKNOWN: i64 = i64::MIN;
 
 /// What a broker says.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Now {
     /// Milliseconds since 1970, by its own clock.
     pub(crate) unix_ms: u64,
+    /// Its cluster time. Older releases do not send it.
+    #[serde(default)]
+    pub(crate) cluster_ms: Option<u64>,
+    /// See [`Clocks::is_new`].
+    #[serde(default)]
+    pub(crate) is_new: bool,
 }
 
 /// Another broker, as it was heard last.
@@ -45,8 +48,8 @@ pub(super) struct Pulse {
     client: Option<Client>,
     /// It does not answer. Whoever waits there listens to this.
     silent: watch::Sender<bool>,
-    /// What time it was by its clock when this broker started.
-    start_ms: AtomicI64,
+    /// Its clocks, while it is reachable.
+    clocks: Mutex<Option<Clocks>>,
 }
 
 impl Pulse {
@@ -60,7 +63,7 @@ impl Pulse {
         Self {
             client: Client::new(config, [url.clone()]).ok(),
             silent: watch::Sender::new(false),
-            start_ms: AtomicI64::new(UNKNOWN),
+            clocks: Mutex::default(),
         }
     }
 
@@ -81,7 +84,11 @@ impl Pulse {
 
     /// What time it was by its clock when this broker started, if it is heard.
     fn start_ms(&self) -> Option<i64> {
-        Some(self.start_ms.load(Ordering::Relaxed)).filter(|start| *start != UNKNOWN)
+        self.clocks().as_ref().map(|clocks| clocks.wall)
+    }
+
+    fn clocks(&self) -> MutexGuard<'_, Option<Clocks>> {
+        self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Somebody has to know soon whether it lives, or what time it is there.
@@ -109,11 +116,12 @@ impl Pulse {
         let way = time.now_ms().saturating_sub(before);
         match said {
             // It was said half way, about.
-            Some(Now { unix_ms }) if way <= MAX_WAY_MS => {
-                let start_ms = time.start_of(unix_ms.saturating_add(way / 2));
-                self.start_ms.store(start_ms, Ordering::Relaxed);
+            Some(Now { unix_ms, cluster_ms, is_new }) if way <= MAX_WAY_MS => {
+                let at_start = |ms: u64| time.start_of(ms.saturating_add(way / 2));
+                let (wall, cluster) = (at_start(unix_ms), cluster_ms.map(at_start));
+                *self.clocks() = Some(Clocks { wall, cluster, is_new });
             }
-            _ if !is_heard => self.start_ms.store(UNKNOWN, Ordering::Relaxed),
+            _ if !is_heard => *self.clocks() = None,
             _ => (),
         }
     }
@@ -137,9 +145,8 @@ pub(crate) async fn listen(broker: Broker) {
                 async move { pulse.ask(time, patience).await }
             });
             futures_util::future::join_all(asked).await;
-            let others: Vec<i64> =
-                pulses.iter().filter_map(|(_, pulse)| pulse.start_ms()).collect();
-            broker.shared.time.look(&others);
+            let others: Vec<_> = pulses.iter().filter_map(|(_, pulse)| *pulse.clocks()).collect();
+            broker.shared.time.synchronize(&others);
             tokio::time::sleep(patience / 2).await;
         }
     };
@@ -187,7 +194,7 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let pulse = Pulse::new(&Url::parse(&url).unwrap(), &Arc::default());
         assert!(!pulse.is_silent());
-        let time = Time::new(Clock::system());
+        let time = Time::new(Clock::system(), None);
         tokio::join!(pulse.silence(), pulse.ask(&time, Duration::from_millis(50)));
         assert!(pulse.is_silent() && pulse.is_watched(), "it is asked until it answers");
         assert_eq!(pulse.start_ms(), None);

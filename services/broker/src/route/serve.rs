@@ -175,7 +175,8 @@ pub(crate) async fn is_lost(broker: &Broker, mut leadership: watch::Receiver<Lea
 /// What time it is here.
 pub(crate) fn time(late: &Late) -> Result<Now, Problem> {
     let broker = late.get().ok_or_else(starting)?;
-    Ok(Now { unix_ms: broker.shared.time.wall_ms() })
+    let time = &broker.shared.time;
+    Ok(Now { unix_ms: time.wall_ms(), cluster_ms: Some(time.now_ms()), is_new: time.is_new() })
 }
 
 fn starting() -> Problem {

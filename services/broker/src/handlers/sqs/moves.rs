@@ -136,7 +136,7 @@ fn told(call: &Call, queue: &QueueHandle, task: &MoveTask) -> Value {
         "SourceArn": call.home.arn(&queue.name),
         "ApproximateNumberOfMessagesMoved": task.moved,
         "ApproximateNumberOfMessagesToMove": task.moved + task.left + task.ahead(),
-        "StartedTimestamp": task.begun_ms,
+        "StartedTimestamp": call.broker.skew().to_wall(task.begun_ms),
     });
     if task.state == MoveState::Running {
         let task = Task { group: queue.entry.group.0, id: task.id };

@@ -218,7 +218,7 @@ pub(super) async fn get_attributes(call: &Call, request: ByUrl) -> Result<Value,
     let is_asked = |name: &&str| asked.iter().any(|asked| asked == "All" || asked == name);
     let created_ms = queue.entry.created_ms;
     let times = [created_ms, settings.notes.modified_ms.unwrap_or(created_ms)];
-    let times = times.map(|ms| ms / 1_000);
+    let times = times.map(|ms| call.broker.skew().to_wall(ms) / 1_000);
     let told = TIMES.into_iter().zip(times).filter(|(name, _)| is_asked(name));
     shown.extend(told.map(|(name, value)| (name.to_owned(), value.to_string())));
     if COUNTS.iter().any(&is_asked) {

@@ -145,9 +145,9 @@ impl Telling<'_> {
         let is_fifo = self.queue.entry.config.fifo;
         let system = System {
             sender: self.call.home.account.clone(),
-            sent_ms: stored.sent_ms,
+            sent_ms: self.call.broker.skew().to_wall(stored.sent_ms),
             received: receipt.taken.delivery,
-            first_ms: receipt.first_ms,
+            first_ms: self.call.broker.skew().to_wall(receipt.first_ms),
             sequence: is_fifo.then(|| sequence_number(id)),
             group: envelope.key.clone().or_else(|| kept(envelope, System::GROUP)),
             dedup_id: kept(envelope, System::DEDUP_ID),

@@ -6,7 +6,7 @@ use chassis::extract::{Body, Path};
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
-use messaging::stream::{StreamCommand, StreamConfig, StreamDone};
+use messaging::stream::{Lifetime, StreamCommand, StreamConfig, StreamDone};
 
 use super::failure::Failure;
 use super::{request, state, text};
@@ -53,7 +53,10 @@ pub(super) async fn create(
     let path = request::path(&path)?;
     request::no_fork(headers)?;
     let content_type = request::content_type(headers)?.unwrap_or_else(|| BYTES.to_owned());
-    let lifetime = request::lifetime(headers)?;
+    let lifetime = match request::lifetime(headers)? {
+        Lifetime::Until(end) => Lifetime::Until(broker.skew().to_service(end)),
+        relative => relative,
+    };
     let config = StreamConfig { content_type: content_type.clone(), lifetime };
     let content = match config.is_json() && !body.is_empty() {
         true => json::messages(&body).map_err(request::invalid)?.into(),

@@ -84,7 +84,7 @@ async fn head(State(broker): State<Broker>, Path(path): Path<String>) -> Result<
             headers.insert(TTL, HeaderValue::from(seconds));
         }
         Lifetime::Until(end) => {
-            headers.insert(EXPIRES_AT, text(&super::outgoing::rfc3339(end)));
+            headers.insert(EXPIRES_AT, text(&broker.timestamp(end)));
         }
     }
     Ok(headers.into_response())
