@@ -37,7 +37,8 @@ impl Disk {
     ///
     /// If there is no room for a file's name either.
     pub fn fill(&self) {
-        let mut file = File::create(self.rest()).expect("a file for the rest");
+        let file = File::options().create(true).append(true).open(self.rest());
+        let mut file = file.expect("a file for the rest");
         let piece = vec![1; 1 << 16];
         for piece in [&piece[..], &piece[..1]] {
             while file.write_all(piece).is_ok() {}

@@ -23,8 +23,7 @@ pub enum Session {
 #[must_use]
 pub fn session(epochs: &Epochs, visible: Position, commit: Index, token: Position) -> Session {
     let reached = token.index <= visible.index;
-    // Positions older than the epochs remembered were committed long ago.
-    if reached && epochs.at(token.index).is_none_or(|epoch| epoch == token.epoch) {
+    if reached && epochs.contains(token) {
         return Session::Satisfied;
     }
     if mutants::is(Mutant::BareTokens) && reached {

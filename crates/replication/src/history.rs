@@ -149,7 +149,27 @@ pub struct Epochs(Vec<(Epoch, Index)>);
 /// Epochs remembered. One is added each time a primary starts.
 const EPOCHS_MAX: usize = 4096;
 
+/// Marks the indexes that a restore skipped. No entry has this epoch.
+const SKIPPED: Epoch = Epoch(0);
+
 impl Epochs {
+    /// The epochs of a history that was restored from a snapshot at `snapshot` and continues at
+    /// `first`. The indexes in between belong to no epoch.
+    #[must_use]
+    pub fn restored(snapshot: Position, first: Position) -> Self {
+        let skipped = (SKIPPED, snapshot.index.next());
+        Self(vec![(snapshot.epoch, snapshot.index), skipped, (first.epoch, first.index)])
+    }
+
+    /// Whether `position` is on this history, given that the history has reached its index.
+    /// Positions before the remembered epochs were committed long ago.
+    pub(crate) fn contains(&self, position: Position) -> bool {
+        match self.at(position.index) {
+            Some(epoch) => epoch == position.epoch,
+            None => self.0.first().is_none_or(|(oldest, _)| position.epoch <= *oldest),
+        }
+    }
+
     /// Takes the next entry of the history.
     pub fn push(&mut self, position: Position) {
         if self.0.last().is_none_or(|(epoch, _)| *epoch < position.epoch) {
@@ -183,8 +203,13 @@ impl Epochs {
     /// Exact if `lost` is of an epoch of which we have entries: those are the same in both.
     #[must_use]
     pub fn common(&self, lost: Position) -> Position {
-        let later = self.0.partition_point(|(epoch, _)| *epoch <= lost.epoch);
-        let end = self.0.get(later).map_or(lost.index, |(_, first)| lost.index.min(*first));
+        let later = self.0.iter().find(|(epoch, _)| *epoch > lost.epoch);
+        let mut end = later.map_or(lost.index, |(_, first)| lost.index.min(*first));
+        if let Some((_, skipped)) = self.0.iter().find(|(epoch, _)| *epoch == SKIPPED)
+            && self.at(Index(end.0.saturating_sub(1))) == Some(SKIPPED)
+        {
+            end = end.min(*skipped);
+        }
         let index = Index(end.0.saturating_sub(1));
         Position { epoch: self.at(index).unwrap_or_default(), index }
     }
@@ -196,6 +221,20 @@ mod tests {
 
     fn entry(head: &Head, epoch: u64, command: &'static str) -> Entry {
         head.extend(Epoch(epoch), Bytes::from_static(command.as_bytes()))
+    }
+
+    #[test]
+    fn restored_history_contains_only_positions_up_to_its_snapshot() {
+        let at = |epoch, index| Position { epoch: Epoch(epoch), index: Index(index) };
+        let epochs = Epochs::restored(at(3, 10), at(50, 1000));
+        for kept in [at(1, 2), at(3, 10), at(50, 1000)] {
+            assert!(epochs.contains(kept), "{kept}");
+        }
+        for lost in [at(3, 11), at(40, 5), at(50, 500), at(40, 1000)] {
+            assert!(!epochs.contains(lost), "{lost}");
+        }
+        assert_eq!(epochs.common(at(3, 20)), at(3, 10));
+        assert_eq!(epochs.common(at(40, 5000)), at(3, 10));
     }
 
     #[test]

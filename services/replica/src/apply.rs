@@ -28,6 +28,8 @@ pub(crate) enum Task {
     Apply(Vec<Arc<Step>>),
     /// Make what is applied survive a power cut.
     Persist,
+    /// Free disk space if it is low, or else resume normal operation.
+    Reclaim,
     /// Look for keys whose time is over.
     Expired { now_ms: u64, limit: usize },
     /// Go on with another engine: a snapshot was installed.
@@ -51,6 +53,7 @@ pub(crate) enum Done {
         through: Index,
     },
     Expired(Vec<(Bytes, Position)>),
+    Reclaimed,
     /// Part of this engine's state cannot be read. It is left as it is, and what comes for it is passed
     /// over, until another one takes its place.
     Damaged {
@@ -189,6 +192,7 @@ impl Worker {
                 Task::Apply(steps) => self.apply(steps),
                 Task::Persist | Task::Switch(_) => self.persist(),
                 Task::Rebuilt(_) => self.rebuild(),
+                Task::Reclaim => self.reclaim(),
                 Task::Expired { now_ms, limit } => {
                     self.engine.expired(*now_ms, *limit).map(Done::Expired)
                 }
@@ -236,6 +240,7 @@ impl Worker {
                 Done::Applied { through: self.through, mismatch: None }
             }
             Task::Expired { .. } => Done::Expired(Vec::new()),
+            Task::Reclaim => Done::Reclaimed,
             Task::Persist | Task::Switch(_) | Task::Rebuilt(_) => {
                 Done::Persisted { through: self.persisted }
             }
@@ -244,7 +249,8 @@ impl Worker {
 
     fn is_for_want_of_space(&self, error: &EngineError) -> bool {
         self.room.look();
-        error.is_disk_full() || (error.is_aftermath() && self.room.is_low())
+        // The worker does not report why it failed, and space may have been freed since.
+        error.is_disk_full() || (error.is_aftermath() && self.room.was_low())
     }
 
     /// Waits until there is space, and brings the engine to where it was. False if the owner has
@@ -326,6 +332,14 @@ impl Worker {
         }
         let through = steps.last().map_or(Index::ZERO, |step| step.head.index());
         Ok(Done::Applied { through, mismatch })
+    }
+
+    fn reclaim(&self) -> Result<Done, EngineError> {
+        match self.room.is_low() {
+            true => self.engine.reclaim()?,
+            false => self.engine.resume_compaction()?,
+        }
+        Ok(Done::Reclaimed)
     }
 
     fn persist(&self) -> Result<Done, EngineError> {

@@ -21,6 +21,7 @@ mod handlers;
 
 mod replica;
 
+mod backup;
 mod forward;
 mod lease;
 mod promotion;
@@ -57,6 +58,7 @@ mod room;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use chassis::clock_file::ClockFile;
 use chassis::{Context, Given, Service, StartError};
 use tokio::sync::{oneshot, watch};
 
@@ -105,6 +107,7 @@ pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> 
     let Assembled { driver, replica, members, keeper } = assemble(&context, parts, &ways)?;
     let Shared { view, inbox, survey, promotion, .. } = &*replica.shared;
     let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, led);
+    record_time(&context, replica.shared.time.clone());
     let mut failed = run_owner(driver, &context);
     let fenced = survey_task.spawn(&context).await;
     begun(view.clone(), &mut failed).await?;
@@ -207,6 +210,12 @@ fn look_after_the_primary(
         let offers = led || context.config.replication.role == Role::Primary;
         context.tasks.spawn(promotion.clone().resume(offers, context.stop.clone()));
     }
+}
+
+/// Records the group time for the next start.
+fn record_time(context: &Context<Config>, time: time::GroupTime) {
+    let file = ClockFile::new(&context.config.base.data_dir, context.clock.clone());
+    context.tasks.spawn(file.record(move || time.now_ms(), context.stop.clone()));
 }
 
 /// Runs the owner task. What it returns resolves when the process must end.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use chassis::StartError;
 use chassis::clock::Clock;
+use chassis::clock_file::ClockFile;
 use consensus::HardState;
 use replication::{Entry, Epoch, Head, Index, Primary, Recovered, Replica};
 use storage::{FileSystem, GroupState, RealFileSystem, Wal};
@@ -61,6 +62,7 @@ pub(crate) fn open(
     let slots = Slots::open(&config.replication, &engine, &tail)
         .map_err(|error| StartError::with_source("cannot read the slot table", error))?;
     let engine: Arc<dyn Engine> = Arc::new(engine);
+    let time = resume_time(&config, &clock, &*engine, &tail);
     let digests = Digests::default();
     let marks = Marks::new(core.head().index(), log.wal().stats().live_bytes);
     let room = Room::new(config.base.data_dir.clone(), config.store.min_free_bytes);
@@ -81,7 +83,7 @@ pub(crate) fn open(
         discarded,
         config,
         node,
-        time: GroupTime::new(clock.clone()),
+        time,
         holds: Holds::new(clock.clone()),
         clock,
         core,
@@ -130,6 +132,17 @@ pub(crate) fn open_survivor(config: &Config) -> Result<Survivor, StartError> {
     let state = reconcile(&log, &applied, Role::Primary)?;
     let (_, tail) = replay(&log, &applied, &state)?;
     Ok(Survivor { log, engine, tail, epoch })
+}
+
+/// Continues the group time of the previous process. If no record expires, nothing depends on it, and
+/// the node returns to the wall clock.
+fn resume_time(config: &Config, clock: &Clock, engine: &dyn Engine, tail: &Tail) -> GroupTime {
+    let unapplied = tail.between(engine.applied().head.index(), Index(u64::MAX), usize::MAX);
+    let mut records = unapplied.iter().flat_map(|step| &step.mutations).flat_map(|(_, it)| it);
+    let has_expiries = records.any(|record| record.expires_at_ms.is_some())
+        || !engine.expired(u64::MAX, 1).is_ok_and(|keys| keys.is_empty());
+    let resumed_ms = ClockFile::new(&config.base.data_dir, clock.clone()).resume();
+    GroupTime::new(clock.clone(), resumed_ms.filter(|_| has_expiries))
 }
 
 /// Reads entries that were carried out once already.

@@ -1,15 +1,15 @@
 //! `quartet-replica restore`: a new data directory from what `GET /v1/snapshot` gave.
 //!
-//! The keys keep their versions and their time to live, so that conditions of clients still hold. The
-//! history is a new one, behind the position of the snapshot and in an epoch that the old one never had:
-//! replicas with data of the old one are refused rather than mixed in, and tokens of writes that the
-//! snapshot lacks are `history-lost`.
+//! Keys keep their versions and expiry times, so conditional writes that clients have prepared still
+//! work. The history is a new one: see [`first_position`]. Members with data of the old history are
+//! rejected, and session tokens of writes that the snapshot lacks fail with `history-lost`.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::replica::Item;
 use bytes::Bytes;
@@ -19,9 +19,10 @@ use chassis::extract::strip_bom;
 use clap::{CommandFactory as _, Parser};
 use replication::command::{Record, Space};
 use replication::slots::Mark;
-use replication::{Epoch, Epochs, Hash, Head, Position};
+use replication::{Epoch, Epochs, Hash, Head, Index, Position};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use storage::data_dir::{DataDirError, RestoreTarget};
 use storage::{RealFileSystem, Wal};
 
 use crate::engine::fjall::Store;
@@ -57,8 +58,8 @@ struct Options {
 enum RestoreError {
     #[error("cannot {action} {}", path.display())]
     Io { action: &'static str, path: PathBuf, source: std::io::Error },
-    #[error("{} is not empty; pass a new or empty directory as --data-dir", dir.display())]
-    NotEmpty { dir: PathBuf },
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
     #[error("invalid snapshot: {0}")]
     Malformed(String),
     #[error(
@@ -152,28 +153,9 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
 }
 
 fn restore(from: &Path, data_dir: &Path) -> Result<Restored, RestoreError> {
-    // Without a trailing slash, which would put the staging directory inside the target.
-    let data_dir = data_dir.components().as_path();
-    check_empty(data_dir)?;
-    // Beside it, and in its place only when it is whole.
-    let mut beside = data_dir.as_os_str().to_owned();
-    beside.push(".restoring");
-    let beside = PathBuf::from(beside);
-    match std::fs::remove_dir_all(&beside) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(failed("remove", &beside)(error));
-        }
-        _ => (),
-    }
-    std::fs::create_dir_all(&beside).map_err(failed("create", &beside))?;
-    let restored = fill(from, &beside).inspect_err(|_| {
-        // Half of it is of no use to anybody.
-        let _ = std::fs::remove_dir_all(&beside);
-    })?;
-    std::fs::rename(&beside, data_dir).map_err(failed("create", data_dir))?;
-    let parent = data_dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let parent = parent.unwrap_or_else(|| Path::new("."));
-    File::open(parent).and_then(|dir| dir.sync_all()).map_err(failed("sync", parent))?;
+    let target = RestoreTarget::prepare(data_dir)?;
+    let restored = fill(from, target.path())?;
+    target.commit()?;
     Ok(restored)
 }
 
@@ -188,6 +170,9 @@ fn fill(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
     let First { group, position } =
         decode_line(&first.map_err(&unreadable)?, number).map_err(RestoreError::Malformed)?;
     let (position, home) = (from_wire(position), Mark::of(&group));
+    if position.index.0 > u64::MAX / 2 || position.epoch.0 > u64::MAX / 2 {
+        return Err(RestoreError::Malformed(format!("line {number}: `position` is out of range")));
+    }
     let cache_bytes = crate::config::Store::default().cache_bytes;
     let (_, store) = Generations::open(dir.join("state"), &group, cache_bytes)?;
     let (mut chunk, mut count) = (Vec::with_capacity(CHUNK), 0);
@@ -228,10 +213,8 @@ fn fill(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
 
 /// Makes what is in the store the state after the first entry of a history, which nobody else has.
 fn begin_history(store: &Store, dir: &Path, from: Position) -> Result<(), RestoreError> {
-    let position = Position { epoch: new_epoch(from.epoch), index: from.index.next() };
-    let hash = Hash(nonce());
-    let mut epochs = Epochs::default();
-    epochs.push(position);
+    let position = first_position(from);
+    let (hash, epochs) = (Hash(nonce()), Epochs::restored(from, position));
     store.loaded(Applied { head: Head { position, hash }, birth: Some(hash), epochs })?;
     let log = |error: StartError| RestoreError::Log(error.into());
     let (wal, _) =
@@ -252,13 +235,21 @@ fn begin_history(store: &Store, dir: &Path, from: Position) -> Result<(), Restor
     }
 }
 
-/// An epoch that the old history did not come to after the snapshot: the seconds since 1970. Each start or
-/// change of the primary is an epoch, and there is not one a second for years.
-fn new_epoch(former: Epoch) -> Epoch {
-    /// Where there are several groups, epochs have 32 bits, and this one will have successors.
-    const MAX: u64 = 0xf000_0000;
-    let seconds = Clock::system().unix_ms() / 1000;
-    former.next().max(Epoch(seconds.min(MAX)))
+/// The position at which the restored history starts.
+///
+/// The epoch is the Unix time in seconds. A group uses one epoch per start or change of its primary,
+/// so this is later than any epoch of the lost history. The index skips a random distance: versions
+/// then differ from those of another restore of the same snapshot even if the wall clock is wrong.
+fn first_position(snapshot: Position) -> Position {
+    /// With several groups an epoch has 32 bits, and this one will have successors.
+    const EPOCH_MAX: u64 = 0xf000_0000;
+    let now_ms = Clock::system().unix_ms();
+    #[expect(clippy::disallowed_methods, reason = "the next restore must see a later second")]
+    std::thread::sleep(Duration::from_millis(1000 - now_ms % 1000));
+    Position {
+        epoch: snapshot.epoch.next().max(Epoch((now_ms / 1000).min(EPOCH_MAX))),
+        index: Index(snapshot.index.0 + rand::random_range(1_u64 << 32..1 << 40)),
+    }
 }
 
 /// A key with its record, from its line.
@@ -280,18 +271,6 @@ fn record(item: Item, home: Mark) -> Result<(Bytes, Record), &'static str> {
     };
     let key = decode(&item.key).ok_or("`key` is not correctly percent-encoded")?;
     Ok((Space::User.key(&key), record))
-}
-
-/// What is there may be somebody's only copy.
-fn check_empty(dir: &Path) -> Result<(), RestoreError> {
-    match std::fs::read_dir(dir) {
-        Ok(mut entries) => match entries.next() {
-            Some(_) => Err(RestoreError::NotEmpty { dir: dir.to_owned() }),
-            None => Ok(()),
-        },
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(failed("read", dir)(source)),
-    }
 }
 
 fn failed(action: &'static str, path: &Path) -> impl Fn(std::io::Error) -> RestoreError {

@@ -1,15 +1,15 @@
-//! The time that keys live by: one for the whole group, the primary's.
+//! Group time, in which keys expire: the service time of the primary.
 //!
-//! It goes on at the pace of the monotonic clock, whatever becomes of a machine's wall clock, so that a
-//! key lives as long as it was given. A replica takes it over from its primary, and keeps it when it is
-//! promoted: what has expired stays so, on every node and after a failover. A group that starts anew
-//! begins with the wall clock of its primary.
+//! It advances with the monotonic clock, so a step of the wall clock neither shortens nor extends a
+//! TTL. A follower adopts its primary's time and keeps it when it is promoted. A restart continues
+//! it from the [clock file](chassis::clock_file).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Instant;
 
 use chassis::clock::Clock;
+use chassis::clock_file::Skew;
 
 /// A replica that is ahead of its primary by less than this goes slower until it is not.
 const SLOW_DOWN_MAX_MS: i64 = 1_000;
@@ -23,12 +23,30 @@ pub(crate) struct GroupTime {
     start: Instant,
     /// The group's time when this node started.
     start_ms: Arc<AtomicI64>,
+    skew_ms: Arc<AtomicI64>,
 }
 
 impl GroupTime {
-    pub(crate) fn new(clock: Clock) -> Self {
-        let start_ms = Arc::new(AtomicI64::new(clock.unix_ms().cast_signed()));
-        Self { start: clock.now(), start_ms, clock }
+    /// Continues at `resumed_ms`, or starts at the wall clock.
+    pub(crate) fn new(clock: Clock, resumed_ms: Option<u64>) -> Self {
+        let start_ms = resumed_ms.unwrap_or_else(|| clock.unix_ms()).cast_signed();
+        let start_ms = Arc::new(AtomicI64::new(start_ms));
+        Self { start: clock.now(), start_ms, skew_ms: Arc::default(), clock }
+    }
+
+    /// Group time minus this machine's wall clock, in which clients see expiry times.
+    pub(crate) fn skew(&self) -> Skew {
+        let measured_ms = self.now_ms().cast_signed() - self.clock.unix_ms().cast_signed();
+        let known = Skew::from_ms(self.skew_ms.load(Relaxed));
+        let skew = known.updated(measured_ms);
+        if skew != known {
+            self.skew_ms.store(skew.ms(), Relaxed);
+            tracing::warn!(
+                skew_ms = skew.ms(),
+                "offset between group time and the wall clock changed; TTLs are not affected"
+            );
+        }
+        skew
     }
 
     /// Milliseconds since this node started: for durations, such as lag.
@@ -64,7 +82,7 @@ mod tests {
     #[test]
     fn a_wall_clock_that_is_set_changes_nothing() {
         let clock = Clock::shifted();
-        let time = GroupTime::new(clock.clone());
+        let time = GroupTime::new(clock.clone(), None);
         let before = time.now_ms();
         clock.shift(-3_600_000);
         assert!(before <= time.now_ms());
@@ -75,7 +93,7 @@ mod tests {
     #[test]
     fn a_replica_takes_its_primarys_time_and_goes_back_in_no_small_step() {
         let clock = Clock::manual(1_000_000);
-        let time = GroupTime::new(clock.clone());
+        let time = GroupTime::new(clock.clone(), None);
         time.follow(-5_000_000);
         assert_eq!(time.now_ms(), 5_000_000);
         time.follow(-4_999_985);

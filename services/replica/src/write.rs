@@ -150,7 +150,7 @@ pub(crate) enum WriteError {
          store.max_tail_bytes; check the replicas with GET /v1/replication"
     )]
     TailFull { bytes: usize },
-    #[error("the disk is full; free space or delete keys, then retry")]
+    #[error("the disk is full; delete keys or add free space, then retry in a few seconds")]
     DiskFull,
     #[error(
         "the condition on key `{}` failed; read the key again and retry with its current version",

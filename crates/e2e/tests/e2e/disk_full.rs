@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 
 use e2e::Disk;
@@ -50,6 +51,7 @@ async fn a_full_broker_still_delivers_acks_and_deletes() {
         delete.send().await.expect("an answer").status().is_success()
     })
     .await;
+    accepted(|| broker.put("/v1/queues/next").json(&json!({}))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,6 +72,63 @@ async fn a_full_coordinator_still_reads_and_deletes() {
     coordinator.restart_degraded().await;
     let last = ok(coordinator.get(&format!("/v1/kv/full/{:04}", stored - 1))).await;
     assert_eq!(last.bytes().await.unwrap().len(), BODY_BYTES);
+
+    let delete = coordinator.client().delete(coordinator.url("/v1/kv/full/?prefix=true"));
+    let deleted: Value = ok(delete).await.json().await.unwrap();
+    ok(coordinator.post("/v1/compact").json(&json!({ "revision": deleted["revision"] }))).await;
+    accepted(|| coordinator.put("/v1/kv/next").body(vec![7; BODY_BYTES])).await;
+}
+
+/// The two queues share every WAL segment, so none is freed without a rewrite.
+#[tokio::test(flavor = "multi_thread")]
+async fn full_broker_accepts_messages_after_one_of_two_queues_is_purged() {
+    let mut broker = Node::prepared("broker", "");
+    let Some(_disk) = Disk::mount(&broker.data_dir(), DISK) else { return };
+    broker.restart().await;
+    for queue in ["/v1/queues/q0", "/v1/queues/q1"] {
+        ok(broker.put(queue).json(&json!({}))).await;
+    }
+    let send = |n: usize| {
+        broker.post(&format!("/v1/queues/q{}/messages", n % 2)).body(vec![7; BODY_BYTES])
+    };
+    let stored = fill(send).await;
+    ok(broker.post("/v1/queues/q1/purge")).await;
+    accepted(|| send(1)).await;
+    let kept: Value = ok(broker.get("/v1/queues/q0")).await.json().await.unwrap();
+    assert_eq!(kept["stats"]["messages"], stored.div_ceil(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_replica_accepts_puts_after_half_of_its_keys_are_deleted() {
+    let mut node = Node::prepared("replica", "");
+    let Some(_disk) = Disk::mount(&node.data_dir(), "size=192m") else { return };
+    node.restart().await;
+    // Incompressible, so that the tables are as large as the values.
+    let value: Vec<u8> = (0..BODY_BYTES / 8)
+        .flat_map(|n| BuildHasherDefault::<DefaultHasher>::default().hash_one(n).to_le_bytes())
+        .collect();
+    let put = |n: usize| node.put(&format!("/v1/kv/{n}")).body(value.clone());
+    let stored = fill(put).await;
+    for n in (0..stored).step_by(2) {
+        ok(node.client().delete(node.url(&format!("/v1/kv/{n}")))).await;
+    }
+    // As much as was deleted fits again.
+    for n in 0..stored / 2 - 1 {
+        accepted(|| put(stored + n)).await;
+    }
+    for n in 0..stored {
+        let read = node.get(&format!("/v1/kv/{n}")).send().await.unwrap();
+        assert_eq!(read.status().is_success(), n % 2 == 1, "key {n}");
+    }
+}
+
+/// Retries a write until it succeeds.
+async fn accepted(request: impl Fn() -> RequestBuilder) {
+    until("a write is accepted again", || {
+        let sent = request().send();
+        async move { sent.await.expect("a response").status().is_success() }
+    })
+    .await;
 }
 
 /// Neither the log nor the engine of the primary has room, while its replica has.
@@ -89,6 +148,8 @@ async fn a_full_primary_still_reads_and_deletes_and_goes_on_when_there_is_space(
     let mut deleted = 0;
     while !readiness(&primary).await.contains("waiting for space") {
         assert!(deleted < 1_000, "the engine never runs out of space");
+        // Also the space that the node has released.
+        disk.fill();
         kept.delete(&primary, deleted..deleted + 50).await;
         deleted += 50;
     }
@@ -128,6 +189,7 @@ async fn a_full_replica_catches_up_when_there_is_space() {
     let mut next = 200;
     while !readiness(&replica).await.contains("waiting for space") {
         assert!(next < 20_000, "the engine never runs out of space");
+        disk.fill();
         kept.put(&primary, next..next + 100).await;
         next += 100;
     }

@@ -474,5 +474,7 @@ pub(super) const fn refusal(refused: Refused) -> WriteError {
 
 /// Deletes go on when the disk is full.
 fn is_freeing(entry: &Entry) -> bool {
-    Command::decode(entry.position, &entry.command).is_ok_and(|command| command.is_freeing())
+    // A digest is tiny, and must not fail the deletes in its batch.
+    let command = Command::decode(entry.position, &entry.command);
+    command.is_ok_and(|command| command.is_freeing() || matches!(command, Command::Digest { .. }))
 }

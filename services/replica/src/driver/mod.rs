@@ -6,6 +6,7 @@
 
 mod conflict;
 mod core;
+mod disk_space;
 mod doubt;
 mod follow;
 mod input;
@@ -43,6 +44,7 @@ use crate::time::GroupTime;
 use crate::view::{Doubt, Side, Urgent, View};
 
 pub(crate) use self::core::Core;
+use self::disk_space::Reclamation;
 use self::follow::Following;
 pub(crate) use self::input::{Connection, Input, Installed, Joined, Placing, Session};
 use self::lead::{Leading, refusal};
@@ -144,6 +146,7 @@ pub(crate) struct Driver {
     following: Following,
     roles: roles::Roles,
     upkeep: Upkeep,
+    reclamation: Reclamation,
     epochs: Arc<Epochs>,
     fault: Option<Arc<str>>,
     conflict: Option<conflict::Conflict>,
@@ -178,6 +181,7 @@ impl Driver {
             following: Following::default(),
             roles: roles::Roles::default(),
             upkeep: Upkeep::new(parts.core.head().index(), &parts.log, parts.marks),
+            reclamation: Reclamation::default(),
             epochs,
             fault: None,
             conflict: None,
@@ -206,6 +210,8 @@ impl Driver {
             room: parts.room,
             discarded: parts.discarded,
         };
+        // Opening the engine has synced it.
+        driver.upkeep.persisted = applied;
         driver.publish();
         (driver, to_inbox, view)
     }
@@ -456,8 +462,11 @@ impl Driver {
                 }
             }
             Done::Rebuilt { through } => self.on_rebuilt(through),
-            Done::Persisted { through } => self.upkeep.persisted = through,
+            Done::Persisted { through } => {
+                (self.upkeep.persisted, self.upkeep.is_persisting) = (through, false);
+            }
             Done::Expired(keys) => self.expire(keys),
+            Done::Reclaimed => self.reclamation.finished(),
             Done::Damaged { of, error } => {
                 tracing::error!(
                     error = crate::chain(&error),
@@ -508,14 +517,15 @@ impl Driver {
         self.urgent.send_if_modified(|known| std::mem::replace(known, urgent) != urgent);
     }
 
-    /// Waits for room: a replica takes what its primary sends, as fast as its disk goes.
+    /// Waits for WAL capacity. On a full disk a follower uses the WAL's reserve: it must append what
+    /// its primary has accepted to reach the deletes that follow.
     async fn submit_patiently(
         &mut self,
         writes: Vec<storage::Write>,
         stop: &CancellationToken,
     ) -> Result<storage::IoToken, Failure> {
         loop {
-            match self.log.wal().submit(writes.clone()) {
+            match self.log.wal().submit_freeing(writes.clone()) {
                 Err(SubmitError::QueueFull | SubmitError::DiskFull) if !stop.is_cancelled() => {
                     self.wait_for_log().await?;
                 }
@@ -528,7 +538,15 @@ impl Driver {
         /// Nobody tells when a disk has room again.
         const LOOK_AGAIN: Duration = Duration::from_millis(200);
         let _ = tokio::time::timeout(LOOK_AGAIN, self.durable.changed()).await;
-        self.on_durable()
+        self.on_durable()?;
+        if !self.log.wal().stats().disk_full {
+            return Ok(());
+        }
+        // No tick runs during this wait, and only a compaction of the log can end it.
+        while let Ok(done) = self.done.try_recv() {
+            self.on_done(done)?;
+        }
+        self.manage_disk_space()
     }
 }
 

@@ -13,6 +13,9 @@ const STEP_BYTES: u64 = 1024 * 1024;
 /// And of this part of the time for which it is kept.
 const STEPS: u64 = 64;
 
+/// Log that is retained while disk space is tight.
+const TIGHT_RETENTION_BYTES: u64 = 8 * 1024 * 1024;
+
 /// How the log has grown.
 pub(super) struct Growth {
     /// Appended, all told.
@@ -76,12 +79,30 @@ impl Growth {
 }
 
 impl Driver {
+    /// The last index to drop ahead of its retention because the disk is filling up. On a full disk
+    /// only the newest applied entry and the needs of connected followers remain.
+    fn dispensable_for_space(&self, needed: Option<Index>) -> Option<Index> {
+        // A rebuild replays the log.
+        if !self.room.is_tight() || self.doubt.is_some() {
+            return None;
+        }
+        let before = |index: Index| Index(index.0.saturating_sub(1));
+        if !self.room.is_low() {
+            let old = self.upkeep.growth.beyond(TIGHT_RETENTION_BYTES)?;
+            return Some(needed.map_or(old, |needed| old.min(before(needed))));
+        }
+        let members = self.leading.streams.values().map(|stream| stream.needs);
+        let followers = self.holds.followers().into_iter().map(|(_, after)| after);
+        members.chain(followers).chain([self.upkeep.persisted]).min().map(before)
+    }
+
     /// Drops log that neither a restart nor a reader needs, and that is old enough.
     pub(super) fn compact(&mut self) -> Result<(), Failure> {
         let replicas = self.leading.streams.values().map(|stream| stream.needs);
         let needed = replicas.chain(self.holds.slowest()).min();
         let (growth, now_ms) = (&self.upkeep.growth, self.time.local_ms());
         let through = growth.dispensable(&self.config.store, needed, now_ms);
+        let through = through.max(self.dispensable_for_space(needed));
         let Some(through) = through.map(|through| through.min(self.upkeep.persisted)) else {
             return Ok(());
         };

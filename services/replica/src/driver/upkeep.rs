@@ -35,6 +35,8 @@ pub(super) struct Upkeep {
     pub(super) first: Index,
     /// The engine survives a power cut up to here.
     pub(super) persisted: Index,
+    /// A checkpoint is in progress.
+    pub(super) is_persisting: bool,
     looking_for_expired: bool,
     /// There may be more expired keys than those that go with this entry.
     expiring: Option<Index>,
@@ -54,6 +56,7 @@ impl Upkeep {
             ticks: 0,
             first,
             persisted: Index::ZERO,
+            is_persisting: false,
             looking_for_expired: false,
             expiring: None,
             digest_at: head,
@@ -107,7 +110,7 @@ impl Upkeep {
 impl Driver {
     pub(super) fn tick(&mut self) -> Result<(), Failure> {
         self.upkeep.ticks += 1;
-        self.room.look();
+        self.manage_disk_space()?;
         self.expire_fences();
         self.expire_conflict();
         if let Some(offset_ms) = self.following.offset_ms() {
@@ -203,13 +206,16 @@ impl Driver {
         primary.is_some_and(|primary| primary.is_open() && primary.fenced_by().is_none())
     }
 
-    fn checkpoint(&mut self, due: bool) {
+    pub(super) fn checkpoint(&mut self, due: bool) {
+        let bytes = if self.room.is_tight() { CHECKPOINT_BYTES / 8 } else { CHECKPOINT_BYTES };
         let since = self.upkeep.growth.bytes - self.upkeep.checkpoint_bytes;
         let behind = self.upkeep.persisted < self.applied;
         if behind
-            && (due || CHECKPOINT_BYTES <= since)
+            && (due || since >= bytes)
+            && !self.upkeep.is_persisting
             && self.apply.try_send(Task::Persist).is_ok()
         {
+            self.upkeep.is_persisting = true;
             self.upkeep.checkpoint_bytes = self.upkeep.growth.bytes;
         }
     }

@@ -10,6 +10,8 @@
 //! Batches go to the engine's journal without an fsync of their own: the log has them. Only
 //! [`Engine::persist`] syncs, and the log is not compacted beyond that.
 
+mod reclaim;
+
 use std::collections::HashMap;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -22,6 +24,7 @@ use replication::Position;
 use replication::command::{Record, Space};
 use replication::digest::{Digest, Sum};
 
+use self::reclaim::Compaction;
 use super::{
     Applied, Batch, Engine, EngineError, Net, Records, Snapshot, Step, Trace, journal, memtables,
 };
@@ -46,6 +49,9 @@ pub(crate) struct Store {
     /// No key expires before this, in milliseconds since 1970. Who looks from the beginning passes over
     /// everything that was removed there, until that is compacted.
     expires_from_ms: AtomicU64,
+    /// Free space at which a full compaction is worth trying: 0 after a record was replaced or
+    /// deleted, `u64::MAX` if the tables hold no garbage.
+    compact_at_free_bytes: AtomicU64,
 }
 
 /// The library refuses every write after one that failed, so a full disk means to open it anew.
@@ -60,6 +66,7 @@ struct State {
 struct Opened {
     database: Database,
     keyspace: Keyspace,
+    compaction: Compaction,
 }
 
 /// What keys held that were written lately; none where they were removed. Whoever replaces a record has
@@ -101,12 +108,17 @@ struct Written {
 
 impl Opened {
     /// Also what is in it.
-    fn new(dir: &Path, group: &str, cache_bytes: u64) -> Result<(Self, Written), EngineError> {
+    fn new(
+        dir: &Path,
+        group: &str,
+        cache_bytes: u64,
+        compaction: Compaction,
+    ) -> Result<(Self, Written), EngineError> {
         let open = || {
             Database::builder(dir)
                 .cache_size(cache_bytes)
                 .max_journaling_size(JOURNAL_BYTES)
-                .worker_threads(1)
+                .worker_threads_unchecked(usize::from(compaction == Compaction::Background))
                 .open()
         };
         let database = match open() {
@@ -126,12 +138,16 @@ impl Opened {
         let keyspace = database.keyspace("state", options)?;
         let written = read_meta(&database.snapshot(), &keyspace)?;
         let nothing = || Written { applied: Applied::nothing(group), digest: Digest::default() };
-        Ok((Self { database, keyspace }, written.unwrap_or_else(nothing)))
+        Ok((Self { database, keyspace, compaction }, written.unwrap_or_else(nothing)))
     }
 
     /// An empty batch, once there is room for it.
     fn batch(&self) -> Result<OwnedWriteBatch, EngineError> {
-        memtables::make_room(&self.database, &self.keyspace)?;
+        match self.compaction {
+            Compaction::Background => memtables::make_room(&self.database, &self.keyspace)?,
+            Compaction::Manual if self.memtable_bytes() >= memtables::BYTES => self.flush()?,
+            Compaction::Manual => (),
+        }
         Ok(self.database.batch())
     }
 
@@ -157,7 +173,7 @@ impl Store {
         group: &str,
         cache_bytes: u64,
     ) -> Result<Self, EngineError> {
-        let (opened, written) = Opened::new(dir, group, cache_bytes)?;
+        let (opened, written) = Opened::new(dir, group, cache_bytes, Compaction::Background)?;
         let state = State { opened: Some(Arc::new(opened)), serves: true };
         Ok(Self {
             dir: dir.to_owned(),
@@ -167,6 +183,7 @@ impl Store {
             written: Mutex::new(written),
             traces: Mutex::default(),
             expires_from_ms: AtomicU64::new(0),
+            compact_at_free_bytes: AtomicU64::new(0),
         })
     }
 
@@ -273,6 +290,9 @@ impl Engine for Store {
         self.write(&batch, &next)?;
         *self.written() = next;
         traces.learn(&batch);
+        if batch.changes.values().any(|net| net.old.is_some()) {
+            self.compact_at_free_bytes.store(0, Ordering::Relaxed);
+        }
         Ok(batch.roots)
     }
 
@@ -321,7 +341,8 @@ impl Engine for Store {
         // The library locks the directory: the old one has to go first.
         (state.opened, state.serves) = (None, false);
         drop(state);
-        let (opened, written) = Opened::new(&self.dir, &self.group, self.cache_bytes)?;
+        let (opened, written) =
+            Opened::new(&self.dir, &self.group, self.cache_bytes, Compaction::Manual)?;
         *self.written() = written;
         *self.traces.lock().unwrap_or_else(PoisonError::into_inner) = Traces::default();
         self.expires_from_ms.store(0, Ordering::Relaxed);
@@ -332,6 +353,27 @@ impl Engine for Store {
 
     fn resume(&self) {
         self.state.write().unwrap_or_else(PoisonError::into_inner).serves = true;
+    }
+
+    fn table_bytes(&self) -> u64 {
+        self.writer()
+            .map_or(0, |opened| opened.keyspace.disk_space() + opened.database.write_buffer_size())
+    }
+
+    fn transient_bytes(&self) -> u64 {
+        self.writer().map_or(0, |opened| opened.transient_bytes())
+    }
+
+    fn reclaim(&self) -> Result<(), EngineError> {
+        self.reclaim_space()
+    }
+
+    fn resume_compaction(&self) -> Result<(), EngineError> {
+        let is_paused = self.writer()?.compaction == Compaction::Manual;
+        if is_paused && self.is_unpinned() {
+            self.restart(Compaction::Background)?;
+        }
+        Ok(())
     }
 
     fn load(&self, records: Vec<(Bytes, Record)>) -> Result<(), EngineError> {

@@ -9,6 +9,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -30,6 +31,21 @@ pub(super) fn cut(dir: &Path) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(&path)?;
     file.set_len(whole as u64)?;
     file.sync_all()
+}
+
+/// Empties the active journal of a closed database, all of whose batches are in tables. The file
+/// stays, because fjall recovers its sequence number only if it finds one.
+pub(super) fn clear(dir: &Path) -> io::Result<()> {
+    let Some(path) = newest(dir)? else { return Ok(()) };
+    let file = OpenOptions::new().write(true).open(&path)?;
+    file.set_len(0)?;
+    file.sync_all()
+}
+
+/// Disk space that the active journal occupies. The file is sparse.
+pub(super) fn allocated_bytes(dir: &Path) -> io::Result<u64> {
+    let Some(path) = newest(dir)? else { return Ok(0) };
+    Ok(fs::metadata(path)?.blocks() * 512)
 }
 
 fn newest(dir: &Path) -> io::Result<Option<PathBuf>> {

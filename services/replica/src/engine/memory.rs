@@ -87,6 +87,22 @@ impl Engine for Memory {
 
     fn resume(&self) {}
 
+    fn table_bytes(&self) -> u64 {
+        0
+    }
+
+    fn transient_bytes(&self) -> u64 {
+        0
+    }
+
+    fn reclaim(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    fn resume_compaction(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     fn load(&self, records: Vec<(Bytes, Record)>) -> Result<(), EngineError> {
         self.0.lock().unwrap().records.extend(records);
         Ok(())

@@ -174,6 +174,19 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// It has everything that it had before it ran out of space.
     fn resume(&self);
 
+    /// Size of the tables that hold the current state, and of the memtables that will become tables.
+    fn table_bytes(&self) -> u64;
+
+    /// Size of the table files that are not, or not yet, part of the current state.
+    fn transient_bytes(&self) -> u64;
+
+    /// Frees the space of deleted records and of the journal, as far as the free space allows, and
+    /// pauses background compaction. Does nothing while a snapshot is open.
+    fn reclaim(&self) -> Result<(), EngineError>;
+
+    /// Resumes background compaction after [`reclaim`](Self::reclaim) or [`reopen`](Self::reopen).
+    fn resume_compaction(&self) -> Result<(), EngineError>;
+
     /// Adds records of a snapshot to an engine that has applied nothing.
     fn load(&self, records: Vec<(Bytes, Record)>) -> Result<(), EngineError>;
 

@@ -11,6 +11,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
+use chassis::clock_file::Skew;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use chassis::sse::{self, Event, Piece};
@@ -33,6 +34,7 @@ use crate::log::Log;
 use crate::read::ReadError;
 use crate::replica::ReplicaHandle;
 use crate::status::position;
+use crate::time::GroupTime;
 use crate::view::View;
 
 /// Bytes of log read at once.
@@ -111,6 +113,7 @@ pub(super) async fn changes(
     let follow = Follow {
         log: replica.shared.log.clone(),
         view: replica.shared.view.clone(),
+        time: replica.shared.time.clone(),
         hold,
         prefix: prefix.unwrap_or_default(),
         read: begun,
@@ -156,6 +159,7 @@ async fn begin(
 struct Follow {
     log: Log,
     view: watch::Receiver<Arc<View>>,
+    time: GroupTime,
     hold: Hold,
     prefix: Vec<u8>,
     /// The last entry that was read.
@@ -212,7 +216,7 @@ impl Follow {
         for entry in entries.iter().take_while(|entry| entry.position.index <= commit) {
             self.read = entry.position;
             self.silent_bytes += entry.command.len();
-            if let Some(event) = event(entry, &self.prefix) {
+            if let Some(event) = event(entry, &self.prefix, self.time.skew()) {
                 self.ready.push_back(event.into());
                 self.tells(entry.position.index);
             }
@@ -230,18 +234,18 @@ fn place(at: Position) -> Piece {
     Piece::Written(format!("id: {}\n\n", position(at)).into())
 }
 
-fn event(entry: &Entry, prefix: &[u8]) -> Option<Event> {
-    let changed = changes_under(entry, prefix)?;
+fn event(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<Event> {
+    let changed = changes_under(entry, prefix, skew)?;
     Some(Event::json(&changed).ok()?.named("change").id(changed.position))
 }
 
 /// What an entry changed of users' keys, if anything.
-pub(super) fn change_event(entry: &Entry) -> Option<ChangeEvent> {
-    changes_under(entry, b"")
+pub(super) fn change_event(entry: &Entry, skew: Skew) -> Option<ChangeEvent> {
+    changes_under(entry, b"", skew)
 }
 
 /// The same of those that begin with `prefix`.
-fn changes_under(entry: &Entry, prefix: &[u8]) -> Option<ChangeEvent> {
+fn changes_under(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<ChangeEvent> {
     let at = position(entry.position);
     let under = Space::User.key(prefix);
     let user = |key: &[u8]| key.starts_with(&under);
@@ -267,6 +271,7 @@ fn changes_under(entry: &Entry, prefix: &[u8]) -> Option<ChangeEvent> {
                 Logged::Delete { key } if user(&key) => Some(bare(ChangeKind::Delete, &key)),
                 Logged::Put { key, value, content_type, expires_at_ms } if user(&key) => {
                     let (value, value_base64) = text_or_base64(&value);
+                    let expires_at_ms = expires_at_ms.map(|at| skew.to_wall(at));
                     let put = bare(ChangeKind::Put, &key);
                     Some(Change { value, value_base64, content_type, expires_at_ms, ..put })
                 }

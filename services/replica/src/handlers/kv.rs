@@ -13,6 +13,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get as on_get;
 use bytes::Bytes;
+use chassis::clock_file::Skew;
 use chassis::deadline::Deadline;
 use chassis::extract::{Body, Json, Query};
 use chassis::problem::Problem;
@@ -521,9 +522,11 @@ pub(super) async fn page_here(
     let Found { value, position, lag_ms, role, committed } = counted(replica, freshness, listed)?;
     let last = value.records.last().filter(|_| value.more);
     let next = last.map(|(key, _)| input::cursor(key.get(1..).unwrap_or_default()));
-    let mark = replica.mark();
+    let (mark, skew) = (replica.mark(), replica.shared.time.skew());
     // One value after the other is replaced by its JSON.
-    let items = value.records.into_iter().map(|(key, record)| item(&key, &record, mark)).collect();
+    let records = value.records.into_iter();
+    let items =
+        records.map(|(key, record)| item(&key, &in_wall_time(record, skew), mark)).collect();
     let page = Page { items, next, position: crate::status::position(position) };
     let covered = before.map(|before| groups::covered(replica, &before));
     Ok((page, Found { value: (), position, lag_ms, role, committed }, covered))
@@ -577,6 +580,11 @@ pub(super) fn item(key: &[u8], record: &Record, mark: Option<Mark>) -> Item {
         content_type: record.content_type.clone(),
         expires_at_ms: record.expires_at_ms,
     }
+}
+
+/// Converts a record's expiry from group time to wall-clock time.
+pub(super) fn in_wall_time(record: Record, skew: Skew) -> Record {
+    Record { expires_at_ms: record.expires_at_ms.map(|at| skew.to_wall(at)), ..record }
 }
 
 /// A value inside JSON.

@@ -155,7 +155,8 @@ pub(super) async fn discarded(
     let read = tokio::task::spawn_blocking(move || files.page(after, PAGE)).await;
     let read = read.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     let page = read.map_err(|error| Problem::internal(&error))?;
-    let items = page.entries.iter().filter_map(change_event).collect();
+    let skew = replica.shared.time.skew();
+    let items = page.entries.iter().filter_map(|entry| change_event(entry, skew)).collect();
     let next = page.next.map(position);
     Ok(Json(DiscardedWrites { items, next }))
 }

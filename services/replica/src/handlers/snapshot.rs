@@ -1,4 +1,4 @@
-//! `GET /v1/snapshot`: the whole committed state, while serving.
+//! `GET /v1/snapshot`: streams a backup while the node serves requests.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -6,28 +6,32 @@ use std::time::Duration;
 
 use api::headers;
 use api::problem::{Code, ProblemDetails};
-use api::replica::SNAPSHOT;
+use api::replica::{Consistency, SNAPSHOT};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use bytes::Bytes;
+use chassis::clock_file::Skew;
+use chassis::extract::Query;
 use chassis::problem::Problem;
 use futures_util::StreamExt as _;
+use http::request::Parts;
 use http::{HeaderValue, header};
 use replication::command::Space;
 use replication::digest::{Sum, of_record};
 use replication::slots::{Mark, Slot, SlotSet, Table};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::described::GroupParameter;
-use super::kv::item;
+use super::kv::{give_up_at, in_wall_time, item};
+use crate::backup::LocalState;
 use crate::driver::table_key;
 use crate::engine::{EngineError, Snapshot};
-use crate::read::ReadError;
 use crate::replica::ReplicaHandle;
 use crate::status::position;
 
@@ -41,46 +45,73 @@ pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new().route(SNAPSHOT, get(snapshot))
 }
 
+#[derive(Clone, Copy, Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub(super) struct SnapshotQuery {
+    /// Return this node's local data without checking that it is current. It may lack acknowledged
+    /// writes and contain unacknowledged ones. Default: false.
+    stale: bool,
+    /// `eventual` has the same effect as `stale=true`. Every other level returns a current snapshot.
+    consistency: Option<Consistency>,
+}
+
 /// Download a snapshot
 ///
 /// Streams the committed state as NDJSON: a header line with the position and digest, one line per
 /// key, and a final line with the key count and checksum. A download without the final line is
 /// incomplete.
 ///
+/// The snapshot contains every write that was acknowledged before the request. A node that cannot
+/// confirm this with the primary rejects the request unless `stale=true` is set.
+///
 /// `quartet-replica restore` creates a data directory from the file. `GET /v1/changes?from=` with
 /// the header's position continues without a gap: the node retains the log during the download and
 /// for one minute afterwards.
 #[utoipa::path(
     get, path = "/v1/snapshot", tag = "replication",
-    params(GroupParameter),
+    params(SnapshotQuery, GroupParameter),
     responses(
         (status = 200, content_type = "application/x-ndjson", body = String,
             description = "The snapshot, one JSON object per line."),
         (status = 503, body = ProblemDetails,
-            description = "The storage engine is still applying the log, or the node is \
-                           quarantined.")
+            description = "`too-stale`: this node is not caught up, or has never held data.")
     )
 )]
-pub(super) async fn snapshot(State(replica): State<ReplicaHandle>) -> Result<Response, Problem> {
-    if let Some(doubt) = replica.view().doubt {
-        return Err(ReadError::Doubtful(doubt).into());
+pub(super) async fn snapshot(
+    State(replica): State<ReplicaHandle>,
+    Query(query): Query<SnapshotQuery>,
+    parts: Parts,
+) -> Result<Response, Problem> {
+    let is_stale = query.stale || query.consistency == Some(Consistency::Eventual);
+    if !is_stale {
+        let caught_up = replica.catch_up(&parts.headers, give_up_at(&replica, &parts)).await;
+        caught_up.map_err(|reason| not_caught_up(&replica, &reason))?;
     }
-    let commit = replica.view().commit;
-    if !replica.carried_out(commit, replica.until(None)).await {
-        let detail = "the storage engine is still applying the log; retry shortly";
-        return Err(Problem::new(Code::TooStale, detail));
-    }
-    // Who loads it goes on with the changes behind it.
-    let hold = replica.shared.holds.hold(commit).lingering(RETURNS_WITHIN);
-    let engine = Arc::clone(&replica.view().engine);
-    let of = Arc::clone(&engine);
-    let pin = tokio::task::spawn_blocking(move || of.snapshot()).await;
+    let view = replica.view();
+    let engine = Arc::clone(&view.engine);
+    // The client may continue with the changes after the snapshot.
+    let applied = engine.applied().head.index();
+    let hold = replica.shared.holds.hold(applied).lingering(RETURNS_WITHIN);
+    let pin = move || match is_stale {
+        true => LocalState::pin(&view).map(|state| Arc::new(state) as Arc<dyn Snapshot>),
+        false => view.engine.snapshot(),
+    };
+    let pin = tokio::task::spawn_blocking(pin).await;
     let pinned = pin.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     let pinned = pinned.map_err(|error| replica.unread(&engine, error))?;
+    if is_stale && has_no_data(&*pinned).map_err(|error| replica.unread(&engine, error))? {
+        let detail = format!(
+            "node `{}` has no data to back up; take the snapshot from another node",
+            replica.shared.node
+        );
+        return Err(Problem::new(Code::TooStale, detail));
+    }
+    let skew = replica.shared.time.skew();
     let (chunks, body) = mpsc::channel(CHUNKS_MAX);
     let (group, mark) = (replica.shared.config.replication.group.clone(), replica.mark());
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = write(&*pinned, (&group, mark), &chunks) {
+        if let Err(error) = write(&*pinned, &Origin { group, mark, skew }, &chunks) {
             let error = replica.unread(&engine, error);
             tracing::error!(%error, "snapshot download aborted by a read error");
         }
@@ -94,11 +125,36 @@ pub(super) async fn snapshot(State(replica): State<ReplicaHandle>) -> Result<Res
     Ok(([(header::CONTENT_TYPE, ndjson)], Body::from_stream(body)).into_response())
 }
 
+fn not_caught_up(replica: &ReplicaHandle, reason: &str) -> Problem {
+    let detail = format!(
+        "node `{}` cannot confirm that its data is current ({reason}); take the snapshot from \
+         another node, or pass stale=true (--stale) to accept one that may lack acknowledged writes",
+        replica.shared.node
+    );
+    Problem::new(Code::TooStale, detail)
+}
+
+/// Whether the node has never stored a write: it has no entries, or only those that start an epoch.
+fn has_no_data(snapshot: &dyn Snapshot) -> Result<bool, EngineError> {
+    let at = snapshot.applied().head.position;
+    let has_only_epoch_starts = at.index.0 <= at.epoch.0;
+    let first = snapshot.records(Bound::Included(Space::User.key(b""))).next().transpose()?;
+    Ok(has_only_epoch_starts && first.is_none())
+}
+
+/// The node that serves a snapshot.
+struct Origin {
+    group: String,
+    mark: Option<Mark>,
+    skew: Skew,
+}
+
 fn write(
     snapshot: &dyn Snapshot,
-    (group, mark): (&str, Option<Mark>),
+    origin: &Origin,
     chunks: &mpsc::Sender<Bytes>,
 ) -> Result<(), EngineError> {
+    let Origin { ref group, mark, skew } = *origin;
     let applied = snapshot.applied();
     let digest = snapshot.root().to_string();
     let first = json!({
@@ -116,6 +172,7 @@ fn write(
         if !slot.is_some_and(|slot| slots.contains(slot)) {
             continue;
         }
+        let record = in_wall_time(record, skew);
         records = records.plus(of_record(&key, &record));
         chunk.extend(line(&item(&key, &record, mark)));
         count += 1;

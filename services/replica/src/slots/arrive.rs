@@ -354,10 +354,12 @@ impl Mover<'_> {
     async fn store(&mut self, records: Vec<Mutation>, at: Position) -> Result<(), MoveError> {
         let (replica, groups) = self.me;
         let (id, count) = (self.course.arrival().id, records.len() as u64);
+        let skew = replica.shared.time.skew();
         let home = |(key, record): Mutation| {
             let home = record.map(|record| {
                 let version = groups.mark().take(record.version);
-                Record { version, ..record }
+                let expires_at_ms = record.expires_at_ms.map(|at| skew.to_service(at));
+                Record { version, expires_at_ms, ..record }
             });
             (key, home)
         };

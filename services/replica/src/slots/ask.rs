@@ -294,8 +294,8 @@ impl ReplicaHandle {
             None => Ok(()),
             Some(_) => Err(
                 "it still has keys from before it joined the sharded store. Save them with GET \
-             /v1/snapshot, start the group with new data directories, and write the keys back \
-             through the API"
+             /v1/snapshot?stale=true, start the group with new data directories, and write the \
+             keys back through the API"
                     .to_owned(),
             ),
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chassis::clock_file::Skew;
 use replication::command::{Command, Mutation, UnknownCommand};
 use replication::slots::{Mark, Slot, SlotSet, Table};
 use replication::{Entry, Position, wire};
@@ -55,6 +56,13 @@ pub(crate) enum Exported {
     Broken,
 }
 
+/// Converts versions and expiry times to the form that groups exchange.
+#[derive(Clone, Copy)]
+struct Origin {
+    mark: Mark,
+    skew: Skew,
+}
+
 /// Sends it all to `frames`.
 pub(crate) async fn export(
     replica: ReplicaHandle,
@@ -64,9 +72,10 @@ pub(crate) async fn export(
     let Some(mark) = replica.shared.groups.as_ref().map(|groups| groups.mark()) else {
         return Ok(());
     };
+    let origin = Origin { mark, skew: replica.shared.time.skew() };
     let last = match wanted.after {
-        Some(after) => changes(&replica, (&wanted.slots, mark), after).await?,
-        None => records(&replica, (wanted.slots, mark), &frames).await?,
+        Some(after) => changes(&replica, (&wanted.slots, origin), after).await?,
+        None => records(&replica, (wanted.slots, origin), &frames).await?,
     };
     let _ = frames.send(wire::encode(&last)).await;
     Ok(())
@@ -74,7 +83,7 @@ pub(crate) async fn export(
 
 async fn changes(
     replica: &ReplicaHandle,
-    (slots, mark): (&SlotSet, Mark),
+    (slots, origin): (&SlotSet, Origin),
     after: Position,
 ) -> Result<Exported, PeerError> {
     let _hold = replica.shared.holds.hold(after.index).lingering(RETURNS_WITHIN);
@@ -95,7 +104,7 @@ async fn changes(
         }
         for entry in entries.iter().take_while(|entry| entry.position.index <= commit) {
             let Some(found) =
-                changed(entry, slots, mark).map_err(|error| PeerError::Broken(error.into()))?
+                changed(entry, slots, origin).map_err(|error| PeerError::Broken(error.into()))?
             else {
                 return Ok(Exported::Broken);
             };
@@ -115,7 +124,7 @@ async fn changes(
 fn changed(
     entry: &Entry,
     slots: &SlotSet,
-    mark: Mark,
+    origin: Origin,
 ) -> Result<Option<Vec<Mutation>>, UnknownCommand> {
     let command = Command::decode(entry.position, &entry.command)?;
     if matches!(command, Command::Move { .. }) {
@@ -131,23 +140,24 @@ fn changed(
                 return Ok(None);
             }
         } else if Slot::of_stored(&key, value).is_some_and(|slot| slots.contains(slot)) {
-            found.push(marked((key, record), mark));
+            found.push(exported((key, record), origin));
         }
     }
     Ok(Some(found))
 }
 
-fn marked((key, record): Mutation, mark: Mark) -> Mutation {
-    let marked = record.map(|mut record| {
-        record.version = mark.put(record.version);
+fn exported((key, record): Mutation, origin: Origin) -> Mutation {
+    let exported = record.map(|mut record| {
+        record.version = origin.mark.put(record.version);
+        record.expires_at_ms = record.expires_at_ms.map(|at| origin.skew.to_wall(at));
         record
     });
-    (key, marked)
+    (key, exported)
 }
 
 async fn records(
     replica: &ReplicaHandle,
-    (slots, mark): (SlotSet, Mark),
+    (slots, origin): (SlotSet, Origin),
     frames: &mpsc::Sender<Bytes>,
 ) -> Result<Exported, PeerError> {
     let commit = replica.view().commit;
@@ -158,14 +168,14 @@ async fn records(
     let (engine, frames) = (Arc::clone(&replica.view().engine), frames.clone());
     let read = tokio::task::spawn_blocking(move || {
         let snapshot = engine.snapshot()?;
-        read(&*snapshot, (&slots, mark), &frames)
+        read(&*snapshot, (&slots, origin), &frames)
     });
     Ok(read.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?)
 }
 
 fn read(
     snapshot: &dyn Snapshot,
-    (slots, mark): (&SlotSet, Mark),
+    (slots, origin): (&SlotSet, Origin),
     frames: &mpsc::Sender<Bytes>,
 ) -> Result<Exported, EngineError> {
     let key = table_key();
@@ -183,7 +193,7 @@ fn read(
             continue;
         }
         bytes += key.len() + record.value.len();
-        chunk.push(marked((key, Some(record)), mark));
+        chunk.push(exported((key, Some(record)), origin));
         if FRAME_BYTES <= bytes {
             let frame = wire::encode(&Exported::Records(std::mem::take(&mut chunk)));
             bytes = 0;

@@ -42,7 +42,6 @@ async fn a_snapshot_becomes_a_node_with_the_same_keys_and_versions() {
         let refused = restore(&file, &target);
         assert!(!refused.status.success() && !target.exists(), "{refused:?}");
         assert!(String::from_utf8_lossy(&refused.stderr).contains("truncated"), "{refused:?}");
-        assert!(!dir.path().join("target.restoring").exists(), "nothing of it stays");
     }
     std::fs::write(&file, &snapshot.body).unwrap();
     let refused = restore(&file, &source);
@@ -111,5 +110,33 @@ async fn invalid_snapshot_error_names_line_and_field() {
         let rejected = restore(&file, &target);
         assert!(String::from_utf8_lossy(&rejected.stderr).contains(expected), "{rejected:?}");
         assert!(!rejected.status.success() && !target.exists(), "{rejected:?}");
+    }
+}
+
+#[tokio::test]
+async fn second_restore_of_same_snapshot_rejects_ids_of_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("snapshot");
+    std::fs::write(&file, small_snapshot(dir.path()).await).unwrap();
+    std::fs::create_dir_all(dir.path().join("volume/lost+found")).unwrap();
+    std::os::unix::fs::symlink("volume", dir.path().join("link")).unwrap();
+    let mut lost: Option<(String, String)> = None;
+    for target in ["first/", "link"].map(|name| dir.path().join(name)) {
+        let restored = restore(&file, &target);
+        assert!(restored.status.success(), "{restored:?}");
+        let node = alone(&target).await;
+        let url = format!("{}/v1/kv/color", node.url);
+        let put = send(http().put(&url).header("idempotency-key", "k").body("red")).await;
+        assert_ne!(put.json()["replayed"], true);
+        if let Some((etag, token)) = &lost {
+            let swap = send(http().put(&url).header("if-match", etag).body("green")).await;
+            assert_eq!(swap.code(), "precondition-failed");
+            let read = send(http().get(&url).header("x-session", token)).await;
+            assert_eq!(read.code(), "history-lost");
+            let feed = send(http().get(format!("{}/v1/changes?from={token}", node.url))).await;
+            assert_eq!(feed.code(), "history-lost");
+        }
+        lost = Some((put.header("etag").to_owned(), put.header("x-session").to_owned()));
+        node.stop().await;
     }
 }

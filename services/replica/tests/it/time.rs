@@ -186,3 +186,33 @@ async fn a_clock_that_is_set_back_brings_no_key_back() {
     assert_eq!(send(http().get(&url)).await.text(), "w", "nor does it go early");
     node.stop().await;
 }
+
+#[tokio::test]
+async fn ttl_survives_clock_correction_and_restart_with_wrong_clock() {
+    const HOUR_MS: i64 = 3_600_000;
+    for wrong_ms in [-2 * HOUR_MS, 2 * HOUR_MS] {
+        let (dir, clock) = (tempfile::tempdir().unwrap(), Clock::shifted());
+        let put = async |node: &Running<Config>, key: &str| {
+            let url = format!("{}/v1/kv/{key}?ttl_seconds=3600", node.url);
+            assert_eq!(send(http().put(url).body("v")).await.status, StatusCode::OK);
+        };
+        clock.shift(wrong_ms);
+        let mut running = node(dir.path(), &clock).await;
+        put(&running, "before").await;
+        clock.shift(0);
+        put(&running, "after").await;
+        for at_start_ms in [0, wrong_ms, -wrong_ms] {
+            running.stop().await;
+            clock.shift(at_start_ms);
+            running = node(dir.path(), &clock).await;
+            let page = send(http().get(format!("{}/v1/kv", running.url))).await.json();
+            let items = page["items"].as_array().unwrap();
+            assert_eq!(items.len(), 2, "{page}");
+            for item in items {
+                let left_ms = item["expires_at_ms"].as_u64().unwrap() - clock.unix_ms();
+                assert_eq!((left_ms + 600_000) / 1_200_000, 3, "about an hour is left: {page}");
+            }
+        }
+        running.stop().await;
+    }
+}

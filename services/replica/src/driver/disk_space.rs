@@ -1,0 +1,48 @@
+//! Frees disk space when it runs low: shortens the log and has the engine compact its tables.
+
+use super::{Driver, Failure};
+use crate::apply::Task;
+
+/// Ticks between the end of one reclamation and the start of the next.
+const PAUSE_TICKS: u32 = 10;
+
+/// Paces [`Task::Reclaim`].
+#[derive(Default)]
+pub(super) struct Reclamation {
+    is_running: bool,
+    idle_ticks: u32,
+}
+
+impl Reclamation {
+    pub(super) const fn finished(&mut self) {
+        (self.is_running, self.idle_ticks) = (false, 0);
+    }
+}
+
+impl Driver {
+    /// Runs on every tick.
+    pub(super) fn manage_disk_space(&mut self) -> Result<(), Failure> {
+        let wal = self.log.wal();
+        self.room.measure(&*self.engine, self.tail.bytes() as u64, wal.stats().disk_full);
+        wal.keep_free(self.room.engine_minimum());
+        if self.room.is_starved() {
+            wal.shrink_to_reserve();
+        }
+        let reclamation = &mut self.reclamation;
+        reclamation.idle_ticks = reclamation.idle_ticks.saturating_add(1);
+        let is_due = !reclamation.is_running && reclamation.idle_ticks >= PAUSE_TICKS;
+        if self.room.is_tight() {
+            // The log can be compacted only as far as the engine is durable.
+            self.checkpoint(is_due || self.room.is_low());
+            self.compact()?;
+        }
+        if is_due {
+            self.room.restore_reserve();
+            if self.room.is_low() {
+                self.log.wal().shrink();
+            }
+            self.reclamation.is_running = self.apply.try_send(Task::Reclaim).is_ok();
+        }
+        Ok(())
+    }
+}
