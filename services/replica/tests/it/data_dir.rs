@@ -19,6 +19,11 @@ async fn written_pair() -> Cluster {
     let mut cluster = Cluster::start(2, |_| ()).await;
     assert_eq!(cluster.put(0, "a", "1").await.status, StatusCode::OK);
     cluster.converged().await;
+    // A new node records the identity of its group in the background.
+    for node in 0..2 {
+        let manifest = || storage::data_dir::Manifest::load(&cluster.dir(node)).unwrap().unwrap();
+        crate::cluster::until("recorded", async || manifest().cluster.is_some()).await;
+    }
     cluster.kill(1).await;
     cluster.kill(0).await;
     cluster
