@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::net::Ipv4Addr;
 use std::process::Child;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use reqwest::{Client, Method};
@@ -15,6 +17,8 @@ const FORCE: &str = "--force-new-cluster";
 
 struct Node {
     name: String,
+    /// A loopback address of its own, so that no other test takes its ports while it is stopped.
+    host: Ipv4Addr,
     port: u16,
     peer_port: u16,
     dir: TempDir,
@@ -29,19 +33,21 @@ impl Drop for Node {
 
 impl Node {
     fn new(number: usize) -> Self {
+        static NEXT_HOST: AtomicU8 = AtomicU8::new(1);
+        let host = Ipv4Addr::new(127, 0, 1, NEXT_HOST.fetch_add(1, Ordering::Relaxed));
         let (name, dir) = (format!("n{number}"), tempfile::tempdir().unwrap());
-        Self { name, port: free_port(), peer_port: free_port(), dir, child: None }
+        Self { name, host, port: free_port(), peer_port: free_port(), dir, child: None }
     }
 
     fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.peer_port)
+        format!("http://{}:{}", self.host, self.peer_port)
     }
 
     fn start(&mut self, peers: &Value, flags: &[&str]) {
         let mut command = command(self.dir.path());
         command
-            .args(["--node", &self.name, "--listen", &format!("127.0.0.1:{}", self.port)])
-            .args(["--peer-listen", &format!("127.0.0.1:{}", self.peer_port)])
+            .args(["--node", &self.name, "--listen", &format!("{}:{}", self.host, self.port)])
+            .args(["--peer-listen", &format!("{}:{}", self.host, self.peer_port)])
             .args(["--set", &format!("cluster.initial_peers={peers}")])
             .args(flags)
             .stderr(File::create(self.dir.path().join("log")).unwrap());
@@ -59,8 +65,8 @@ impl Node {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap()
     }
 
-    /// Waits until the process fails, and returns its log.
-    async fn failure(&mut self) -> String {
+    /// Waits until the process fails, and checks that its log has `reason`.
+    async fn assert_fails_with(&mut self, reason: &str) {
         let mut status = None;
         until(async || {
             status = self.child.as_mut().unwrap().try_wait().unwrap();
@@ -68,12 +74,12 @@ impl Node {
         })
         .await;
         assert_eq!(status.unwrap().code(), Some(1), "{}", self.log());
-        self.log()
+        assert!(self.log().contains(reason), "{}", self.log());
     }
 
     async fn try_call(&self, method: Method, path: &str, body: &str) -> Option<(bool, String)> {
         let request =
-            Client::new().request(method, format!("http://127.0.0.1:{}{path}", self.port));
+            Client::new().request(method, format!("http://{}:{}{path}", self.host, self.port));
         let response = request.body(body.to_owned()).send().await.ok()?;
         Some((response.status().is_success(), response.text().await.ok()?))
     }
@@ -152,12 +158,12 @@ async fn forced_survivor_keeps_data_reissues_no_id_and_fences_old_majority() {
         node.start(&peers, &[]);
     }
     for node in &mut nodes[1..] {
-        assert!(node.failure().await.contains("fenced: member n1 continued without it"));
+        node.assert_fails_with("fenced: member n1 continued without it").await;
     }
     assert_eq!(nodes[0].call(Method::GET, "/v1/kv/b", "").await, "2");
     nodes[0].kill();
     nodes[1].start(&peers, &[FORCE]);
-    assert!(nodes[1].failure().await.contains("this node is fenced"));
+    nodes[1].assert_fails_with("this node is fenced").await;
 }
 
 #[tokio::test]
@@ -184,7 +190,7 @@ async fn flag_is_refused_while_majority_is_reachable() {
     nodes[0].kill();
     nodes[2].kill();
     nodes[0].start(&peers, &[FORCE]);
-    assert!(nodes[0].failure().await.contains("this node and n2 form a majority"));
+    nodes[0].assert_fails_with("this node and n2 form a majority").await;
     nodes[0].start(&peers, &[]);
     nodes[0].call(Method::PUT, "/v1/kv/b", "2").await;
     assert_eq!(nodes[0].members().await, peers);
