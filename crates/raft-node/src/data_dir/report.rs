@@ -166,6 +166,8 @@ impl DataDirGuard {
         let responses = join_all(urls.iter().map(|url| transport.history(url, query, timeout)));
         let responses = responses.await;
 
+        let is_joining = self.shared.groups.was_added()
+            && record.members.iter().all(|member| member.node != self.node());
         let mut survey = Survey::default();
         for (url, response) in urls.into_iter().zip(responses) {
             match response {
@@ -175,6 +177,9 @@ impl DataDirGuard {
                 Ok(report) if self.is_same_cluster(&record.members, &report) => {
                     survey.reports.insert(url.clone(), report);
                 }
+                // A new member cannot recognize its cluster before it has received the log, and a
+                // peer that lags may still list the member that it replaces.
+                Ok(_) if is_joining => {}
                 Ok(report) => {
                     let mut at_url = conflicts.iter().filter(|conflict| conflict.url == *url);
                     let expected = at_url.find_map(|conflict| conflict.expected);

@@ -246,3 +246,36 @@ async fn copied_foreign_or_wiped_directory_stops_only_that_node() {
     assert!(reason.contains("does not belong to the running cluster"), "{reason}");
     first.put("last").await;
 }
+
+/// The peers publish their membership periodically, so a prompt replacement meets an outdated one.
+#[tokio::test(flavor = "multi_thread")]
+async fn replacement_under_same_name_starts_while_peers_still_list_its_predecessor() {
+    let root = tempfile::tempdir().unwrap();
+    let [first, _second, mut third] = cluster(&root).await;
+    let client = reqwest::Client::new();
+    let members = format!("http://{}/v1/cluster/members", first.config.base.listen);
+    let peer_url = format!("http://{}", third.config.base.peer_listen);
+    let member = serde_json::json!({ "name": "n3", "peer_url": peer_url });
+    let history = format!("http://{}/peer/v1/history", first.config.base.peer_listen);
+    let succeeds = async |request: reqwest::RequestBuilder| {
+        request.send().await.is_ok_and(|response| response.status().is_success())
+    };
+    third.config.cluster.members.initial_state = raft_node::InitialState::Existing;
+    for round in 0..3 {
+        until(async || {
+            let query = client.post(&history).body(r#"{"node":1,"is_rolled_back":false}"#);
+            let report = query.send().await.unwrap().text().await.unwrap();
+            report.contains(r#""has_leader":true"#)
+                && report.contains(r#""name":"n3""#)
+                && !report.contains(r#""is_awaited":true"#)
+        })
+        .await;
+        third.stop().await;
+        first.put("second").await;
+        until(async || succeeds(client.delete(format!("{members}/n3"))).await).await;
+        until(async || succeeds(client.post(&members).json(&member)).await).await;
+        third.config.base.data_dir.set_file_name(format!("replacement-{round}"));
+        third.start().await;
+        third.has("second").await;
+    }
+}
