@@ -82,6 +82,8 @@ fn sight(message: &str) -> Option<Sight> {
             Some((token, data["value"].as_str().expect("a value").to_owned()))
         }
         "vacant" => None,
+        // The node has lost the quorum and closes the stream.
+        "error" if field("data")?.contains("\"no-leader\"") => return None,
         other => panic!("an observer got {other}"),
     };
     Some(Sight { revision: revision(), leader })

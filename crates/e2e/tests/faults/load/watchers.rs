@@ -98,6 +98,8 @@ fn take(watched: &mut Watched, message: &str) {
             });
         }
         Some("bookmark") | None => {}
+        // The node has lost the quorum and closes the stream. The watch resumes on another node.
+        Some("error") if data["code"] == "no-leader" => {}
         Some(other) => panic!("{} got {other}: {data}", watched.name),
     }
     if let Some(id) = field("id") {
