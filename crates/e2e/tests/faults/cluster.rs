@@ -12,7 +12,7 @@ use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::member::{Member, PATIENCE, POLL, Place};
+use crate::member::{Launch, Member, PATIENCE, POLL, Place};
 use crate::membership::Replacement;
 use crate::network::{Kind, MEMBERS, Network};
 
@@ -178,7 +178,12 @@ impl Cluster {
 
     /// Starts one process and does not wait.
     pub(crate) fn spawn(&mut self, number: usize) {
-        self.members[number].spawn();
+        self.spawn_with(number, &self.members[number].launch());
+    }
+
+    /// Starts one process with another configuration and does not wait.
+    pub(crate) fn spawn_with(&mut self, number: usize, launch: &Launch) {
+        self.members[number].spawn_with(launch);
         self.network.meet(number, self.members[number].pid());
     }
 

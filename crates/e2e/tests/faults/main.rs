@@ -8,6 +8,9 @@
 //! history of the store from each member and [`verdict`] compares it with what the clients were told
 //! ([`record`]).
 //!
+//! [`mistakes`] adds operator mistakes, such as a wrong configuration or an old data directory, to
+//! the runs of all three services.
+//!
 //! What is random comes from a seed: the load and the choice of faults. When processes are killed
 //! and what they do meanwhile does not, so a seed repeats the kind of a run, not its course; the
 //! evidence of a run that fails is written to a directory that is printed.
@@ -53,6 +56,8 @@ mod lies;
 mod links;
 #[cfg(test)]
 mod members;
+#[cfg(test)]
+mod mistakes;
 #[cfg(test)]
 mod partition;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use e2e::binary;
+use e2e::{binary, free_ports};
 use reqwest::Client;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -31,6 +31,16 @@ pub(crate) struct Place {
     pub(crate) namespace: Option<String>,
     /// Where the others dial it.
     pub(crate) peer_url: String,
+}
+
+/// The configuration of one start of a member.
+#[derive(Clone)]
+pub(crate) struct Launch {
+    /// The node name. `None` selects the service's default.
+    pub(crate) node: Option<String>,
+    /// The configuration file, apart from the name, addresses and data directory, which are flags.
+    /// `None` starts the process without a file.
+    pub(crate) settings: Option<String>,
 }
 
 /// A process that ends with its owner.
@@ -77,18 +87,19 @@ impl Member {
 
     /// Starts the process and does not wait.
     pub(crate) fn spawn(&mut self) {
-        let config = self.directory.path().join("config.toml");
+        self.spawn_with(&self.launch());
+    }
+
+    /// The member's correct configuration.
+    pub(crate) fn launch(&self) -> Launch {
+        Launch { node: Some(self.name.clone()), settings: Some(self.settings.clone()) }
+    }
+
+    /// Starts the process with another configuration, for this start only.
+    pub(crate) fn spawn_with(&mut self, launch: &Launch) {
         let Place { address, port, peer_port, namespace, .. } = &self.place;
-        let text = format!(
-            "node = {:?}\nlisten = \"{address}:{port}\"\npeer_listen = \"{address}:{peer_port}\"\n\
-             insecure = true\ndata_dir = {:?}\n{}",
-            self.name,
-            self.data_dir(),
-            self.settings,
-        );
-        fs::write(&config, text).expect("the configuration file");
         let log = fs::File::options().create(true).append(true).open(self.log_file());
-        let service = binary(&self.program);
+        let service = self.program();
         let mut command = match namespace {
             Some(namespace) => {
                 let mut command = Command::new("ip");
@@ -97,10 +108,20 @@ impl Member {
             }
             None => Command::new(service),
         };
+        if let Some(settings) = &launch.settings {
+            let config = self.directory.path().join("config.toml");
+            fs::write(&config, settings).expect("the configuration file");
+            command.arg("--config").arg(config);
+        }
+        if let Some(node) = &launch.node {
+            command.args(["--node", node]);
+        }
         self.lives.fetch_add(1, Ordering::SeqCst);
         let child = command
-            .arg("--config")
-            .arg(config)
+            .args(["--listen", &format!("{address}:{port}")])
+            .args(["--peer-listen", &format!("{address}:{peer_port}")])
+            .args(["--insecure", "--data-dir"])
+            .arg(self.data_dir())
             .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT")
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
@@ -119,11 +140,34 @@ impl Member {
             if ask.send().await.is_ok_and(|answer| answer.status() == 200) {
                 return;
             }
-            let ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
+            let ended = self.exit_status();
             assert!(ended.is_none(), "{} ended: {ended:?}\n{}", self.name, self.log());
             assert!(Instant::now() < deadline, "{} is not ready\n{}", self.name, self.log());
             sleep(POLL).await;
         }
+    }
+
+    /// The exit status of the process, if it has exited by itself.
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.as_mut().and_then(|child| child.try_wait().ok().flatten())
+    }
+
+    /// Kills the process unless it has already exited.
+    pub(crate) async fn ensure_stopped(&mut self) {
+        if self.exit_status().is_some() {
+            self.child = None;
+        } else if self.child.is_some() {
+            self.kill().await;
+        }
+    }
+
+    /// A second node with this member's name and settings, but its own ports and directory.
+    pub(crate) fn duplicate(&self) -> Self {
+        let [port, peer_port] = free_ports();
+        let place = Place { port, peer_port, ..self.place.clone() };
+        let mut duplicate = Self::new("", self.name.clone(), place, self.settings.clone());
+        duplicate.set_program(&self.program);
+        duplicate
     }
 
     /// SIGKILL: no goodbye, no flush.
@@ -167,6 +211,24 @@ impl Member {
         }
     }
 
+    pub(crate) fn settings(&self) -> &str {
+        &self.settings
+    }
+
+    /// Replaces the settings from the next start on.
+    pub(crate) fn set_settings(&mut self, settings: String) {
+        self.settings = settings;
+    }
+
+    /// The path of the service's binary.
+    pub(crate) fn program(&self) -> PathBuf {
+        binary(&self.program)
+    }
+
+    pub(crate) fn place(&self) -> &Place {
+        &self.place
+    }
+
     /// Sends a signal such as `STOP`.
     pub(crate) async fn signal(&self, signal: &str) {
         let pid = self.pid().expect("it runs").to_string();
@@ -192,6 +254,11 @@ impl Member {
 
     pub(crate) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// The number of times that its process has been started.
+    pub(crate) fn starts(&self) -> u64 {
+        self.lives.load(Ordering::SeqCst)
     }
 
     /// Counts its processes: one begins after it was counted.

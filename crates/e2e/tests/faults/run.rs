@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::cluster::{Cluster, Door, until};
-use crate::load::{Load, leases, watchers};
+use crate::load::{Intensity, Load, leases, watchers};
 use crate::member::PATIENCE;
 use crate::network::Kind;
 use crate::record::{Evidence, Record, Recorder};
@@ -40,14 +40,24 @@ impl Run {
     }
 
     /// The same with a cluster that was prepared.
-    pub(crate) async fn with(scenario: &str, seed: u64, mut cluster: Cluster) -> Self {
+    pub(crate) async fn with(scenario: &str, seed: u64, cluster: Cluster) -> Self {
+        Self::with_load(scenario, seed, cluster, Intensity::Full).await
+    }
+
+    /// Starts a prepared cluster and clients with the given request rate.
+    pub(crate) async fn with_load(
+        scenario: &str,
+        seed: u64,
+        mut cluster: Cluster,
+        intensity: Intensity,
+    ) -> Self {
         let name = format!("{scenario}-{seed}");
         let recorder = Arc::new(Recorder::new(name.clone()));
         recorder.record().logs = cluster.members.iter().map(|member| member.log_file()).collect();
         let evidence = Evidence(Arc::clone(&recorder));
         cluster.start().await;
         let mut rng = Rng::new(seed);
-        let load = Load::start(cluster.doors(), recorder, &mut rng);
+        let load = Load::start(cluster.doors(), recorder, intensity, &mut rng);
         let run = Self { evidence, name, load: Some(load), rng, cluster };
         run.progress(25).await;
         run

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::record::{Fate, Record};
 use super::{QUEUE, TOPIC};
 use crate::cluster::{Door, until};
+use crate::load::Intensity;
 
 /// After this long nobody knows what came of a request.
 const ANSWER: Duration = Duration::from_secs(4);
@@ -30,6 +31,7 @@ struct Shared {
     doors: Vec<Door>,
     record: Arc<Mutex<Record>>,
     begun: Instant,
+    intensity: Intensity,
     /// When each acknowledged send began: of late.
     acknowledged: Mutex<Vec<(Duration, Duration)>>,
     turn: AtomicUsize,
@@ -38,18 +40,23 @@ struct Shared {
 }
 
 impl Load {
-    pub(super) fn start(doors: &[Door], rng: &mut Rng) -> Self {
+    pub(super) fn start(doors: &[Door], intensity: Intensity, rng: &mut Rng) -> Self {
         let shared = Arc::new(Shared {
             doors: doors.to_vec(),
             record: Arc::default(),
             begun: Instant::now(),
+            intensity,
             acknowledged: Mutex::default(),
             turn: AtomicUsize::new(0),
             sends: AtomicBool::new(true),
             consumes: AtomicBool::new(true),
         });
         let (mut senders, mut consumers) = (JoinSet::new(), JoinSet::new());
-        for who in 0..2 {
+        let clients_per_kind = match intensity {
+            Intensity::Full => 2,
+            Intensity::Light => 1,
+        };
+        for who in 0..clients_per_kind {
             senders.spawn(Arc::clone(&shared).send(format!("s{who}")));
             senders.spawn(Arc::clone(&shared).send_once(format!("d{who}")));
             senders.spawn(Arc::clone(&shared).publish(format!("u{who}")));
@@ -150,7 +157,7 @@ impl Shared {
             self.remember(true, body.clone(), Fate::Unknown);
             let (fate, _) = self.post(self.request(&format!("{QUEUE}/messages")), &body).await;
             self.remember(true, body, fate);
-            sleep(PACE).await;
+            sleep(self.intensity.pause(PACE)).await;
         }
     }
 
@@ -170,7 +177,7 @@ impl Shared {
                 sleep(RETRY).await;
             }
             self.remember(true, body, Fate::Done);
-            sleep(PACE).await;
+            sleep(self.intensity.pause(PACE)).await;
         }
     }
 
@@ -186,7 +193,7 @@ impl Shared {
             let (fate, answer) = self.post(request, &body).await;
             self.place(&answer, &body);
             self.remember(false, body, fate);
-            sleep(PACE).await;
+            sleep(self.intensity.pause(PACE)).await;
         }
     }
 
@@ -211,7 +218,7 @@ impl Shared {
             };
             self.place(&answer, &body);
             self.remember(false, body, Fate::Done);
-            sleep(PACE).await;
+            sleep(self.intensity.pause(PACE)).await;
         }
     }
 

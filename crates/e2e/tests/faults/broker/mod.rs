@@ -2,8 +2,10 @@
 //! the end everything acknowledged has arrived.
 
 mod load;
+mod mistakes;
 mod record;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -13,7 +15,9 @@ use sim::{Rng, seeds};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, Door, until};
+use crate::load::Intensity;
 use crate::network::{Kind, MEMBERS, around, between};
+use crate::record::{Evidence, Recorder};
 use load::Load;
 
 const QUEUE: &str = "/v1/queues/work";
@@ -47,17 +51,24 @@ const ALL: [Fault; 6] =
     [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Isolate, Fault::Part, Fault::Restart];
 
 struct Run {
+    /// Saves the logs of a failed run, so it must be dropped before the cluster.
+    _evidence: Evidence,
     name: String,
-    cluster: Cluster,
+    /// Dropped before the cluster, so that no client outlives the test network.
     load: Load,
+    cluster: Cluster,
     rng: Rng,
     /// How long nothing was acknowledged after each fault began.
     gaps: Vec<Duration>,
 }
 
 impl Run {
-    async fn start(scenario: &str, seed: u64) -> Self {
+    async fn start(scenario: &str, seed: u64, intensity: Intensity) -> Self {
+        let name = format!("broker-{scenario}-{seed}");
         let mut cluster = Cluster::of("broker", Kind::Cuttable, "settle_seconds = 0\n").await;
+        let recorder = Arc::new(Recorder::new(name.clone()));
+        recorder.record().logs = cluster.members.iter().map(|member| member.log_file()).collect();
+        let evidence = Evidence(recorder);
         cluster.start().await;
         let doors = cluster.doors();
         until("all brokers know each other", || async {
@@ -70,9 +81,8 @@ impl Run {
         let all = format!("{TOPIC}/subscriptions/all");
         put(&doors[0], &all, json!({ "ack_deadline_seconds": 2, "start": "earliest" })).await;
         let mut rng = Rng::new(seed);
-        let load = Load::start(&doors, &mut rng);
-        let name = format!("broker-{scenario}-{seed}");
-        let run = Self { name, cluster, load, rng, gaps: Vec::new() };
+        let load = Load::start(&doors, intensity, &mut rng);
+        let run = Self { _evidence: evidence, name, cluster, load, rng, gaps: Vec::new() };
         run.load.progress(20).await;
         run
     }
@@ -233,7 +243,7 @@ async fn read(door: &Door, partition: u32) -> Vec<String> {
 
 async fn scenario(name: &str, faults: &[Fault]) {
     for seed in seeds(1) {
-        let mut run = Run::start(name, seed).await;
+        let mut run = Run::start(name, seed, Intensity::Full).await;
         for fault in faults {
             run.strike(*fault).await;
         }
@@ -271,7 +281,7 @@ async fn nothing_acknowledged_is_lost_when_bits_flip() {
 #[ignore = "takes a minute or three a seed: scripts/chaos broker"]
 async fn many_faults_by_chance() {
     for seed in seeds(1) {
-        let mut run = Run::start("chaos", seed).await;
+        let mut run = Run::start("chaos", seed, Intensity::Full).await;
         for _ in 0..12 {
             let fault = *run.rng.pick(&ALL).expect("there are some");
             run.strike(fault).await;

@@ -36,7 +36,7 @@ impl Tenant {
                 self.live(&lease, &mut tenancy).await;
                 self.shared.recorder.record().tenancies.push(tenancy);
             }
-            sleep(PAUSE).await;
+            sleep(self.shared.intensity.pause(PAUSE)).await;
         }
     }
 

@@ -67,7 +67,7 @@ impl Locker {
             if let Some(held) = self.acquire().await {
                 self.hold(held).await;
             }
-            sleep(PAUSE).await;
+            sleep(self.shared.intensity.pause(PAUSE)).await;
         }
     }
 

@@ -14,6 +14,7 @@ pub(crate) mod watchers;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use sim::Rng;
 use sim::watch::Watched;
@@ -39,6 +40,24 @@ const WATCHED: [&str; 2] = ["r/", ""];
 /// The same over `/v3`.
 const STREAMED: [&str; 2] = ["", "r/"];
 
+/// The request rate of a run's clients.
+#[derive(Clone, Copy)]
+pub(crate) enum Intensity {
+    Full,
+    /// A small fraction of the full rate, so that several clusters can share a small machine.
+    Light,
+}
+
+impl Intensity {
+    /// Scales the pause between two requests of one client.
+    pub(crate) fn pause(self, full: Duration) -> Duration {
+        match self {
+            Self::Full => full,
+            Self::Light => 10 * full,
+        }
+    }
+}
+
 /// All clients of a run. They end when it is dropped.
 pub(crate) struct Load {
     workers: JoinSet<()>,
@@ -51,6 +70,7 @@ pub(crate) struct Load {
 pub(crate) struct Shared {
     doors: Vec<Door>,
     recorder: Arc<Recorder>,
+    intensity: Intensity,
     stop: AtomicBool,
     /// Writes that were acknowledged.
     done: AtomicU64,
@@ -59,10 +79,16 @@ pub(crate) struct Shared {
 }
 
 impl Load {
-    pub(crate) fn start(doors: Vec<Door>, recorder: Arc<Recorder>, rng: &mut Rng) -> Self {
+    pub(crate) fn start(
+        doors: Vec<Door>,
+        recorder: Arc<Recorder>,
+        intensity: Intensity,
+        rng: &mut Rng,
+    ) -> Self {
         let shared = Arc::new(Shared {
             doors,
             recorder,
+            intensity,
             stop: AtomicBool::new(false),
             done: AtomicU64::new(0),
             begun: AtomicU64::new(0),

@@ -42,7 +42,7 @@ impl Reader {
                 false => Keys::Prefix(format!("r/{generation}/")),
             };
             self.read(&door, keys).await;
-            sleep(PAUSE).await;
+            sleep(self.shared.intensity.pause(PAUSE)).await;
         }
     }
 

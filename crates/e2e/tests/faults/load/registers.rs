@@ -67,7 +67,7 @@ impl Writer {
                 self.shared.done();
             }
             self.shared.recorder.end(call, ended);
-            sleep(PAUSE).await;
+            sleep(self.shared.intensity.pause(PAUSE)).await;
         }
     }
 

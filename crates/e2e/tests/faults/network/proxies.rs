@@ -4,6 +4,7 @@
 //! has opened and those that it answers on. When it heals, what was held back arrives, late: as
 //! with lost packets that are sent again.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -44,14 +45,15 @@ pub(crate) struct Proxies {
 struct Shared {
     /// By sender and receiver.
     flows: Vec<Vec<watch::Sender<Flow>>>,
-    pids: Mutex<Vec<Option<u32>>>,
+    /// The member of each process that was started. Two processes may run as the same member.
+    pids: Mutex<BTreeMap<u32, usize>>,
 }
 
 impl Proxies {
     pub(crate) async fn new(members: usize) -> Self {
         let flows_of = |_| (0..members).map(|_| watch::Sender::new(Flow::default())).collect();
         let flows = (0..members).map(flows_of).collect();
-        let shared = Arc::new(Shared { flows, pids: Mutex::new(vec![None; members]) });
+        let shared = Arc::new(Shared { flows, pids: Mutex::default() });
         let mut tasks = JoinSet::new();
         let mut places = Vec::new();
         for member in 0..members {
@@ -84,7 +86,11 @@ impl Proxies {
     }
 
     pub(crate) fn meet(&self, member: usize, pid: Option<u32>) {
-        self.shared.pids.lock().expect("nobody panics with it")[member] = pid;
+        self.shared
+            .pids
+            .lock()
+            .expect("nobody panics with it")
+            .extend(pid.map(|pid| (pid, member)));
     }
 }
 
@@ -118,12 +124,12 @@ impl Shared {
         let line = table.lines().find(|line| line.split_whitespace().nth(1) == Some(&local))?;
         let socket = PathBuf::from(format!("socket:[{}]", line.split_whitespace().nth(9)?));
         let pids = self.pids.lock().expect("nobody panics with it").clone();
-        let has = |pid: &Option<u32>| {
-            let files = pid.and_then(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok());
+        let has = |pid: u32| {
+            let files = fs::read_dir(format!("/proc/{pid}/fd")).ok();
             let mut files = files.into_iter().flatten().flatten();
             files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == socket))
         };
-        pids.iter().position(has)
+        pids.into_iter().find_map(|(pid, member)| has(pid).then_some(member))
     }
 }
 

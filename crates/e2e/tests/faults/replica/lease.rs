@@ -13,7 +13,7 @@ use crate::network::{Kind, MEMBERS, around, between};
 
 const COORDINATOR: usize = MEMBERS;
 
-async fn cluster(kind: Kind) -> Cluster {
+pub(super) async fn cluster(kind: Kind) -> Cluster {
     let mut services = vec!["replica"; MEMBERS];
     services.push("coordinator");
     Cluster::with_settings(kind, &services, settings).await

@@ -14,6 +14,7 @@ use super::call::{Answer, send};
 use super::record::{Asked, Fate, Seen, Step, Told, Written};
 use super::registers::Register;
 use crate::cluster::{Door, until};
+use crate::load::Intensity;
 use crate::network::MEMBERS;
 use crate::record::Recorder;
 
@@ -31,6 +32,7 @@ pub(super) struct Load {
 pub(super) struct Shared {
     doors: Vec<Door>,
     pub(super) recorder: Arc<Recorder>,
+    pub(super) intensity: Intensity,
     told: Mutex<Told>,
     over: AtomicBool,
     /// Writes that a quorum has acknowledged.
@@ -38,9 +40,14 @@ pub(super) struct Shared {
 }
 
 impl Load {
-    pub(super) fn start(doors: Vec<Door>, recorder: Arc<Recorder>, rng: &mut Rng) -> Self {
+    pub(super) fn start(
+        doors: Vec<Door>,
+        recorder: Arc<Recorder>,
+        intensity: Intensity,
+        rng: &mut Rng,
+    ) -> Self {
         let (told, over, done) = (Mutex::default(), AtomicBool::new(false), AtomicU64::new(0));
-        let shared = Arc::new(Shared { doors, recorder, told, over, done });
+        let shared = Arc::new(Shared { doors, recorder, intensity, told, over, done });
         let mut clients = JoinSet::new();
         for process in 0..3 {
             clients.spawn(Register::new(process, Arc::clone(&shared), rng.fork()).run());
@@ -134,7 +141,7 @@ impl Shared {
                 token.clone_from(&answer.session);
                 self.read_in_session(session, &key, &mut token, &mut rng).await;
             }
-            sleep(PACE).await;
+            sleep(self.intensity.pause(PACE)).await;
         }
     }
 
@@ -151,7 +158,7 @@ impl Shared {
                     self.read_alone(&key, &query, Asked::Bounded(LAG_MS * 1000), &mut rng).await;
                 }
             }
-            sleep(PACE).await;
+            sleep(self.intensity.pause(PACE)).await;
         }
     }
 

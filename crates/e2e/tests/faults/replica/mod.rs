@@ -9,6 +9,7 @@ mod call;
 mod lease;
 mod lies;
 mod load;
+mod mistakes;
 mod record;
 mod registers;
 mod slots;
@@ -25,6 +26,7 @@ use sim::{Rng, seeds};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, Door, until};
+use crate::load::Intensity;
 use crate::member::{PATIENCE, Place};
 use crate::nemesis::Fault;
 use crate::network::{Kind, MEMBERS, around};
@@ -82,9 +84,9 @@ fn settings_with(failover: &str, places: &[Place], number: usize) -> String {
     text
 }
 
-/// Of a group.
+/// The name of a group. The first has the default name, as a node without a configuration file has.
 fn name(group: usize) -> String {
-    format!("group-{}", group + 1)
+    if group == 0 { "main".to_owned() } else { format!("group-{}", group + 1) }
 }
 
 /// The numbers of a group's members.
@@ -104,7 +106,18 @@ impl Run {
     }
 
     /// The same with a cluster that was prepared. What is in it besides replicas comes last.
-    async fn with(scenario: &str, seed: u64, mut cluster: Cluster, groups: usize) -> Self {
+    async fn with(scenario: &str, seed: u64, cluster: Cluster, groups: usize) -> Self {
+        Self::with_load(scenario, seed, cluster, groups, Intensity::Full).await
+    }
+
+    /// Starts a prepared cluster and clients with the given request rate.
+    async fn with_load(
+        scenario: &str,
+        seed: u64,
+        mut cluster: Cluster,
+        groups: usize,
+        intensity: Intensity,
+    ) -> Self {
         let name = format!("replica-{scenario}-{seed}");
         let recorder = Arc::new(Recorder::new(name.clone()));
         recorder.record().logs = cluster.members.iter().map(|member| member.log_file()).collect();
@@ -113,7 +126,7 @@ impl Run {
         let mut rng = Rng::new(seed);
         let mut doors = cluster.doors();
         doors.truncate(groups * MEMBERS);
-        let load = Load::start(doors, recorder, &mut rng);
+        let load = Load::start(doors, recorder, intensity, &mut rng);
         let run = Self { evidence, name, groups, load, rng, cluster };
         run.load.progress(20).await;
         for group in 0..groups {

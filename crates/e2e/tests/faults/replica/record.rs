@@ -85,6 +85,9 @@ pub(super) struct Told {
     pub(super) primaries: BTreeMap<(usize, u64), BTreeSet<String>>,
     /// Positions of writes that former primaries have kept.
     pub(super) discarded: BTreeSet<At>,
+    /// The epoch and commit index of each primary just before the test took its data directory away.
+    /// Later `async` and `semi` writes of that epoch may have existed only in that directory.
+    pub(super) lost_disks: Vec<At>,
 }
 
 /// What was found to be true.
@@ -152,7 +155,8 @@ impl Told {
                 }
                 (Fate::Done, None) => {
                     let is_kept = write.at.is_some_and(|at| self.discarded.contains(&at));
-                    if matches!(write.level, "quorum" | "all") || !is_kept {
+                    let is_excused = is_kept || write.at.is_some_and(|at| self.is_on_lost_disk(at));
+                    if matches!(write.level, "quorum" | "all") || !is_excused {
                         return Err(format!("acknowledged and lost: {write:?}"));
                     }
                     discarded += 1;
@@ -160,6 +164,10 @@ impl Told {
             }
         }
         Ok(discarded)
+    }
+
+    fn is_on_lost_disk(&self, (epoch, index): At) -> bool {
+        self.lost_disks.iter().any(|commit| epoch == commit.0 && index > commit.1)
     }
 
     /// Whoever reads something reads what somebody wrote there, under the version it got.
@@ -316,6 +324,17 @@ mod tests {
         assert!(lie(&told, &truth).contains("refused and there"));
         told.written[1] = Written { at: Some((1, 9)), ..write("a", 2, "async") };
         assert!(lie(&told, &truth).contains("not where it was said"));
+    }
+
+    #[test]
+    fn lost_primary_disk_excuses_only_uncommitted_weak_writes() {
+        let written = vec![write("a", 1, "async"), write("a", 2, "async"), write("a", 3, "quorum")];
+        let all = truth(&written);
+        let without = |lost: usize| [&all[..lost], &all[lost + 1..]].concat();
+        let told = Told { written, lost_disks: vec![(1, 1)], ..Told::default() };
+        assert!(lie(&told, &without(0)).contains("acknowledged and lost"), "it was committed");
+        assert!(told.judge(&without(1)).is_ok());
+        assert!(lie(&told, &without(2)).contains("acknowledged and lost"), "a quorum had it");
     }
 
     #[test]

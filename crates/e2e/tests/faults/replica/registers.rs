@@ -66,7 +66,7 @@ impl Register {
             }
             let ended = self.ended(&op, key, answer);
             self.shared.recorder.end(call, ended);
-            sleep(PAUSE).await;
+            sleep(self.shared.intensity.pause(PAUSE)).await;
         }
     }
 
