@@ -33,7 +33,19 @@ pub(super) fn fault(own: &Report, peers: &[Peer]) -> Option<String> {
                 .to_owned(),
         );
     }
-    peers.iter().find_map(misdirected)
+    reports()
+        .find_map(|report| unlisted_primary(own, report))
+        .or_else(|| peers.iter().find_map(misdirected))
+}
+
+/// A node looks for its primary only among the members that it lists.
+fn unlisted_primary(own: &Report, report: &Report) -> Option<String> {
+    let primary = report.primary.as_ref().filter(|name| !own.profile.members.contains(*name))?;
+    Some(format!(
+        "member `{}` follows the primary `{primary}`, which is not in this node's \
+         replication.members; use the same replication.members on every node",
+        report.node
+    ))
 }
 
 /// Returns the differences between this node's configuration or data and that of the other members.
@@ -112,4 +124,22 @@ pub(super) fn isolation(address: &OwnAddress, peers: &[Peer]) -> Option<String> 
         unreachable.join(", "),
         own.unwrap_or_default()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_list_without_primary_is_reported_as_fault() {
+        let mut own = Report { node: "a".into(), mode: Mode::Elected, ..Report::default() };
+        own.profile.members = ["a", "b"].map(str::to_owned).into();
+        let report = Report { node: "b".into(), primary: Some("c".into()), ..own.clone() };
+        let mut peer = Peer::new("b", "http://b:6301");
+        peer.record(Reply::Report(Box::new(report)));
+        let peers = [peer];
+        assert!(fault(&own, &peers).unwrap().contains("`c`, which is not in this node's"));
+        own.profile.members.insert("c".to_owned());
+        assert_eq!(fault(&own, &peers), None);
+    }
 }

@@ -22,7 +22,7 @@ async fn written_pair() -> Cluster {
     // A new node records the identity of its group in the background.
     for node in 0..2 {
         let manifest = || storage::data_dir::Manifest::load(&cluster.dir(node)).unwrap().unwrap();
-        crate::cluster::until("recorded", async || manifest().cluster.is_some()).await;
+        until("recorded", async || manifest().cluster.is_some()).await;
     }
     cluster.kill(1).await;
     cluster.kill(0).await;
