@@ -49,7 +49,7 @@ pub(crate) trait Service {
     /// must not rely on the lag that the leader reports.
     async fn is_caught_up(&self, node: usize) -> bool;
 
-    /// The reason why a running node has stopped replicating permanently, if it has.
+    /// The reason why a running node does not replicate, if it reports one.
     async fn halt_reason(&self, _node: usize) -> Option<String> {
         None
     }

@@ -37,6 +37,12 @@ struct Victim {
     timing: Timing,
 }
 
+impl Victim {
+    fn others(self) -> Vec<usize> {
+        (0..MEMBERS).filter(|node| *node != self.node).collect()
+    }
+}
+
 impl<'a, S: Service> Operator<'a, S> {
     /// Waits for a healthy cluster and keeps an early copy of each data directory.
     pub(super) async fn new(service: &'a mut S) -> Self {
@@ -104,7 +110,15 @@ impl<'a, S: Service> Operator<'a, S> {
         let outcome = self.observe(victim, &launch).await;
         // Both primaries of a static group become unready.
         let blocks_writes = victim.blocks_writes || mistake == ConfigMistake::SecondPrimary;
-        self.check_others(Victim { blocks_writes, ..victim }).await;
+        let mut unaffected = victim.others();
+        // A primary that accepts a list without one member has removed that member, and rejects it.
+        if mistake == ConfigMistake::OtherMembers
+            && outcome == Outcome::CaughtUp
+            && self.service.leader().await == victim.node
+        {
+            unaffected.retain(|node| *node == victim.peer);
+        }
+        self.check_others(Victim { blocks_writes, ..victim }, &unaffected).await;
         self.member_mut(victim.node).ensure_stopped().await;
         self.restart(victim, &self.member(victim.node).launch()).await;
         outcome
@@ -158,7 +172,7 @@ impl<'a, S: Service> Operator<'a, S> {
         }
         rename(&wrong, &data_dir);
         let outcome = self.observe(victim, &self.member(node).launch()).await;
-        self.check_others(victim).await;
+        self.check_others(victim, &victim.others()).await;
         if outcome != Outcome::CaughtUp {
             self.member_mut(node).ensure_stopped().await;
             directory::remove(&data_dir);
@@ -267,12 +281,18 @@ impl<'a, S: Service> Operator<'a, S> {
     }
 
     /// Requires that the other nodes keep running and, if they can have a leader, accept writes.
-    async fn check_others(&mut self, victim: Victim) {
+    /// The `unaffected` nodes must also keep replicating.
+    async fn check_others(&mut self, victim: Victim, unaffected: &[usize]) {
         if !victim.blocks_writes {
             self.service.progress().await;
-            for node in (0..MEMBERS).filter(|node| *node != victim.node) {
-                let reason = self.service.halt_reason(node).await;
-                assert_eq!(reason, None, "{} has halted", self.member(node).name());
+            let deadline = Instant::now() + PATIENCE;
+            for node in unaffected {
+                // A node may still show a fault from the time before the failover.
+                while let Some(reason) = self.service.halt_reason(*node).await {
+                    let name = self.member(*node).name();
+                    assert!(Instant::now() < deadline, "{name} has halted: {reason}");
+                    sleep(POLL).await;
+                }
             }
         }
         self.assert_running(Some(victim.node));

@@ -65,10 +65,14 @@ impl Service for Run {
     /// The node reaches a new quorum write, and has the same digest there as another node.
     async fn is_caught_up(&self, node: usize) -> bool {
         let doors = self.cluster.doors();
-        let other = &doors[(node + 1) % MEMBERS];
-        let Some(marker) = self.write_marker(other).await else { return false };
-        let expected = digest(other, marker).await;
-        expected.is_some() && digest(&doors[node], marker).await == expected
+        // A primary with an incomplete member list replicates to only one of the other nodes.
+        for other in doors[..MEMBERS].iter().filter(|door| door.number != node) {
+            if let Some(marker) = self.write_marker(other).await {
+                let expected = digest(other, marker).await;
+                return expected.is_some() && digest(&doors[node], marker).await == expected;
+            }
+        }
+        false
     }
 
     async fn halt_reason(&self, node: usize) -> Option<String> {
