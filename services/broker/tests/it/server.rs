@@ -25,7 +25,7 @@ impl Broker {
         config.base.data_dir = dir.path().to_owned();
         config.broker.max_message_bytes = 100_000;
         config.broker.max_batch_messages = 1_000;
-        let running = chassis::testing::start(config, broker::start).await;
+        let running = Box::pin(chassis::testing::start(config, broker::start)).await;
         Self { running, dir, client: Client::new() }
     }
 

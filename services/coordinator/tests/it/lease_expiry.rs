@@ -1,7 +1,8 @@
 //! Leases expire, and never early, while leaders change or restart.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use chassis::clock::Clock;
 use serde_json::json;
 
 use crate::cluster_fixture::{send, three_nodes, until};
@@ -31,7 +32,7 @@ async fn lease_expires_and_watch_survives_repeated_leader_changes() {
     let nodes = three_nodes().await;
     let watch = nodes[0].get("/v1/watch?key=k");
     let mut watch = crate::stream::Lines::open(watch).await;
-    let requested = Instant::now();
+    let requested = Clock::system().now();
     let path = format!("/v1/leases/{}", nodes[0].grant(2).await);
     let mut leaders = ["a", "b", "c"].into_iter().cycle();
     until(async || {

@@ -42,7 +42,8 @@ async fn streams_and_waits_end_with_no_leader_unless_etcd_client_did_not_ask() {
         (a.post("/v1/locks/l", &json!({ "wait_seconds": 60 })), "no-leader"),
         (has_leader(a.post("/v3/lock/lock", &json!({ "name": "bA==" }))), ETCD_ERROR),
     ];
-    let waits = waits.map(|(request, expected)| (tokio::spawn(send(request)), expected));
+    let tasks = tokio_util::task::TaskTracker::new();
+    let waits = waits.map(|(request, expected)| (tasks.spawn(send(request)), expected));
     until(async || send(a.get("/metrics")).await.1.contains("places_waiting 2")).await;
 
     b.abort().await;
