@@ -145,7 +145,15 @@ impl Keeper {
         let known = status.membership.members();
         for url in urls.collect::<BTreeSet<_>>() {
             let told = self.members.shared.transport.ask(&url, None, &envelope, ASK).await;
-            let Ok(Ok(Changed { list, .. })) = told else { continue };
+            let Ok(Ok(Changed { node: peer, list, term })) = told else { continue };
+            // `Entrance::fenced` handles the survivor of a forced recovery. It also marks the data
+            // directory, so the removal must not stop the process first.
+            if term.generation() > status.term.generation()
+                && known.contains(&peer)
+                && self.members.shared.transport.dialed_url(peer).is_some_and(|own| own == url)
+            {
+                continue;
+            }
             let is_ours =
                 known.is_empty() || known.iter().any(|other| list.member(*other).is_some());
             if is_ours && since < list.since && list.member(node).is_none() {
