@@ -90,7 +90,7 @@ async fn a_member_whose_data_is_gone_is_not_let_in_as_if_nothing_had_happened() 
     nodes[2].spawn();
     let ended = nodes[2].ended_or_started().await;
     assert!(ended.is_ok_and(|status| !status.success()), "it ends with an error");
-    assert!(nodes[2].log().contains("add this node as a new one"), "{}", nodes[2].log());
+    assert!(nodes[2].log().contains("remove the member from the cluster"), "{}", nodes[2].log());
 }
 
 async fn read(node: &Node, key: &str) -> Option<String> {
