@@ -15,20 +15,17 @@ const PANIC: i32 = 101;
 /// Number of log lines in a failure message.
 const LOG_TAIL: usize = 25;
 
-/// Parts of `/readyz` messages that a healthy node also shows while it starts or catches up. They
-/// do not tell the operator what is wrong, so a node that shows nothing else must become ready.
-const TRANSIENT: &[&str] = &[
-    "starting",
-    "opening the",
-    "no leader",
-    "caught up",
-    "catching up",
-    "no primary has been found",
-    "lag is not known",
-    "behind the primary",
-    "to rebuild this replica",
-    "to run this release and respond",
-    "must learn the latest epoch",
+/// A `/readyz` message is a diagnosis if it names one of these settings or conflicts. Any other
+/// message is a symptom, such as a missing leader, which a healthy node also shows while it starts.
+const CAUSES: &[&str] = &[
+    "cluster.initial_peers",
+    "cluster.token",
+    "replication.group",
+    "replication.members",
+    "replication.role",
+    "different histor",
+    "diverge",
+    "duplicate node name",
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +107,7 @@ impl Observer {
         }
         self.readiness = readiness;
         let Some(failures) = failures else { return Observation::Pending };
-        let is_diagnosis = |failure: &String| !TRANSIENT.iter().any(|part| failure.contains(part));
+        let is_diagnosis = |failure: &String| CAUSES.iter().any(|cause| failure.contains(cause));
         if failures.is_empty() {
             Observation::Ready
         } else if failures.iter().any(is_diagnosis) && self.since.elapsed() >= STEADY {
