@@ -1,6 +1,8 @@
 //! Operator mistakes in a replica group, with lease failover and with a static primary.
 
-use reqwest::Method;
+use std::time::Duration;
+
+use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
 use sim::seeds;
 
@@ -14,6 +16,7 @@ use crate::member::{Member, Place};
 use crate::mistakes::{Form, Service, make_mistakes};
 use crate::network::{Kind, MEMBERS};
 
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const PRIMARY: &str = "role = \"primary\"";
 const REPLICA: &str = "role = \"replica\"";
 
@@ -65,11 +68,12 @@ impl Service for Run {
     /// The node reaches a new quorum write, and has the same digest there as another node.
     async fn is_caught_up(&self, node: usize) -> bool {
         let doors = self.cluster.doors();
+        let Some(marker) = self.write_marker(&doors[node]).await else { return false };
+        let Some(own) = digest(&doors[node], marker).await else { return false };
         // A primary with an incomplete member list replicates to only one of the other nodes.
         for other in doors[..MEMBERS].iter().filter(|door| door.number != node) {
-            if let Some(marker) = self.write_marker(other).await {
-                let expected = digest(other, marker).await;
-                return expected.is_some() && digest(&doors[node], marker).await == expected;
+            if let Some(expected) = digest(other, marker).await {
+                return own == expected;
             }
         }
         false
@@ -138,10 +142,16 @@ impl Run {
 
     /// Writes a unique value with `ack=quorum`, and returns its position.
     async fn write_marker(&self, door: &Door) -> Option<At> {
-        let put = door.request(Method::PUT, "/v1/kv/marker?ack=quorum");
+        let put = probe(door, Method::PUT, "/v1/kv/marker?ack=quorum");
         let response = send(put.body(self.evidence.0.now().to_string())).await.ok()?;
         response.version.filter(|_| response.status == 200)
     }
+}
+
+/// A request with a longer deadline than the load's, so that it succeeds on a busy machine.
+fn probe(door: &Door, method: Method, path: &str) -> RequestBuilder {
+    let request = door.request(method, path).timeout(PROBE_TIMEOUT);
+    request.header("x-deadline-ms", PROBE_TIMEOUT.as_millis().to_string())
 }
 
 fn replace_setting(member: &mut Member, old: &str, new: &str) {
@@ -150,7 +160,7 @@ fn replace_setting(member: &mut Member, old: &str, new: &str) {
 
 /// The digests of the node's state and history at a position, if the node reaches it.
 async fn digest(door: &Door, (epoch, index): At) -> Option<[Value; 2]> {
-    let get = door.request(Method::GET, &format!("/v1/digest?at={epoch}:{index}"));
+    let get = probe(door, Method::GET, &format!("/v1/digest?at={epoch}:{index}"));
     let response = send(get).await.ok().filter(|response| response.status == 200)?;
     let body: Value = serde_json::from_str(&response.text).ok()?;
     Some([body["digest"].clone(), body["history"].clone()])
