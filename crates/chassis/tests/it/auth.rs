@@ -111,7 +111,8 @@ async fn a_token_comes_and_goes_without_a_restart() {
     let until = async |token: &str, status: u16| {
         let asking = async {
             while ask(&service, Method::GET, "/items/42", token).await.status() != status {
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                // Faster polling with an unknown token exhausts the limit on failed attempts.
+                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             }
         };
         let bound = std::time::Duration::from_secs(30);
