@@ -1,6 +1,6 @@
 //! Detects a watch that has silently stopped delivering events.
 //!
-//! An idle watch cannot be told from one whose server is partitioned or frozen, or whose
+//! An idle watch looks the same as one whose server is partitioned or frozen, or whose
 //! connection drops packets. `hasleader` covers only the first case, and only on servers that
 //! implement it. The watchdog therefore sends a linearizable read to the watch's endpoint every
 //! [`PROBE_INTERVAL`]. If the store's revision has advanced, a second read checks whether the

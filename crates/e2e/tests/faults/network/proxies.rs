@@ -89,7 +89,7 @@ impl Proxies {
         self.shared
             .pids
             .lock()
-            .expect("nobody panics with it")
+            .expect("mutex is not poisoned")
             .extend(pid.map(|pid| (pid, member)));
     }
 }
@@ -123,7 +123,7 @@ impl Shared {
         let local = format!("0100007F:{port:04X}");
         let line = table.lines().find(|line| line.split_whitespace().nth(1) == Some(&local))?;
         let socket = PathBuf::from(format!("socket:[{}]", line.split_whitespace().nth(9)?));
-        let pids = self.pids.lock().expect("nobody panics with it").clone();
+        let pids = self.pids.lock().expect("mutex is not poisoned").clone();
         let has = |pid: u32| {
             let files = fs::read_dir(format!("/proc/{pid}/fd")).ok();
             let mut files = files.into_iter().flatten().flatten();

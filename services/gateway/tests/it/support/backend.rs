@@ -144,7 +144,7 @@ impl Backend {
         backend
     }
 
-    /// Sets the cluster that the gateway's identity probes are told.
+    /// Sets the cluster id that this backend returns to the gateway's identity probes.
     pub(crate) fn set_cluster_id(&self, id: &'static str) {
         self.cluster_id.set(id).unwrap();
     }
