@@ -68,7 +68,8 @@ pub(crate) fn otlp(
         .map_err(|error| failed(error.into()))?;
     let exporter = OtlpExporter::builder()
         .with_http()
-        .with_http_client(client)
+        .with_http_client(Blocking(client))
+        .with_protocol(opentelemetry_otlp::Protocol::HttpBinary)
         .with_endpoint(url)
         .build()
         .map_err(|error| failed(error.into()))?;
@@ -81,6 +82,24 @@ pub(crate) fn otlp(
     let config = BatchConfigBuilder::default().with_max_queue_size(queue).build();
     let inner = BatchSpanProcessor::builder(exporter).with_batch_config(config).build();
     Ok(Bounded { inner, queue, accounts: accounts.clone() })
+}
+
+/// Adapts the blocking reqwest client to the exporter's HTTP interface.
+#[derive(Debug)]
+struct Blocking(reqwest::blocking::Client);
+
+#[async_trait::async_trait]
+impl opentelemetry_http::HttpClient for Blocking {
+    async fn send_bytes(
+        &self,
+        request: http::Request<bytes::Bytes>,
+    ) -> Result<http::Response<bytes::Bytes>, opentelemetry_http::HttpError> {
+        let response = self.0.execute(request.try_into()?)?;
+        let (status, headers) = (response.status(), response.headers().clone());
+        let mut response = http::Response::new(response.bytes()?);
+        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        Ok(response)
+    }
 }
 
 /// Drops what the queue cannot take, and counts it.
