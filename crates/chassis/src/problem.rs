@@ -160,7 +160,8 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Writes the trace id into a problem that passes by, or gives it the form of its face.
+/// Adds the trace ID to a problem response, renders it in the format of the API that was called, and
+/// reports it to the server span.
 pub(crate) fn finish(response: &mut Response, face: Option<Render>) {
     let Some(Unfinished(mut details)) = response.extensions_mut().remove::<Unfinished>() else {
         return;
@@ -169,10 +170,14 @@ pub(crate) fn finish(response: &mut Response, face: Option<Render>) {
         details.trace_id = Some(context.trace_id.to_string());
     }
     if let Some(render) = face {
-        return faces::present(response, &details, render);
+        faces::present(response, &details, render);
+    } else {
+        *response.body_mut() = encode(&details);
+        response.headers_mut().remove(header::CONTENT_LENGTH);
     }
-    *response.body_mut() = encode(&details);
-    response.headers_mut().remove(header::CONTENT_LENGTH);
+    if telemetry::trace::is_recorded() {
+        response.extensions_mut().insert(telemetry::Failure::new(details.code, details.detail));
+    }
 }
 
 fn encode(details: &ProblemDetails) -> Body {

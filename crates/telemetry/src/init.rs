@@ -34,7 +34,11 @@ pub fn init(
     env: Lookup<'_>,
 ) -> Result<Telemetry, InitError> {
     let plan = Plan::new(settings, env)?;
-    let logs = logs::init(&settings.log_level, plan.sdk_log_level.as_deref(), settings.log_json)?;
+    let name = env("OTEL_SERVICE_NAME").filter(|name| !name.is_empty());
+    let export = start_export(&plan, resource(settings, name), registry)?;
+    let tracer = export.as_ref().map(|(provider, _)| (provider.tracer("quartet"), plan.sampler));
+    let sdk_level = plan.sdk_log_level.as_deref();
+    let logs = logs::init(&settings.log_level, sdk_level, settings.log_json, tracer)?;
     for warning in &plan.warnings {
         tracing::warn!("{warning}");
     }
@@ -43,8 +47,6 @@ pub fn init(
     if let Some(max) = plan.max_attribute_len {
         trace::limit_attributes(max);
     }
-    let name = env("OTEL_SERVICE_NAME").filter(|name| !name.is_empty());
-    let export = start_export(&plan, resource(settings, name), registry)?;
     Ok(Telemetry { plan, export, _logs: logs })
 }
 
@@ -68,7 +70,7 @@ fn start_export(
 ) -> Result<Option<(SdkTracerProvider, Accounts)>, InitError> {
     let builder = SdkTracerProvider::builder()
         .with_id_generator(Ids)
-        // Whether to sample is decided before the SDK sees a span: see `trace::Span`.
+        // `trace::Span` consults the configured sampler before it creates a span.
         .with_sampler(SdkSampler::AlwaysOn)
         .with_resource(resource);
     let accounts = Accounts::new(registry);
@@ -79,7 +81,6 @@ fn start_export(
             builder.with_span_processor(export::otlp(url, plan.queue, &accounts)?).build()
         }
     };
-    trace::install(provider.tracer("quartet"), plan.sampler);
     Ok(Some((provider, accounts)))
 }
 

@@ -6,12 +6,12 @@
 //! - [`ServerLayer`]: the span, trace id and duration of every request that comes in;
 //! - [`metrics`]: counters, gauges and histograms, encoded for Prometheus.
 //!
-//! Edge spans use the OpenTelemetry API; log lines use `tracing`. The bridge between the two is
-//! absent: it builds attributes before it samples.
+//! Spans are `tracing` spans, which `tracing-opentelemetry` exports. [`trace::Span`] asks the sampler
+//! first and creates a span only for a sampled request.
 //!
 //! **Invariant:** no other crate of ours names OpenTelemetry or prometheus-client: they move often,
 //! and a bump must be one change.
-//! **Invariant:** a request that is not sampled allocates nothing in here but its `x-trace-id`.
+//! **Invariant:** a request that is not sampled creates no span and converts no attribute.
 //! **Invariant:** nothing that a caller sends becomes a span name or a label.
 
 mod init;
@@ -38,6 +38,6 @@ pub use init::{Telemetry, check, init};
 pub use logs::check_level;
 pub use process::register_process_metrics;
 pub use server::{
-    Lookup, Observer, ServerFuture, ServerLayer, ServerTrace, found_route, known_method,
+    Failure, Lookup, Observer, ServerFuture, ServerLayer, ServerTrace, found_route, known_method,
 };
 pub use settings::{InitError, Settings};

@@ -1,7 +1,11 @@
-//! Log lines on standard error, written by a thread of their own: a slow terminal slows nobody.
+//! The `tracing` subscriber: log lines on standard error, and the span export layer.
+//!
+//! A separate thread writes the lines, so a slow terminal does not block requests.
 
 use std::io::{self, Write};
 
+use opentelemetry_sdk::trace::SdkTracer;
+use tracing::Dispatch;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::Layer as _;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -9,27 +13,38 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::settings::InitError;
-use crate::trace;
+use crate::trace::{self, Sampler, TraceContext};
 
-/// Lines that wait for the writer; beyond it they are lost rather than waited for.
+/// Capacity of the writer's queue. Further lines are dropped.
 const MAX_WAITING_LINES: usize = 16 * 1024;
 
-/// Starts logging. A process that logs already (a test) goes on as it did.
+/// Starts logging and, with a tracer, span recording. A process that already has a global subscriber
+/// keeps it for its log lines.
 pub(crate) fn init(
     level: &str,
     sdk_level: Option<&str>,
     json: bool,
+    tracer: Option<(SdkTracer, Sampler)>,
 ) -> Result<WorkerGuard, InitError> {
     let filter = filter(level, sdk_level)?;
     let (writer, guard) =
         NonBlockingBuilder::default().buffered_lines_limit(MAX_WAITING_LINES).finish(io::stderr());
     let lines = tracing_subscriber::fmt::layer().with_writer(move || Traced(writer.clone()));
     let lines = if json {
-        lines.json().flatten_event(true).with_filter(filter).boxed()
+        lines.json().flatten_event(true).boxed()
     } else {
-        lines.with_ansi(io::IsTerminal::is_terminal(&io::stderr())).with_filter(filter).boxed()
+        lines.with_ansi(io::IsTerminal::is_terminal(&io::stderr())).boxed()
     };
-    let _ = tracing_subscriber::registry().with(lines).try_init();
+    // Lines name their span by ID, so that they look the same whether or not it is sampled.
+    let lines = lines.with_filter(filter.clone().with_target(trace::TARGET, LevelFilter::OFF));
+    let subscriber = tracing_subscriber::registry().with(lines);
+    match tracer {
+        Some((tracer, sampler)) => {
+            let subscriber = subscriber.with(trace::export_layer(tracer, filter));
+            trace::install(Dispatch::new(subscriber), sampler);
+        }
+        None => drop(subscriber.try_init()),
+    }
     Ok(guard)
 }
 
@@ -49,22 +64,24 @@ fn filter(level: &str, sdk_level: Option<&str>) -> Result<Targets, InitError> {
     Ok(if is_set { filter } else { filter.with_target("opentelemetry", sdk_level) })
 }
 
-/// Adds the trace id of the current request to a line, text or JSON.
+/// Appends the current trace ID and span ID to a text or JSON line.
 ///
-/// The subscriber hands over each line in one piece, in the thread and poll in which the event
-/// happened, so the context is at hand here; a span to carry it would cost a lock per request.
+/// The subscriber writes each line in one call, during the poll in which the event occurred. The IDs
+/// come from the task's context because a request that is not sampled has no `tracing` span.
 struct Traced<W>(W);
 
 impl<W: Write> Write for Traced<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let Some(context) = trace::current() else { return self.0.write(line) };
+        let Some(TraceContext { trace_id, span_id, .. }) = trace::current() else {
+            return self.0.write(line);
+        };
         let mut longer = line.to_vec();
         if longer.ends_with(b"}\n") && longer.starts_with(b"{") {
             longer.truncate(longer.len() - 2);
-            writeln!(longer, ",\"trace_id\":\"{}\"}}", context.trace_id)?;
+            writeln!(longer, r#","span_id":"{span_id}","trace_id":"{trace_id}"}}"#)?;
         } else if longer.ends_with(b"\n") {
             longer.pop();
-            writeln!(longer, " trace_id={}", context.trace_id)?;
+            writeln!(longer, " span_id={span_id} trace_id={trace_id}")?;
         }
         self.0.write_all(&longer)?;
         Ok(line.len())
@@ -83,7 +100,7 @@ pub fn check_level(level: &str) -> Result<(), InitError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trace::{TraceContext, WithContext as _};
+    use crate::trace::WithContext as _;
 
     #[test]
     fn levels_are_checked_before_they_are_used() {
@@ -94,7 +111,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_about_a_request_has_its_trace_id() {
+    async fn line_logged_during_request_has_trace_id_and_span_id() {
         let context = TraceContext::random();
         let write = |line: &str| {
             let mut written = Traced(Vec::new());
@@ -105,8 +122,11 @@ mod tests {
         let (text, json) = async { (write("INFO failed\n"), write("{\"level\":\"INFO\"}\n")) }
             .with_context(context)
             .await;
-        let id = context.trace_id;
-        assert_eq!(text, format!("INFO failed trace_id={id}\n"));
-        assert_eq!(json, format!("{{\"level\":\"INFO\",\"trace_id\":\"{id}\"}}\n"));
+        let (id, span) = (context.trace_id, context.span_id);
+        assert_eq!(text, format!("INFO failed span_id={span} trace_id={id}\n"));
+        assert_eq!(
+            json,
+            format!("{{\"level\":\"INFO\",\"span_id\":\"{span}\",\"trace_id\":\"{id}\"}}\n")
+        );
     }
 }

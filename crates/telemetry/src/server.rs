@@ -1,20 +1,20 @@
 //! The server side of a request: its span, its trace id, its duration.
 
-use std::cell::Cell;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use http::{Extensions, HeaderName, HeaderValue, Request, Response, header};
+use http::uri::Authority;
+use http::{Extensions, HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use opentelemetry::trace::SpanKind;
 use pin_project_lite::pin_project;
 use tower::{Layer, Service};
 
 use crate::http_metrics::{HttpMetrics, InProgress, Route};
 use crate::metrics::Registry;
-use crate::trace::{self, ActiveSpan, InContext, InSpan as _, Span, TraceContext};
+use crate::trace::{self, ActiveSpan, InContext, InSpan as _, Scope, Span, TraceContext, Value};
 
 /// The trace id of the request, on every response.
 const X_TRACE_ID: HeaderName = HeaderName::from_static("x-trace-id");
@@ -106,9 +106,10 @@ impl Observer {
     {
         let Self { lookup, metrics, route: known } = self;
         if (lookup.is_quiet)(request.uri().path()) {
-            let quiet = TraceContext { sampled: false, ..TraceContext::random() };
-            let inner = trace::WithContext::with_context(answer(request), quiet);
-            return ServerFuture { inner, span: None, context: quiet, progress: None };
+            let scope = Scope::untraced();
+            let context = scope.context.expect("an untraced scope has a context");
+            let inner = InContext::new(answer(request), scope);
+            return ServerFuture { inner, span: None, context, progress: None };
         }
         let route = (lookup.route)(request.extensions());
         let span = server_span(&request, route, *lookup);
@@ -119,21 +120,25 @@ impl Observer {
     }
 }
 
-/// A span named by method and route, never by path: paths are unbounded.
+/// Starts the server span. Its name has the route and never the path, which is unbounded.
 fn server_span<B>(request: &Request<B>, route: Option<&str>, lookup: Lookup) -> ActiveSpan {
     let method = known_method(request.method());
-    let name = if method == "_OTHER" { "HTTP" } else { method };
-    let mut span = Span::new(name.into(), SpanKind::Server, trace::extract(request.headers()));
+    let parent = trace::extract(request.headers());
+    let mut span = Span::new(span_verb(method).into(), SpanKind::Server, parent);
     if !span.is_recorded() {
         return span.start();
     }
     span = span
-        .attr("http.request.method", method)
-        .attr("url.path", request.uri().path())
-        .attr("url.scheme", if (lookup.is_secure)(request.extensions()) { "https" } else { "http" })
-        .attr("network.protocol.version", version(request.version()));
+        .attr("http.request.method", Value::constant(method))
+        .attr("url.path", &*trace::redact_path(request.uri().path()))
+        .attr("network.protocol.version", Value::constant(version(request.version())));
+    let scheme = if (lookup.is_secure)(request.extensions()) { "https" } else { "http" };
+    span = span.attr("url.scheme", Value::constant(scheme));
+    if method == "_OTHER" {
+        span = span.attr("http.request.method_original", request.method().as_str());
+    }
     if let Some(route) = route {
-        span = span.subject(route).attr("http.route", route);
+        span = span.subject(route);
     }
     if let Some(peer) = (lookup.peer)(request.extensions()) {
         span = span
@@ -142,33 +147,67 @@ fn server_span<B>(request: &Request<B>, route: Option<&str>, lookup: Lookup) -> 
     }
     let text =
         |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-    if let Some(host) = text(header::HOST) {
-        span = span.attr("server.address", host.rsplit_once(':').map_or(host, |(host, _)| host));
+    // HTTP/2 has the authority in the URI.
+    let authority = text(header::HOST).and_then(|host| host.parse::<Authority>().ok());
+    if let Some(authority) = request.uri().authority().or(authority.as_ref()) {
+        span = span.attr("server.address", authority.host().trim_matches(['[', ']']));
+        if let Some(port) = authority.port_u16() {
+            span = span.attr("server.port", port);
+        }
     }
     if let Some(agent) = text(header::USER_AGENT) {
         span = span.attr("user_agent.original", agent);
     }
-    span.start()
+    let span = span.start();
+    if let (Some(route), Some(recording)) = (route, span.recording()) {
+        recording.set_route(route.to_owned());
+    }
+    span
 }
 
-/// A span's name and its route, as its handler knows them.
-struct Found {
-    name: String,
-    route: String,
+/// The first word of an HTTP span's name.
+fn span_verb(method: &'static str) -> &'static str {
+    if method == "_OTHER" { "HTTP" } else { method }
 }
 
-thread_local! {
-    /// Set while a handler is polled.
-    static FOUND: Cell<Option<Found>> = const { Cell::new(None) };
-}
-
-/// Names the route of the current request, where the web framework knows less of it than its handler. `route` is
-/// asked only if somebody will see it.
+/// Replaces the route in the name and attributes of the current request's server span. Use it when
+/// the handler knows a more specific route than the router. `route` is called only for a recorded span.
 pub fn found_route(method: &http::Method, route: impl FnOnce() -> String) {
-    if trace::is_recorded() {
-        let route = route();
-        let name = format!("{} {route}", known_method(method));
-        FOUND.set(Some(Found { name, route }));
+    if let Some(recording) = trace::recording() {
+        let (span, route) = (recording.request(), route());
+        span.rename(format!("{} {route}", span_verb(known_method(method))));
+        span.set_route(route);
+    }
+}
+
+/// A response extension that tells the server span why the request failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    code: String,
+    message: String,
+}
+
+impl Failure {
+    /// `code` is the problem code, or its equivalent in a compatible API. `message` becomes the span's
+    /// status message if the response is a 5xx, so it must not contain a user's key or value.
+    pub fn new(code: impl Into<String>, message: impl Into<String>) -> Self {
+        Self { code: code.into(), message: message.into() }
+    }
+}
+
+/// Records the response on the server span. By the HTTP conventions, only a 5xx is a server error.
+fn record_response(span: &mut ActiveSpan, status: StatusCode, failure: Option<&Failure>) {
+    span.set("http.response.status_code", status.as_u16());
+    if let Some(failure) = failure {
+        span.set(trace::PROBLEM_CODE, &failure.code);
+    }
+    if status.as_u16() >= 500 {
+        match failure {
+            Some(Failure { code, message }) => {
+                span.fail_with(status.as_str(), format_args!("{code}: {message}"));
+            }
+            None => span.fail_with(status.as_str(), status),
+        }
     }
 }
 
@@ -213,23 +252,14 @@ where
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
-        let polled = this.inner.poll(cx);
-        if let Some(span) = this.span.as_mut().filter(|span| span.is_recorded())
-            && let Some(Found { name, route }) = FOUND.take()
-        {
-            span.rename(name);
-            span.set("http.route", route);
-        }
-        let mut outcome = std::task::ready!(polled);
-        let status = outcome.as_ref().map_or(500, |response| response.status().as_u16());
+        let mut outcome = std::task::ready!(this.inner.poll(cx));
+        let response = outcome.as_ref().ok();
+        let status = response.map_or(StatusCode::INTERNAL_SERVER_ERROR, Response::status);
         if let Some(progress) = this.progress.take() {
-            progress.finish(status, *this.context, now());
+            progress.finish(status.as_u16(), *this.context, now());
         }
-        if let Some(mut span) = this.span.take() {
-            span.set("http.response.status_code", status);
-            if 500 <= status {
-                span.fail(status.to_string());
-            }
+        if let Some(mut span) = this.span.take().filter(ActiveSpan::is_recorded) {
+            record_response(&mut span, status, response.and_then(|it| it.extensions().get()));
         }
         if let Ok(response) = &mut outcome {
             let id = HeaderValue::from_bytes(&this.context.trace_id.hex());
@@ -300,6 +330,41 @@ mod tests {
         let request = get("/v1/kv/color").header("traceparent", caller.to_string());
         send(&Registry::default(), request.body(()).unwrap(), 404).await;
         assert!(!recorder.trace(caller.trace_id)[0].failed);
+    }
+
+    #[tokio::test]
+    async fn failed_request_has_problem_code_message_log_event_and_final_route() {
+        let recorder = testing::record();
+        let caller = TraceContext { sampled: true, ..TraceContext::random() };
+        let request = get("/v1/kv/secret-key").header("traceparent", caller.to_string());
+        let request = request.header("host", "[::1]:2379").body(()).unwrap();
+        let inner = service_fn(|_: Request<()>| async {
+            tracing::warn!("disk is full");
+            let child = Span::internal("child").start();
+            async { found_route(&http::Method::GET, || "/exact".to_owned()) }.in_span(&child).await;
+            let failure = Failure::new("no-leader", "the cluster has no leader");
+            Ok::<_, Infallible>(
+                Response::builder().status(503).extension(failure).body(()).unwrap(),
+            )
+        });
+        let layer = ServerLayer::new(&Registry::default(), LOOKUP);
+        layer.layer(inner).oneshot(request).await.unwrap();
+
+        let spans = recorder.trace(caller.trace_id);
+        let [child, server] = spans.as_slice() else { panic!("{spans:?}") };
+        assert_eq!((child.name.as_str(), server.name.as_str()), ("child", "GET /exact"));
+        assert_eq!(server.events, ["disk is full"]);
+        for (key, value) in [
+            ("otel.status_description", "no-leader: the cluster has no leader"),
+            ("quartet.problem.code", "no-leader"),
+            ("error.type", "503"),
+            ("http.route", "/exact"),
+            ("url.path", "/v1/kv/REDACTED"),
+            ("server.address", "::1"),
+            ("server.port", "2379"),
+        ] {
+            assert_eq!(server.attributes[key], value, "{key}");
+        }
     }
 
     #[tokio::test]

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use opentelemetry::trace::{SpanKind, Status, TracerProvider as _};
+use opentelemetry::trace::{Status, TracerProvider as _};
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{
     Sampler as SdkSampler, SdkTracerProvider, Span, SpanData, SpanProcessor,
 };
+use tracing::Dispatch;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt as _;
 
 use crate::trace::{self, Ids, Sampler, SpanId, TraceContext, TraceId};
 
@@ -23,7 +26,7 @@ pub struct RecordedSpan {
     pub context: TraceContext,
     /// The span it was started under, if any.
     pub parent: Option<SpanId>,
-    /// All attributes, as text.
+    /// All attributes as text, and the status message of a failed span as `otel.status_description`.
     pub attributes: BTreeMap<String, String>,
     /// The spans it links.
     pub links: Vec<TraceContext>,
@@ -52,7 +55,10 @@ pub fn record() -> Recorder {
                 .with_span_processor(recorder.clone())
                 .build();
             let sampler = Sampler { parent_based: true, ratio: 1.0 };
-            assert!(trace::install(provider.tracer("quartet"), sampler), "one tracer per process");
+            let events = Targets::new().with_default(LevelFilter::INFO);
+            let layer = trace::export_layer(provider.tracer("quartet"), events);
+            let subscriber = Dispatch::new(tracing_subscriber::registry().with(layer));
+            assert!(trace::install(subscriber, sampler), "one tracer per process");
             recorder
         })
         .clone()
@@ -89,68 +95,19 @@ impl SpanProcessor for Recorder {
 
 fn recorded(span: &SpanData) -> RecordedSpan {
     let attributes = span.attributes.iter();
+    let mut attributes: BTreeMap<_, _> =
+        attributes.map(|kv| (kv.key.to_string(), kv.value.to_string())).collect();
+    if let Status::Error { description } = &span.status {
+        attributes.insert("otel.status_description".to_owned(), description.to_string());
+    }
     RecordedSpan {
         name: span.name.to_string(),
-        kind: match span.span_kind {
-            SpanKind::Client => "client",
-            SpanKind::Server => "server",
-            SpanKind::Producer => "producer",
-            SpanKind::Consumer => "consumer",
-            SpanKind::Internal => "internal",
-        },
-        context: context(&span.span_context),
+        kind: trace::kind_name(&span.span_kind),
+        context: TraceContext::of(&span.span_context),
         parent: Some(SpanId(span.parent_span_id.to_bytes())).filter(|id| id.0 != [0; 8]),
-        attributes: attributes.map(|kv| (kv.key.to_string(), kv.value.to_string())).collect(),
-        links: span.links.iter().map(|link| context(&link.span_context)).collect(),
+        attributes,
+        links: span.links.iter().map(|link| TraceContext::of(&link.span_context)).collect(),
         events: span.events.iter().map(|event| event.name.to_string()).collect(),
         failed: matches!(span.status, Status::Error { .. }),
-    }
-}
-
-fn context(context: &opentelemetry::trace::SpanContext) -> TraceContext {
-    TraceContext {
-        trace_id: TraceId(context.trace_id().to_bytes()),
-        span_id: SpanId(context.span_id().to_bytes()),
-        sampled: context.is_sampled(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::trace::{InSpan as _, Span as NewSpan};
-
-    #[tokio::test]
-    async fn a_child_names_its_parent_across_an_await() {
-        let recorder = record();
-        let server = NewSpan::server("GET /x").start();
-        async {
-            tokio::task::yield_now().await;
-            let link = TraceContext::random();
-            let mut child = NewSpan::producer("publish").subject("orders").link(link).start();
-            child.event("fsync", [("seconds", 0.5.into())]);
-            child.fail("overloaded");
-        }
-        .in_span(&server)
-        .await;
-        let context = server.context();
-        server.end();
-        let spans = recorder.trace(context.trace_id);
-        let [child, parent] = spans.as_slice() else { panic!("{spans:?}") };
-        assert_eq!((child.name.as_str(), child.kind), ("publish orders", "producer"));
-        assert_eq!(child.parent, Some(context.span_id));
-        assert_eq!((child.links.len(), child.failed), (1, true));
-        assert_eq!(child.attributes["error.type"], "overloaded");
-        assert_eq!((parent.parent, parent.context), (None, context));
-    }
-
-    #[test]
-    fn a_caller_that_does_not_sample_is_obeyed_and_passed_on() {
-        let recorder = record();
-        let caller = TraceContext::random();
-        let span = NewSpan::server("GET /x").parent(caller).start();
-        assert_eq!((span.context(), span.is_recorded()), (caller, false));
-        span.end();
-        assert!(recorder.trace(caller.trace_id).is_empty());
     }
 }

@@ -232,6 +232,8 @@ pub struct Telemetry {
     pub otlp_endpoint: String,
     /// Share of new traces that are recorded, 0 to 1. A caller's decision wins.
     pub sample_ratio: f64,
+    /// Include users' keys, lock names and election names in spans.
+    pub record_keys: bool,
     /// How spans of messages are tied together.
     pub messaging: Messaging,
 }
@@ -333,6 +335,11 @@ impl Default for Log {
 
 impl Default for Telemetry {
     fn default() -> Self {
-        Self { otlp_endpoint: String::new(), sample_ratio: 1.0, messaging: Messaging::default() }
+        Self {
+            otlp_endpoint: String::new(),
+            sample_ratio: 1.0,
+            record_keys: false,
+            messaging: Messaging::default(),
+        }
     }
 }

@@ -202,6 +202,7 @@ impl Launch {
             Ok(telemetry) => telemetry,
             Err(error) => return complain(service, &error, USAGE),
         };
+        telemetry::trace::record_keys(self.info.base.telemetry.record_keys);
         for warning in &self.warnings {
             tracing::warn!(reason = %warning, "ignoring a setting");
         }

@@ -1,7 +1,12 @@
-//! The W3C trace context: `traceparent` as bytes in, bytes out.
+//! Trace and span IDs as plain values, so that other crates need not name OpenTelemetry types.
 
 use std::fmt;
+use std::io::Write as _;
 use std::str::FromStr;
+
+use opentelemetry::trace::{SpanContext, TraceFlags, TraceState};
+
+use super::propagate;
 
 /// Sixteen bytes, not all zero. Displayed as 32 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -11,7 +16,7 @@ pub struct TraceId(pub [u8; 16]);
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct SpanId(pub [u8; 8]);
 
-/// One span as seen from elsewhere: what travels in `traceparent`.
+/// The identity of a span, as carried in a `traceparent` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TraceContext {
     /// Shared by everything that one request causes.
@@ -22,7 +27,7 @@ pub struct TraceContext {
     pub sampled: bool,
 }
 
-/// The text is not a `traceparent`. By the standard it is then as good as absent.
+/// The text is not a valid `traceparent`. W3C Trace Context treats it as absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid traceparent: expected 00-<32 hex digits>-<16 hex digits>-<2 hex digits> in \
@@ -31,31 +36,40 @@ pub struct TraceContext {
 pub struct InvalidTraceparent;
 
 impl TraceContext {
-    /// A fresh, unsampled context with random ids.
+    /// A new, unsampled context with random IDs.
     #[must_use]
     pub fn random() -> Self {
         Self { trace_id: TraceId::random(), span_id: SpanId::random(), sampled: false }
     }
 
-    /// Reads `00-<trace id>-<span id>-<flags>`. A later version may append fields, version `ff`
-    /// is forbidden, and zero ids are invalid.
+    /// Parses `00-<trace id>-<span id>-<flags>`. A later version may append fields, version `ff`
+    /// is forbidden, and zero IDs are invalid.
     pub fn parse(text: &[u8]) -> Result<Self, InvalidTraceparent> {
-        let fits = match text.len() {
-            55 => true,
-            56.. => text[55] == b'-' && !text.starts_with(b"00"),
-            _ => false,
-        };
-        if !fits || text[2] != b'-' || text[35] != b'-' || text[52] != b'-' {
-            return Err(InvalidTraceparent);
+        let text = std::str::from_utf8(text).map_err(|_error| InvalidTraceparent)?;
+        propagate::parse(text, None).map(|context| Self::of(&context)).ok_or(InvalidTraceparent)
+    }
+
+    /// The `traceparent` value. Of the flags, it has only `sampled`; see [`super::traceparent`].
+    #[must_use]
+    pub fn text(&self) -> String {
+        let mut text = String::with_capacity(55);
+        fmt::Write::write_fmt(&mut text, format_args!("{self}"))
+            .expect("a String accepts any text");
+        text
+    }
+
+    pub(crate) fn of(context: &SpanContext) -> Self {
+        Self {
+            trace_id: TraceId(context.trace_id().to_bytes()),
+            span_id: SpanId(context.span_id().to_bytes()),
+            sampled: context.is_sampled(),
         }
-        let [version] = hex(&text[..2])?;
-        let trace_id = TraceId(hex(&text[3..35])?);
-        let span_id = SpanId(hex(&text[36..52])?);
-        let [flags] = hex(&text[53..55])?;
-        if version == 0xff || trace_id.0 == [0; 16] || span_id.0 == [0; 8] {
-            return Err(InvalidTraceparent);
-        }
-        Ok(Self { trace_id, span_id, sampled: flags & 1 == 1 })
+    }
+
+    /// This context in the SDK's type, with the other flags and the `tracestate` of its trace.
+    pub(crate) fn to_sdk(self, flags: TraceFlags, state: TraceState, remote: bool) -> SpanContext {
+        let flags = flags.with_sampled(self.sampled);
+        SpanContext::new(self.trace_id.to_sdk(), self.span_id.to_sdk(), flags, remote, state)
     }
 }
 
@@ -69,76 +83,45 @@ impl FromStr for TraceContext {
 
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(ascii(&self.digits()))
-    }
-}
-
-impl TraceContext {
-    /// What is displayed, without the machinery of formatting: every message and call carries it.
-    #[must_use]
-    pub fn text(&self) -> String {
-        ascii(&self.digits()).to_owned()
-    }
-
-    fn digits(&self) -> [u8; 55] {
-        let mut text = *b"00-00000000000000000000000000000000-0000000000000000-00";
-        text[3..35].copy_from_slice(&self.trace_id.hex());
-        write_hex(&self.span_id.0, &mut text[36..52]);
-        text[54] += u8::from(self.sampled);
-        text
+        write!(f, "00-{}-{}-0{}", self.trace_id, self.span_id, u8::from(self.sampled))
     }
 }
 
 impl TraceId {
-    /// Random, never zero.
+    /// A nonzero ID from a cryptographic generator, so it can also serve as an unguessable name.
     #[must_use]
     pub fn random() -> Self {
         Self(rand::random::<u128>().max(1).to_be_bytes())
     }
-}
 
-impl SpanId {
-    /// Random, never zero.
-    #[must_use]
-    pub fn random() -> Self {
-        Self(rand::random::<u64>().max(1).to_be_bytes())
-    }
-}
-
-impl TraceId {
-    /// The 32 hex digits, without the machinery of formatting: every answer carries them.
+    /// The 32 hex digits, without an allocation.
     #[must_use]
     pub fn hex(&self) -> [u8; 32] {
         let mut text = [0; 32];
-        write_hex(&self.0, &mut text);
+        write!(&mut text[..], "{self}").expect("an ID has 32 digits");
         text
     }
-}
 
-/// Two digits for each byte.
-fn write_hex(bytes: &[u8], text: &mut [u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for (pair, byte) in text.chunks_exact_mut(2).zip(bytes) {
-        pair[0] = DIGITS[usize::from(byte >> 4)];
-        pair[1] = DIGITS[usize::from(byte & 15)];
+    pub(crate) fn to_sdk(self) -> opentelemetry::TraceId {
+        opentelemetry::TraceId::from_bytes(self.0)
     }
 }
 
-fn ascii(digits: &[u8]) -> &str {
-    std::str::from_utf8(digits).expect("digits and dashes are ASCII")
+impl SpanId {
+    /// A random, nonzero ID.
+    #[must_use]
+    pub fn random() -> Self {
+        super::ids::new_span_id()
+    }
+
+    fn to_sdk(self) -> opentelemetry::SpanId {
+        opentelemetry::SpanId::from_bytes(self.0)
+    }
 }
 
 impl fmt::Display for TraceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(ascii(&self.hex()))
-    }
-}
-
-impl fmt::Display for SpanId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = [0; 16];
-        write_hex(&self.0, &mut text);
-        f.write_str(ascii(&text))
+        fmt::Display::fmt(&self.to_sdk(), f)
     }
 }
 
@@ -148,24 +131,16 @@ impl fmt::Debug for TraceId {
     }
 }
 
+impl fmt::Display for SpanId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.to_sdk(), f)
+    }
+}
+
 impl fmt::Debug for SpanId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
-}
-
-/// Lower-case hex only, as the standard wants it.
-fn hex<const N: usize>(text: &[u8]) -> Result<[u8; N], InvalidTraceparent> {
-    let digit = |c: u8| match c {
-        b'0'..=b'9' => Ok(c - b'0'),
-        b'a'..=b'f' => Ok(c - b'a' + 10),
-        _ => Err(InvalidTraceparent),
-    };
-    let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -1,61 +1,149 @@
-//! The context of the work at hand, kept beside the future that does it.
+//! The trace context of the running task.
 //!
-//! A thread-local that is set for the length of each poll. It holds a copy, so nothing is
-//! allocated and nothing is shared between tasks: work that is spawned asks for it explicitly.
+//! A thread-local holds the context for the duration of each poll. Every request has one, also when
+//! it is not sampled and has no `tracing` span, because responses, logs and outgoing calls carry its
+//! trace ID. A spawned task inherits the context only through [`WithContext`].
 
 use std::cell::RefCell;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
+use opentelemetry::trace::{SpanContext, TraceFlags, TraceState};
 use pin_project_lite::pin_project;
 
-use super::TraceContext;
+use super::recording::Recording;
+use super::{TraceContext, Value};
 
-/// What belongs to a request besides its ids and is passed on with them.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// The `tracestate` entry that marks background work, which no sampler records.
+const UNTRACED: (&str, &str) = ("quartet", "untraced");
+
+/// The parts of a propagated context that few requests have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Carried {
-    /// `tracestate`, as received.
-    pub(crate) state: Option<http::HeaderValue>,
-    /// `baggage`, as received.
+    /// Trace flags other than `sampled`.
+    pub(crate) flags: TraceFlags,
+    pub(crate) state: TraceState,
+    /// The `baggage` header, which the services forward without reading it.
     pub(crate) baggage: Option<http::HeaderValue>,
 }
 
-/// A request's context with what it carries.
+impl Carried {
+    /// `None` if there is nothing to carry, so that most requests allocate nothing.
+    pub(crate) fn shared(self) -> Option<Arc<Self>> {
+        (self != Self::default()).then(|| Arc::new(self))
+    }
+}
+
+/// A task's position in a trace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scope {
     pub(crate) context: Option<TraceContext>,
     pub(crate) carried: Option<Arc<Carried>>,
-    /// The context is that of another process.
+    /// The context came from another process, so this process has not made a sampling decision.
     pub(crate) remote: bool,
+    /// The span that `context` identifies, if this process records it.
+    pub(crate) recording: Option<Arc<Recording>>,
+}
+
+impl Scope {
+    /// The scope of background work: a new, unsampled trace that is marked as untraced.
+    pub(crate) fn untraced() -> Self {
+        static CARRIED: LazyLock<Arc<Carried>> = LazyLock::new(|| {
+            let state = TraceState::from_key_value([UNTRACED]).expect("the entry is valid");
+            Arc::new(Carried { state, ..Carried::default() })
+        });
+        let context = super::ids::new_trace();
+        Self { context: Some(context), carried: Some(Arc::clone(&CARRIED)), ..Self::default() }
+    }
+
+    /// Whether this process or its caller marked the work as untraced.
+    pub(crate) fn is_untraced(&self) -> bool {
+        self.context.is_some_and(|context| !context.sampled)
+            && self.carried.as_ref().is_some_and(|it| it.state.get(UNTRACED.0) == Some(UNTRACED.1))
+    }
+
+    /// This scope with another span as the parent. Flags and `tracestate` belong to a trace, so they
+    /// are kept only within it.
+    pub(crate) fn moved_to(self, context: TraceContext, remote: bool) -> Self {
+        if self.context == Some(context) {
+            return self;
+        }
+        let carried = if self.context.is_some_and(|own| own.trace_id == context.trace_id) {
+            self.carried
+        } else {
+            let baggage = self.carried.and_then(|carried| carried.baggage.clone());
+            Carried { baggage, ..Carried::default() }.shared()
+        };
+        Self { context: Some(context), carried, remote, recording: None }
+    }
+
+    /// The context in the SDK's type, with its flags and `tracestate`.
+    pub(crate) fn span_context(&self) -> Option<SpanContext> {
+        let (flags, state) = match &self.carried {
+            Some(carried) => (carried.flags, carried.state.clone()),
+            None => (TraceFlags::default(), TraceState::NONE),
+        };
+        Some(self.context?.to_sdk(flags, state, self.remote))
+    }
 }
 
 thread_local! {
-    static CURRENT: RefCell<Scope> = const { RefCell::new(Scope { context: None, carried: None, remote: false }) };
+    static CURRENT: RefCell<Scope> = const {
+        RefCell::new(Scope { context: None, carried: None, remote: false, recording: None })
+    };
 }
 
-/// The context of the request that this code works for.
+/// The trace context of the running task.
 #[must_use]
 pub fn current() -> Option<TraceContext> {
-    CURRENT.with_borrow(|scope| scope.context)
+    CURRENT.try_with(|scope| scope.borrow().context).ok().flatten()
 }
 
-/// The whole scope, for whatever passes it on.
+/// Whether the current span is recorded. Check it before you compute an expensive attribute.
+#[must_use]
+pub fn is_recorded() -> bool {
+    CURRENT.try_with(|scope| scope.borrow().recording.is_some()).unwrap_or(false)
+}
+
+/// Sets an attribute on the current span, if it is recorded.
+pub fn annotate(key: &'static str, value: impl Into<Value>) {
+    if let Some(recording) = recording() {
+        recording.set(key, value.into());
+    }
+}
+
+/// Sets an attribute on the server span of the current request, if it is recorded.
+pub fn annotate_request(key: &'static str, value: impl Into<Value>) {
+    if let Some(recording) = recording() {
+        recording.request().set(key, value.into());
+    }
+}
+
+pub(crate) fn recording() -> Option<Arc<Recording>> {
+    CURRENT.with_borrow(|scope| scope.recording.clone())
+}
+
 pub(crate) fn scope() -> Scope {
     CURRENT.with_borrow(Clone::clone)
 }
 
-/// Lets a future run for a request.
+/// Runs a future in a trace context.
 pub trait WithContext: Future + Sized {
-    /// Polls this future with the scope of the present request: for work that is spawned.
+    /// Polls this future in the context of the running task. Use it for work that is spawned.
     fn with_current_context(self) -> InContext<Self> {
-        InContext { inner: self, scope: scope() }
+        InContext::new(self, scope())
     }
 
-    /// Polls this future for the request of `context`.
+    /// Polls this future with `context` as the parent of its spans.
     fn with_context(self, context: TraceContext) -> InContext<Self> {
-        let scope = Scope { context: Some(context), ..scope() };
-        InContext { inner: self, scope }
+        InContext::new(self, scope().moved_to(context, false))
+    }
+
+    /// Polls this future as background work, such as a lease keepalive or a health probe. Neither
+    /// this process nor the Quartet services that it calls record spans for it, with any sampler.
+    fn untraced(self) -> InContext<Self> {
+        InContext::new(self, Scope::untraced())
     }
 }
 
@@ -82,12 +170,15 @@ impl<F: Future> Future for InContext<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
-        let _outer = Entered::new(this.scope);
+        let recording = this.scope.recording.clone();
+        // Entering the `tracing` span attaches log events to it.
+        let _span = recording.as_deref().map(Recording::enter);
+        let _scope = Entered::new(this.scope);
         this.inner.poll(cx)
     }
 }
 
-/// Puts the outer scope back, also when the poll panics.
+/// Restores the outer scope when dropped, also if the poll panics.
 struct Entered<'a> {
     scope: &'a mut Scope,
 }

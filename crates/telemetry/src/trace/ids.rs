@@ -1,34 +1,46 @@
-//! Ids of new spans. We choose a trace's id before the SDK sees the span, to decide on sampling.
+//! IDs of new traces and spans, from the SDK's generator.
+//!
+//! The sampler needs a trace's ID before the root span exists, so the ID is generated early and handed
+//! back to the SDK when the span starts.
 
 use std::cell::Cell;
 
-use opentelemetry_sdk::trace::IdGenerator;
+use opentelemetry_sdk::trace::{IdGenerator, RandomIdGenerator};
 
-use super::{SpanId, TraceId};
+use super::{SpanId, TraceContext, TraceId};
 
 thread_local! {
     static NEXT: Cell<Option<TraceId>> = const { Cell::new(None) };
 }
 
-/// Runs `build`; a root span that it makes gets `trace_id`.
-pub(super) fn with_trace_id<T>(trace_id: TraceId, build: impl FnOnce() -> T) -> T {
-    NEXT.set(Some(trace_id));
-    let built = build();
-    NEXT.set(None);
-    built
+/// The unsampled context of a new trace.
+pub(super) fn new_trace() -> TraceContext {
+    let trace_id = TraceId(RandomIdGenerator::default().new_trace_id().to_bytes());
+    TraceContext { trace_id, span_id: new_span_id(), sampled: false }
 }
 
-/// Hands the SDK the id that was decided on.
+pub(super) fn new_span_id() -> SpanId {
+    SpanId(RandomIdGenerator::default().new_span_id().to_bytes())
+}
+
+/// Runs `start`. A root span that it starts gets `trace_id`.
+pub(super) fn with_trace_id<T>(trace_id: TraceId, start: impl FnOnce() -> T) -> T {
+    NEXT.set(Some(trace_id));
+    let started = start();
+    NEXT.set(None);
+    started
+}
+
+/// The SDK's generator, except that it returns the ID given to [`with_trace_id`].
 #[derive(Debug)]
 pub(crate) struct Ids;
 
 impl IdGenerator for Ids {
     fn new_trace_id(&self) -> opentelemetry::TraceId {
-        let id = NEXT.take().unwrap_or_else(TraceId::random);
-        opentelemetry::TraceId::from_bytes(id.0)
+        NEXT.take().map_or_else(|| RandomIdGenerator::default().new_trace_id(), TraceId::to_sdk)
     }
 
     fn new_span_id(&self) -> opentelemetry::SpanId {
-        opentelemetry::SpanId::from_bytes(SpanId::random().0)
+        RandomIdGenerator::default().new_span_id()
     }
 }

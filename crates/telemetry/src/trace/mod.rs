@@ -1,7 +1,7 @@
-//! Tracing: who asked (context), what was done (spans), and passing both on.
+//! Trace contexts, spans and their propagation.
 //!
-//! A request's [`TraceContext`] exists whether or not traces are exported: it is in every answer
-//! (`x-trace-id`), in every log line about the request, and in every call that the request makes.
+//! Every request has a [`TraceContext`], whether or not traces are exported. It appears in the
+//! response (`x-trace-id`), in each log line about the request, and in each call that the request makes.
 
 #[cfg(test)]
 mod any;
@@ -9,18 +9,24 @@ mod context;
 mod current;
 mod ids;
 mod propagate;
+mod recording;
 mod sampler;
 mod span;
+mod user_data;
 mod value;
 
 pub use context::{InvalidTraceparent, SpanId, TraceContext, TraceId};
-pub use current::{InContext, WithContext, current};
-pub use propagate::{Propagators, inject, insert_traceparent};
+pub use current::{InContext, WithContext, annotate, annotate_request, current, is_recorded};
+pub use propagate::{
+    Propagators, inject, inject_untraced, insert_traceparent, traceparent, tracestate,
+};
 pub use sampler::Sampler;
-pub use span::{ActiveSpan, InSpan, MAX_LINKS, Span};
+pub use span::{ActiveSpan, InSpan, MAX_LINKS, PROBLEM_CODE, Span};
+pub use user_data::{record_keys, records_keys, redact_path};
 pub use value::Value;
 
+pub(crate) use current::{Scope, recording};
 pub(crate) use ids::Ids;
 pub(crate) use propagate::extract;
-pub(crate) use span::{install, is_recorded};
+pub(crate) use recording::{TARGET, export_layer, install, kind_name};
 pub(crate) use value::limit_attributes;

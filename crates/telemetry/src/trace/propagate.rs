@@ -1,9 +1,16 @@
-//! The scope in and out of headers.
+//! W3C Trace Context and Baggage propagation.
+//!
+//! The SDK's propagator parses and formats `traceparent` and `tracestate`. This module adds what the
+//! specification requires and the propagator lacks: exact field lengths, repeated headers, and the
+//! Level 2 `random-trace-id` flag.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use opentelemetry::Context;
+use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator as _};
+use opentelemetry::trace::{SpanContext, TraceContextExt as _, TraceFlags};
+use opentelemetry_sdk::propagation::TraceContextPropagator;
 
 use super::TraceContext;
 use super::current::{Carried, Scope, scope};
@@ -12,8 +19,11 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 const BAGGAGE: HeaderName = HeaderName::from_static("baggage");
 
-/// The standard's bound on baggage; what is larger is not passed on.
+/// The size up to which W3C Baggage requires propagation. Entries beyond it are dropped.
 const MAX_BAGGAGE_BYTES: usize = 8192;
+
+/// The `random-trace-id` flag of W3C Trace Context Level 2.
+const RANDOM: TraceFlags = TraceFlags::new(0x02);
 
 const TRACE_CONTEXT_BIT: u8 = 1;
 const BAGGAGE_BIT: u8 = 2;
@@ -31,7 +41,7 @@ pub struct Propagators {
 }
 
 impl Propagators {
-    /// Makes these the process's.
+    /// Applies the setting to the process.
     pub(crate) fn install(self) {
         let mut bits = 0;
         if self.trace_context {
@@ -49,46 +59,151 @@ impl Propagators {
     }
 }
 
-/// The caller's scope. Nothing is allocated unless it carries more than `traceparent`.
-pub(crate) fn extract(headers: &HeaderMap) -> Scope {
-    let propagators = Propagators::installed();
-    let (mut traceparent, mut state, mut baggage) = (None, None, None);
-    // One look at the few that there are, in place of three searches.
-    for (name, value) in headers {
-        let found = match name.as_str() {
-            "traceparent" if propagators.trace_context => &mut traceparent,
-            "tracestate" => &mut state,
-            "baggage" if propagators.baggage => &mut baggage,
-            _ => continue,
-        };
-        found.get_or_insert(value);
-    }
-    let context = traceparent.and_then(|value| TraceContext::parse(value.as_bytes()).ok());
-    let state = state.filter(|_| context.is_some()).cloned();
-    let baggage = baggage.filter(|value| value.len() <= MAX_BAGGAGE_BYTES).cloned();
-    let carried =
-        (state.is_some() || baggage.is_some()).then(|| Arc::new(Carried { state, baggage }));
-    Scope { context, carried, remote: true }
+/// The two Trace Context fields as text: the carrier of the SDK's propagator.
+#[derive(Debug, Default)]
+pub(super) struct Fields<T> {
+    pub(super) traceparent: T,
+    tracestate: Option<T>,
 }
 
-/// Writes the current request's context into the headers of a call that it makes.
-pub fn inject(headers: &mut HeaderMap) {
-    let propagators = Propagators::installed();
-    let Scope { context, carried, .. } = scope();
-    if let Some(context) = context.filter(|_| propagators.trace_context) {
-        insert_traceparent(headers, context);
-        if let Some(state) = carried.as_ref().and_then(|carried| carried.state.clone()) {
-            headers.insert(TRACESTATE, state);
+impl Extractor for Fields<&str> {
+    fn get(&self, key: &str) -> Option<&str> {
+        if key == TRACEPARENT { Some(self.traceparent) } else { self.tracestate }
+    }
+
+    fn keys(&self) -> Vec<&str> {
+        vec!["traceparent", "tracestate"]
+    }
+}
+
+impl Injector for Fields<String> {
+    fn set(&mut self, key: &str, value: String) {
+        if key == TRACEPARENT {
+            self.traceparent = value;
+        } else if !value.is_empty() {
+            self.tracestate = Some(value);
         }
     }
-    if let Some(baggage) = carried.as_ref().and_then(|carried| carried.baggage.clone())
-        && propagators.baggage
+}
+
+/// Parses a context. An invalid `tracestate` is dropped, and so are unknown flags.
+pub(super) fn parse(traceparent: &str, tracestate: Option<&str>) -> Option<SpanContext> {
+    let (fixed, extension) = traceparent.split_at_checked(55)?;
+    let has_shape = fixed.bytes().enumerate().all(|(at, byte)| match at {
+        2 | 35 | 52 => byte == b'-',
+        _ => matches!(byte, b'0'..=b'9' | b'a'..=b'f'),
+    });
+    let may_extend = extension.starts_with('-') && !fixed.starts_with("00");
+    if !has_shape || !(extension.is_empty() || may_extend) {
+        return None;
+    }
+    let fields = Fields { traceparent: fixed, tracestate };
+    let context = TraceContextPropagator::new().extract_with_context(&Context::new(), &fields);
+    let span = context.span();
+    let parsed = Some(span.span_context()).filter(|parsed| parsed.is_valid())?;
+    let flags = TraceFlags::new(u8::from_str_radix(&fixed[53..], 16).ok()?) & RANDOM;
+    Some(TraceContext::of(parsed).to_sdk(flags, parsed.trace_state().clone(), true))
+}
+
+/// Formats the context of a scope.
+pub(super) fn format(scope: &Scope) -> Option<Fields<String>> {
+    let context = scope.span_context()?;
+    let flags = context.trace_flags();
+    let mut fields = Fields::default();
+    let context = Context::new().with_remote_span_context(context);
+    TraceContextPropagator::new().inject_context(&context, &mut fields);
+    if flags & RANDOM == RANDOM {
+        fields.traceparent.replace_range(53.., &format!("{flags:02x}"));
+    }
+    Some(fields)
+}
+
+/// The scope of a request with this caller and baggage.
+pub(super) fn remote_scope(caller: Option<&SpanContext>, baggage: Option<HeaderValue>) -> Scope {
+    let mut carried = Carried { baggage, ..Carried::default() };
+    if let Some(caller) = caller {
+        carried.flags = caller.trace_flags().with_sampled(false);
+        carried.state = caller.trace_state().clone();
+    }
+    let context = caller.map(TraceContext::of);
+    Scope { context, carried: carried.shared(), remote: true, recording: None }
+}
+
+/// Reads the caller's scope from request headers.
+pub(crate) fn extract(headers: &HeaderMap) -> Scope {
+    // Most requests have neither header, and one scan is cheaper than two hash lookups.
+    if !headers.keys().any(|name| matches!(name.as_str(), "traceparent" | "baggage")) {
+        return Scope::default();
+    }
+    let propagators = Propagators::installed();
+    let mut traceparents = headers.get_all(TRACEPARENT).iter();
+    let caller = match (traceparents.next(), traceparents.next()) {
+        (Some(only), None) if propagators.trace_context => only.to_str().ok().and_then(|text| {
+            parse(text.trim_matches([' ', '\t']), joined(headers, TRACESTATE).as_deref())
+        }),
+        _ => None,
+    };
+    let baggage = joined(headers, BAGGAGE).filter(|_| propagators.baggage);
+    remote_scope(caller.as_ref(), baggage.and_then(limited_baggage))
+}
+
+/// All values of a list header as one list.
+fn joined(headers: &HeaderMap, name: HeaderName) -> Option<String> {
+    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
+    let values: Vec<_> = values.filter(|value| !value.is_empty()).collect();
+    (!values.is_empty()).then(|| values.join(","))
+}
+
+/// The leading entries that fit into [`MAX_BAGGAGE_BYTES`].
+fn limited_baggage(mut list: String) -> Option<HeaderValue> {
+    if list.len() > MAX_BAGGAGE_BYTES {
+        list.truncate(list.get(..=MAX_BAGGAGE_BYTES)?.rfind(',')?);
+    }
+    list.try_into().ok()
+}
+
+/// The `traceparent` value of the current span, with all trace flags.
+#[must_use]
+pub fn traceparent() -> Option<String> {
+    format(&scope()).map(|fields| fields.traceparent)
+}
+
+/// The `tracestate` value of the current trace, unless it is empty.
+#[must_use]
+pub fn tracestate() -> Option<String> {
+    Some(scope().carried?.state.header()).filter(|state| !state.is_empty())
+}
+
+/// Writes the current context into the headers of an outgoing request.
+pub fn inject(headers: &mut HeaderMap) {
+    write(&scope(), headers);
+}
+
+/// Marks an outgoing request as background work; see [`super::WithContext::untraced`].
+pub fn inject_untraced(headers: &mut HeaderMap) {
+    write(&Scope::untraced(), headers);
+}
+
+fn write(scope: &Scope, headers: &mut HeaderMap) {
+    let propagators = Propagators::installed();
+    if propagators.trace_context
+        && let Some(Fields { traceparent, tracestate }) = format(scope)
+    {
+        headers.insert(TRACEPARENT, traceparent.try_into().expect("hex and dashes are valid"));
+        // A proxied request may still have the `tracestate` of a context that was discarded.
+        match tracestate.and_then(|state| state.try_into().ok()) {
+            Some(state) => headers.insert(TRACESTATE, state),
+            None => headers.remove(TRACESTATE),
+        };
+    }
+    if propagators.baggage
+        && let Some(baggage) = scope.carried.as_ref().and_then(|carried| carried.baggage.clone())
     {
         headers.insert(BAGGAGE, baggage);
     }
 }
 
-/// Writes `context` alone: for calls that are not part of the current request.
+/// Writes only `context`, for a call that is not part of the current request.
 pub fn insert_traceparent(headers: &mut HeaderMap, context: TraceContext) {
     let value = HeaderValue::try_from(context.text()).expect("hex and dashes are valid");
     headers.insert(TRACEPARENT, value);
@@ -97,26 +212,82 @@ pub fn insert_traceparent(headers: &mut HeaderMap, context: TraceContext) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trace::current::InContext;
 
-    #[tokio::test]
-    async fn what_came_in_goes_out() {
-        let mut incoming = HeaderMap::new();
-        let traceparent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-        incoming.insert(TRACEPARENT, HeaderValue::from_static(traceparent));
-        incoming.insert(TRACESTATE, HeaderValue::from_static("vendor=1"));
-        incoming.insert(BAGGAGE, HeaderValue::from_static("tenant=a"));
+    const IDS: &str = "4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7";
+
+    fn headers(fields: &[(HeaderName, &str)]) -> HeaderMap {
+        fields.iter().map(|(name, value)| (name.clone(), value.parse().unwrap())).collect()
+    }
+
+    fn forwarded(fields: &[(HeaderName, &str)]) -> HeaderMap {
         let mut outgoing = HeaderMap::new();
-        InContext::new(async { inject(&mut outgoing) }, extract(&incoming)).await;
-        assert_eq!(outgoing, incoming);
+        write(&extract(&headers(fields)), &mut outgoing);
+        outgoing
     }
 
     #[test]
-    fn an_invalid_traceparent_is_as_good_as_none() {
-        let mut incoming = HeaderMap::new();
-        incoming.insert(TRACEPARENT, HeaderValue::from_static("00-zz"));
-        incoming.insert(TRACESTATE, HeaderValue::from_static("vendor=1"));
-        let scope = extract(&incoming);
-        assert_eq!((scope.context, scope.carried), (None, None));
+    fn valid_headers_are_forwarded_unchanged() {
+        let traceparent = format!("00-{IDS}-01");
+        let fields = [(TRACEPARENT, &*traceparent), (TRACESTATE, "v=1"), (BAGGAGE, "tenant=a%20b")];
+        assert_eq!(forwarded(&fields), headers(&fields));
+    }
+
+    #[test]
+    fn random_flag_is_kept_and_unknown_flags_and_versions_are_reset() {
+        for (version, flags, expected) in [
+            ("00", "02", "02"),
+            ("00", "03", "03"),
+            ("00", "ff", "03"),
+            ("00", "04", "00"),
+            ("cc", "01-future", "01"),
+        ] {
+            let outgoing = forwarded(&[(TRACEPARENT, &format!("{version}-{IDS}-{flags}"))]);
+            assert_eq!(outgoing[TRACEPARENT], format!("00-{IDS}-{expected}"));
+        }
+    }
+
+    #[test]
+    fn invalid_or_repeated_traceparent_discards_context_and_tracestate() {
+        let valid = format!("00-{IDS}-01");
+        let invalid = ["00-zz", "00-abc-def-01", &format!("00-{IDS}-1"), &format!("{valid}-")];
+        for text in invalid {
+            let scope = extract(&headers(&[(TRACEPARENT, text), (TRACESTATE, "v=1")]));
+            assert_eq!((scope.context, scope.carried), (None, None), "{text}");
+        }
+        assert!(forwarded(&[(TRACEPARENT, &valid), (TRACEPARENT, &valid)]).is_empty());
+    }
+
+    #[test]
+    fn repeated_list_headers_are_joined() {
+        let outgoing = forwarded(&[
+            (TRACEPARENT, &format!("00-{IDS}-01")),
+            (TRACESTATE, "a=1 , b=2"),
+            (TRACESTATE, ""),
+            (TRACESTATE, "c=3"),
+            (BAGGAGE, "x=1"),
+            (BAGGAGE, "y=2"),
+        ]);
+        assert_eq!(outgoing[TRACESTATE], "a=1,b=2,c=3");
+        assert_eq!(outgoing[BAGGAGE], "x=1,y=2");
+    }
+
+    #[test]
+    fn invalid_tracestate_is_removed_from_proxied_request() {
+        let mut proxied = headers(&[(TRACEPARENT, &format!("00-{IDS}-01")), (TRACESTATE, "A B")]);
+        write(&extract(&proxied), &mut proxied);
+        assert_eq!(proxied, headers(&[(TRACEPARENT, &format!("00-{IDS}-01"))]));
+    }
+
+    #[test]
+    fn oversized_baggage_loses_whole_entries() {
+        let list = format!("a=1,b={}", "x".repeat(MAX_BAGGAGE_BYTES));
+        assert_eq!(forwarded(&[(BAGGAGE, &list)])[BAGGAGE], "a=1");
+    }
+
+    #[test]
+    fn untraced_marker_reaches_callee() {
+        let mut headers = HeaderMap::new();
+        inject_untraced(&mut headers);
+        assert!(extract(&headers).is_untraced());
     }
 }

@@ -1,6 +1,10 @@
-//! Who decides whether a trace is recorded: the caller if there is one, else a share of new traces.
+//! The sampler setting, and its translation to the SDK's samplers.
 
 use std::fmt;
+
+use opentelemetry::Context;
+use opentelemetry::trace::{SpanKind, TraceContextExt as _, TraceFlags, TraceState};
+use opentelemetry_sdk::trace::{Sampler as SdkSampler, SamplingDecision, ShouldSample as _};
 
 use super::{TraceContext, TraceId};
 
@@ -14,7 +18,7 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    /// Reads the standard's names. `None`: not one that we have.
+    /// Parses a sampler name of the OpenTelemetry specification. `None` if it is not supported.
     #[must_use]
     pub fn parse(name: &str, argument: f64) -> Option<Self> {
         let (parent_based, ratio) = match name {
@@ -29,20 +33,31 @@ impl Sampler {
         Some(Self { parent_based, ratio })
     }
 
-    /// Decides before anything is allocated for the span.
+    /// Whether a span with this parent in this trace is recorded.
     #[must_use]
     pub fn decide(self, parent: Option<TraceContext>, trace_id: TraceId) -> bool {
-        match parent {
-            Some(parent) if self.parent_based => parent.sampled,
-            _ => self.takes(trace_id),
-        }
+        samples(&self.to_sdk(), parent, trace_id)
     }
 
-    /// By the id's last 63 bits, so that every service decides alike.
-    fn takes(self, trace_id: TraceId) -> bool {
-        let low = trace_id.0.last_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes)) >> 1;
-        1.0 <= self.ratio || (low as f64) < self.ratio.max(0.0) * (1_u64 << 63) as f64
+    pub(super) fn to_sdk(self) -> SdkSampler {
+        let root = SdkSampler::TraceIdRatioBased(self.ratio);
+        if self.parent_based { SdkSampler::ParentBased(Box::new(root)) } else { root }
     }
+}
+
+/// Asks the SDK's sampler. None of the supported samplers reads a span's name or attributes.
+pub(super) fn samples(
+    sampler: &SdkSampler,
+    parent: Option<TraceContext>,
+    trace_id: TraceId,
+) -> bool {
+    let parent = parent.map(|parent| {
+        let parent = parent.to_sdk(TraceFlags::default(), TraceState::NONE, true);
+        Context::new().with_remote_span_context(parent)
+    });
+    let kind = SpanKind::Internal;
+    let result = sampler.should_sample(parent.as_ref(), trace_id.to_sdk(), "", &kind, &[], &[]);
+    result.decision == SamplingDecision::RecordAndSample
 }
 
 impl fmt::Display for Sampler {

@@ -1,59 +1,47 @@
-//! Spans: built only when they are recorded.
+//! The span builder.
 //!
-//! Whether a span is recorded is known before its first attribute is converted, so an unsampled
-//! request pays for copying its context and nothing else.
+//! `tracing` evaluates a span's fields before a sampler sees it, and needs its name and field names at
+//! compile time. [`Span`] samples first, so a request that is not sampled only copies its context.
 
 use std::borrow::Cow;
-use std::sync::OnceLock;
+use std::fmt;
+use std::sync::Arc;
 
-use opentelemetry::trace::{
-    Link, Span as _, SpanBuilder, SpanContext, SpanKind, Status, TraceContextExt as _, TraceFlags,
-    TraceState, Tracer as _,
-};
-use opentelemetry::{Context, KeyValue};
-use opentelemetry_sdk::trace::{SdkTracer, Span as SdkSpan};
+use opentelemetry::KeyValue;
+use opentelemetry::trace::{SpanKind, Status, TraceFlags, TraceState};
 
 use super::current::{InContext, Scope, scope};
-use super::{Sampler, SpanId, TraceContext, TraceId, Value};
+use super::recording::{Recording, pipeline};
+use super::{TraceContext, TraceId, Value, ids, propagate, sampler};
 
-/// Links that one span keeps; a batch beyond it is linked in part.
+/// Maximum number of links per span. A larger batch is linked in part.
 pub const MAX_LINKS: usize = 128;
 
-/// The process's tracer, once [`crate::init`] has found somewhere to send spans.
-static TRACER: OnceLock<(SdkTracer, Sampler)> = OnceLock::new();
+/// The attribute that holds the problem code of a failed request.
+pub const PROBLEM_CODE: &str = "quartet.problem.code";
 
-/// Installs the tracer. `false`: there is one already, and it stays.
-pub(crate) fn install(tracer: SdkTracer, sampler: Sampler) -> bool {
-    TRACER.set((tracer, sampler)).is_ok()
-}
-
-/// A span that is about to start. Its parent is the current request unless told otherwise.
+/// A span that has not started. Its parent is the current span unless another is set.
 #[derive(Debug)]
 #[must_use = "a span begins with `start`"]
 pub struct Span {
     name: Cow<'static, str>,
     kind: SpanKind,
-    scope: Scope,
+    parent: Scope,
     decision: Decision,
-    details: Option<Box<Details>>,
 }
 
-/// What only recorded spans have.
-#[derive(Debug, Default)]
-struct Details {
-    subject: Option<String>,
-    attributes: Vec<KeyValue>,
-    links: Vec<Link>,
-}
-
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 enum Decision {
-    /// Nothing is recorded; this context is passed on.
-    PassOn(TraceContext),
-    /// A child of the scope's context.
-    Child(TraceContext),
-    /// The first span of this trace.
-    Root(TraceId),
+    /// The span is not recorded, and its work runs in this context.
+    Skip(TraceContext),
+    Record(Box<Details>),
+}
+
+#[derive(Debug)]
+struct Details {
+    trace_id: TraceId,
+    attributes: Vec<KeyValue>,
+    links: Vec<TraceContext>,
 }
 
 impl Span {
@@ -62,12 +50,12 @@ impl Span {
         Self::new(name.into(), SpanKind::Internal, scope())
     }
 
-    /// A message goes out whose receiver nobody waits for.
+    /// Sending a message without waiting for its consumer.
     pub fn producer(name: impl Into<Cow<'static, str>>) -> Self {
         Self::new(name.into(), SpanKind::Producer, scope())
     }
 
-    /// A message is worked on.
+    /// Processing a message.
     pub fn consumer(name: impl Into<Cow<'static, str>>) -> Self {
         Self::new(name.into(), SpanKind::Consumer, scope())
     }
@@ -82,36 +70,45 @@ impl Span {
         Self::new(name.into(), SpanKind::Server, scope())
     }
 
-    pub(crate) fn new(name: Cow<'static, str>, kind: SpanKind, scope: Scope) -> Self {
-        let decision = decide(scope.context);
-        let recorded = !matches!(decision, Decision::PassOn(_));
-        Self { name, kind, scope, decision, details: recorded.then(Box::default) }
+    pub(crate) fn new(name: Cow<'static, str>, kind: SpanKind, parent: Scope) -> Self {
+        let decision = decide(&parent);
+        Self { name, kind, parent, decision }
     }
 
-    /// Makes `parent` the parent instead of the current request. Comes before attributes.
+    /// Replaces the parent. Call it before setting attributes or links, which it discards.
     pub fn parent(self, parent: TraceContext) -> Self {
-        let scope = Scope { context: Some(parent), remote: true, ..self.scope };
-        Self::new(self.name, self.kind, scope)
+        Self::new(self.name, self.kind, self.parent.moved_to(parent, true))
     }
 
-    /// Whether anybody will see this span: ask before computing an expensive attribute.
+    /// Like [`Self::parent`], for a context stored as text, such as a message's. It keeps the trace flags
+    /// and the `tracestate`. An invalid `traceparent` is ignored.
+    pub fn remote_parent(self, traceparent: &str, tracestate: Option<&str>) -> Self {
+        match propagate::parse(traceparent, tracestate) {
+            Some(parent) => {
+                Self::new(self.name, self.kind, propagate::remote_scope(Some(&parent), None))
+            }
+            None => self,
+        }
+    }
+
+    /// Whether the span is recorded. Check it before you compute an expensive attribute.
     #[must_use]
     pub fn is_recorded(&self) -> bool {
-        self.details.is_some()
+        matches!(self.decision, Decision::Record(_))
     }
 
-    /// What the span is about, appended to its name: `publish` becomes `publish orders`. Only
-    /// from closed sets, such as topic names.
+    /// Appends the span's subject to its name: `publish` becomes `publish orders`. The subject must
+    /// come from a small set, such as the topic names.
     pub fn subject(mut self, subject: &str) -> Self {
-        if let Some(details) = &mut self.details {
-            details.subject = Some(subject.to_owned());
+        if self.is_recorded() {
+            self.name = [&self.name, " ", subject].concat().into();
         }
         self
     }
 
-    /// Sets an attribute. Keys and payloads of users are none.
+    /// Sets an attribute. A user's key needs [`super::records_keys`], and a payload is never recorded.
     pub fn attr(mut self, key: &'static str, value: impl Into<Value>) -> Self {
-        if let Some(details) = &mut self.details {
+        if let Decision::Record(details) = &mut self.decision {
             details.attributes.push(KeyValue::new(key, value.into().0));
         }
         self
@@ -119,157 +116,234 @@ impl Span {
 
     /// Links a span that caused this one without being its parent.
     pub fn link(mut self, to: TraceContext) -> Self {
-        if let Some(details) = self.details.as_mut().filter(|it| it.links.len() < MAX_LINKS) {
-            details.links.push(Link::with_context(span_context(to, true)));
+        if let Decision::Record(details) = &mut self.decision
+            && details.links.len() < MAX_LINKS
+        {
+            details.links.push(to);
         }
         self
     }
 
-    /// Starts it now. It ends when it is dropped.
+    /// Starts the span. It ends when the result is dropped.
     pub fn start(self) -> ActiveSpan {
-        let Scope { carried, remote, .. } = self.scope;
-        let (parent, trace_id) = match self.decision {
-            Decision::PassOn(context) => {
-                let scope = Scope { context: Some(context), carried, remote };
-                return ActiveSpan { scope, span: None };
-            }
-            Decision::Child(parent) => (Some(parent), parent.trace_id),
-            Decision::Root(trace_id) => (None, trace_id),
+        let Self { name, kind, parent, decision } = self;
+        let Details { trace_id, attributes, links } = match decision {
+            Decision::Record(details) => *details,
+            Decision::Skip(context) => return ActiveSpan::skipped(context, parent),
         };
-        let (tracer, _sampler) = TRACER.get().expect("only an installed tracer decides to record");
-        let Details { subject, attributes, links } = *self.details.unwrap_or_default();
-        let name = match subject {
-            Some(subject) => format!("{} {subject}", self.name).into(),
-            None => self.name,
-        };
-        let builder = SpanBuilder::from_name(name)
-            .with_kind(self.kind)
-            .with_attributes(attributes)
-            .with_links(links);
-        let otel_parent = match parent {
-            Some(parent) => Context::new().with_remote_span_context(span_context(parent, remote)),
-            None => Context::new(),
-        };
-        let span = super::ids::with_trace_id(trace_id, || {
-            tracer.build_with_context(builder, &otel_parent)
-        });
-        let id = SpanId(span.span_context().span_id().to_bytes());
-        let context = TraceContext { trace_id, span_id: id, sampled: true };
-        let scope = Scope { context: Some(context), carried, remote: false };
-        ActiveSpan { scope, span: Some(Box::new(span)) }
-    }
-}
-
-/// Whether anybody will see the span of the current request.
-pub(crate) fn is_recorded() -> bool {
-    super::current().is_some_and(|context| context.sampled) && TRACER.get().is_some()
-}
-
-fn decide(parent: Option<TraceContext>) -> Decision {
-    let Some((_tracer, sampler)) = TRACER.get() else {
-        return Decision::PassOn(parent.unwrap_or_else(TraceContext::random));
-    };
-    match parent {
-        Some(parent) if sampler.decide(Some(parent), parent.trace_id) => Decision::Child(parent),
-        Some(parent) if sampler.parent_based => Decision::PassOn(parent),
-        Some(parent) => Decision::PassOn(TraceContext { sampled: false, ..parent }),
-        None => {
-            let trace_id = TraceId::random();
-            if sampler.decide(None, trace_id) {
-                return Decision::Root(trace_id);
-            }
-            let span_id = SpanId::random();
-            Decision::PassOn(TraceContext { trace_id, span_id, sampled: false })
+        let recording = Recording::start(&name, &kind, &parent, trace_id);
+        if !recording.otel().span_context().is_valid() {
+            // The tracer was shut down.
+            return ActiveSpan::skipped(parent.context.unwrap_or_else(ids::new_trace), parent);
         }
+        recording.otel().set_attributes(attributes);
+        let context = Some(TraceContext::of(recording.otel().span_context()));
+        let recording = Some(Arc::new(recording));
+        let scope = Scope { context, carried: parent.carried, remote: false, recording };
+        let mut span = ActiveSpan { scope };
+        for link in links {
+            span.link(link);
+        }
+        span
     }
 }
 
-fn span_context(context: TraceContext, remote: bool) -> SpanContext {
-    SpanContext::new(
-        opentelemetry::TraceId::from_bytes(context.trace_id.0),
-        opentelemetry::SpanId::from_bytes(context.span_id.0),
-        if context.sampled { TraceFlags::SAMPLED } else { TraceFlags::default() },
-        remote,
-        TraceState::default(),
-    )
+/// Samples a new span. The sampler runs once per request and process; local children follow it.
+fn decide(parent: &Scope) -> Decision {
+    let record = |trace_id| {
+        let attributes = Vec::with_capacity(12);
+        Decision::Record(Box::new(Details { trace_id, attributes, links: Vec::new() }))
+    };
+    let context = parent.context.unwrap_or_else(ids::new_trace);
+    let Some(pipeline) = pipeline() else { return Decision::Skip(context) };
+    if parent.recording.is_some() {
+        return record(context.trace_id);
+    }
+    let is_local = parent.context.is_some() && !parent.remote;
+    if (is_local && !context.sampled) || parent.is_untraced() {
+        return Decision::Skip(context);
+    }
+    if sampler::samples(&pipeline.sampler, parent.context, context.trace_id) {
+        return record(context.trace_id);
+    }
+    if context.sampled {
+        // W3C Trace Context allows changing the sampled flag only together with the parent ID.
+        let span_id = ids::new_span_id();
+        return Decision::Skip(TraceContext { span_id, sampled: false, ..context });
+    }
+    Decision::Skip(context)
 }
 
-/// A span in progress. Dropping it ends it.
+/// A started span. Dropping it ends it.
 #[derive(Debug)]
 pub struct ActiveSpan {
     scope: Scope,
-    /// Boxed: it is large, mostly there is none, and every future that holds one would grow by it.
-    span: Option<Box<SdkSpan>>,
 }
 
 impl ActiveSpan {
-    /// What others name as their parent or link. Of a span that is not recorded: its parent's.
+    fn skipped(context: TraceContext, parent: Scope) -> Self {
+        let (context, carried) = (Some(context), parent.carried);
+        Self { scope: Scope { context, carried, remote: false, recording: None } }
+    }
+
+    /// The context that children and links refer to. A span that is not recorded has its parent's.
     #[must_use]
     pub fn context(&self) -> TraceContext {
         self.scope.context.expect("a started span has a context")
     }
 
-    /// Whether anybody will see it.
+    /// The span's `traceparent` value, with all trace flags.
     #[must_use]
-    pub fn is_recorded(&self) -> bool {
-        self.span.is_some()
+    pub fn traceparent(&self) -> String {
+        propagate::format(&self.scope).expect("a started span has a context").traceparent
     }
 
-    /// Gives it a name that was not known at the start.
-    pub(crate) fn rename(&mut self, name: String) {
-        if let Some(span) = &mut self.span {
-            span.update_name(name);
-        }
+    /// Whether the span is recorded.
+    #[must_use]
+    pub fn is_recorded(&self) -> bool {
+        self.scope.recording.is_some()
+    }
+
+    pub(crate) fn recording(&self) -> Option<&Recording> {
+        self.scope.recording.as_deref()
     }
 
     /// Sets an attribute that was not known at the start.
     pub fn set(&mut self, key: &'static str, value: impl Into<Value>) {
-        if let Some(span) = &mut self.span {
-            span.set_attribute(KeyValue::new(key, value.into().0));
+        if let Some(recording) = self.recording() {
+            recording.set(key, value.into());
         }
     }
 
-    /// Links a span that became known after the start, such as the makers of received messages.
+    /// Links a span that was not known at the start, such as the producer of a received message.
     pub fn link(&mut self, to: TraceContext) {
-        if let Some(span) = &mut self.span {
-            span.add_link(span_context(to, true), Vec::new());
+        if let Some(recording) = self.recording() {
+            let to = to.to_sdk(TraceFlags::default(), TraceState::NONE, true);
+            recording.otel().add_link(to, Vec::new());
         }
     }
 
-    /// Notes a moment inside the span, such as `fsync` with its duration.
+    /// Adds an event, such as `fsync` with its duration.
     pub fn event<const N: usize>(
         &mut self,
         name: &'static str,
         attributes: [(&'static str, Value); N],
     ) {
-        if let Some(span) = &mut self.span {
+        if let Some(recording) = self.recording() {
             let attributes = attributes.map(|(key, value)| KeyValue::new(key, value.0));
-            span.add_event(name, attributes.into());
+            recording.otel().add_event(name, attributes.into());
         }
     }
 
-    /// Marks it as failed. `error_type` is a code or status, from a closed set.
+    /// Marks the span as failed, with `error_type` as its status message. Prefer [`Self::fail_with`].
     pub fn fail(&mut self, error_type: impl Into<Value>) {
-        self.set("error.type", error_type);
-        if let Some(span) = &mut self.span {
-            span.set_status(Status::error(""));
+        if self.is_recorded() {
+            let error_type = error_type.into();
+            let message = error_type.0.to_string();
+            self.fail_with(error_type, message);
         }
     }
 
-    /// Ends it; the same as dropping it, but visible.
-    pub fn end(self) {}
+    /// Marks the span as failed. `error_type` is a code or status from a closed set. `message` explains
+    /// the failure and must not contain a user's key or value.
+    pub fn fail_with(&mut self, error_type: impl Into<Value>, message: impl fmt::Display) {
+        if let Some(recording) = self.recording() {
+            recording.set("error.type", error_type.into());
+            recording.otel().set_status(Status::error(message.to_string()));
+        }
+    }
 
-    pub(crate) fn scope(&self) -> Scope {
-        self.scope.clone()
+    /// Marks the span as failed with a problem code, which is also its `error.type`.
+    pub fn fail_with_problem(&mut self, code: &str, message: impl fmt::Display) {
+        self.set(PROBLEM_CODE, code);
+        self.fail_with(code, format_args!("{code}: {message}"));
+    }
+
+    /// Ends the span, as dropping it does.
+    pub fn end(self) {}
+}
+
+impl Drop for ActiveSpan {
+    fn drop(&mut self) {
+        if let Some(recording) = self.recording() {
+            recording.end();
+        }
     }
 }
 
-/// Lets a future run inside a span.
+/// Runs a future inside a span.
 pub trait InSpan: Future + Sized {
-    /// Polls this future with `span` as the parent of everything it starts.
+    /// Polls this future with `span` as the parent of its spans and the target of its log events.
     fn in_span(self, span: &ActiveSpan) -> InContext<Self> {
-        InContext::new(self, span.scope())
+        InContext::new(self, span.scope.clone())
     }
 }
 
 impl<F: Future> InSpan for F {}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Instrument as _;
+
+    use super::*;
+    use crate::testing;
+    use crate::trace::WithContext as _;
+
+    #[tokio::test]
+    async fn tracing_spans_and_events_are_exported_within_recorded_span() {
+        let recorder = testing::record();
+        let root = Span::internal("root").start();
+        let context = root.context();
+        async {
+            tracing::info!("in root");
+            tracing::debug!("below the log level");
+            async { tracing::warn!("in child") }.instrument(tracing::info_span!("child")).await;
+        }
+        .in_span(&root)
+        .await;
+        root.end();
+
+        let spans = recorder.trace(context.trace_id);
+        let [child, root] = spans.as_slice() else { panic!("{spans:?}") };
+        assert_eq!((child.name.as_str(), child.parent), ("child", Some(context.span_id)));
+        assert_eq!(
+            (&child.events[..], &root.events[..]),
+            (&["in child".into()][..], &["in root".into()][..])
+        );
+        assert_eq!((root.context, root.parent), (context, None));
+    }
+
+    #[tokio::test]
+    async fn span_ends_when_dropped_although_task_keeps_its_context() {
+        let recorder = testing::record();
+        let span = Span::internal("request").start();
+        let trace_id = span.context().trace_id;
+        let task = std::future::pending::<()>().in_span(&span);
+        span.end();
+        assert_eq!(recorder.trace(trace_id).len(), 1);
+        drop(task);
+        assert_eq!(recorder.trace(trace_id).len(), 1);
+    }
+
+    #[tokio::test]
+    async fn untraced_work_records_no_spans() {
+        let _recorder = testing::record();
+        assert!(Span::internal("request").is_recorded());
+        assert!(!async { Span::client("keepalive").is_recorded() }.untraced().await);
+    }
+
+    #[test]
+    fn child_of_stored_context_keeps_random_flag() {
+        let recorder = testing::record();
+        let parent = TraceContext::random();
+        let stored = format!("00-{}-{}-03", parent.trace_id, parent.span_id);
+        let mut span = Span::consumer("process").remote_parent(&stored, None).start();
+        let expected = format!("00-{}-{}-03", parent.trace_id, span.context().span_id);
+        assert_eq!(span.traceparent(), expected);
+        span.fail("timeout");
+        span.end();
+        let span = &recorder.trace(parent.trace_id)[0];
+        assert_eq!(span.parent, Some(parent.span_id));
+        assert_eq!(span.attributes["otel.status_description"], "timeout");
+    }
+}

@@ -45,9 +45,18 @@ from! {
     f64 as value => value;
 }
 
+impl Value {
+    /// Text that is used without a copy.
+    #[must_use]
+    pub fn constant(text: &'static str) -> Self {
+        Self(shortened(text).into())
+    }
+}
+
 impl From<String> for Value {
-    fn from(value: String) -> Self {
-        Self::from(value.as_str())
+    fn from(mut value: String) -> Self {
+        value.truncate(shortened(&value).len());
+        Self(value.into())
     }
 }
 
