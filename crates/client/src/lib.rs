@@ -4,8 +4,9 @@
 //! One call goes through [`http::Client`]: it chooses an endpoint, asks its breaker, carries the
 //! deadline and the trace context, and repeats what is safe to repeat. [`broker`], [`replica`],
 //! [`coordinator`] and [`gateway`] put the wire types of `api` around it; they work directly and
-//! through the gateway's prefix (`http://host:8080/broker`). [`etcd`] is what services ask of a
-//! coordinator: a real etcd can take its place.
+//! through the gateway's prefix (`http://host:8080/broker`). Their operations are also available
+//! as [prepared requests](request), which the command line and the demo use. [`etcd`] is what
+//! services ask of a coordinator: a real etcd can take its place.
 //!
 //! Contract: a failed call is an [`Error`] that says whether it was certainly not done or whether
 //! nobody knows ([`Outcome`]), with the service's `code`, the text that says what to do, and the
@@ -30,6 +31,7 @@ pub mod broker;
 pub mod coordinator;
 pub mod gateway;
 pub mod replica;
+pub mod request;
 
 pub use error::{Error, Outcome};
 pub use tokio_rustls::client::TlsStream;

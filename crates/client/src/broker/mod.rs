@@ -5,20 +5,22 @@
 //! names one delivery, so a second ack of it changes nothing (and answers `unknown`).
 
 mod queues;
+mod requests;
 mod settle;
 mod topics;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use api::headers;
 use bytes::Bytes;
 use serde::Serialize;
 
 use crate::Error;
-use crate::http::{Call, Client};
+use crate::http::Client;
+use crate::request::{Request, RequestFactory};
 
 pub use queues::SendOptions;
+pub use requests::BrokerRequests;
 pub use settle::Source;
 pub use topics::{MessageStream, Read};
 
@@ -33,6 +35,13 @@ impl Broker {
     #[must_use]
     pub const fn new(http: Client) -> Self {
         Self { http }
+    }
+
+    /// Builds prepared requests, which cover more operations and options than the methods of this
+    /// type and give access to the unparsed response.
+    #[must_use]
+    pub fn requests(&self) -> BrokerRequests {
+        BrokerRequests(RequestFactory(self.http.clone()))
     }
 }
 
@@ -84,36 +93,16 @@ impl Payload {
         self
     }
 
-    fn put_into(self, call: Call) -> Call {
+    fn add_to<T>(self, request: Request<T>) -> Request<T> {
         let content_type = self.content_type.as_deref().unwrap_or("application/octet-stream");
-        let call = call.body(content_type, self.data);
-        let call = call.maybe_header(headers::IDEMPOTENCY_KEY, self.idempotency_key.as_deref());
-        self.attributes.iter().fold(call, |call, (name, value)| {
-            call.header(&format!("{}{name}", headers::ATTRIBUTE_PREFIX), value)
-        })
+        let request = request.body(content_type, self.data);
+        let request = request.idempotency_key(self.idempotency_key.as_deref());
+        self.attributes
+            .iter()
+            .fold(request, |request, (name, value)| attribute(request, name, value))
     }
 }
 
-/// Sets a JSON merge patch as the request body.
-fn merge_patch(call: Call, patch: &serde_json::Value) -> Call {
-    call.body("application/merge-patch+json", patch.to_string())
-}
-
-/// A batch as NDJSON.
-fn batch(call: Call, lines: &[impl Serialize], idempotency_key: Option<&str>) -> Call {
-    let mut body = Vec::with_capacity(lines.len() * 128);
-    for line in lines {
-        serde_json::to_writer(&mut body, line).expect("batch lines are always serializable");
-        body.push(b'\n');
-    }
-    let call = call.body(headers::NDJSON, body);
-    call.maybe_header(headers::IDEMPOTENCY_KEY, idempotency_key)
-}
-
-/// The timeout of a call that waits on purpose: the wait, and the time for an ordinary call.
-fn waiting(call: Call, wait_seconds: Option<f64>) -> Call {
-    const ORDINARY: Duration = Duration::from_secs(15);
-    let wait = wait_seconds.and_then(|wait| Duration::try_from_secs_f64(wait).ok());
-    let call = call.timeout(ORDINARY + wait.unwrap_or_default());
-    if wait.is_some() { call.waits() } else { call }
+fn attribute<T>(request: Request<T>, name: &str, value: &str) -> Request<T> {
+    request.header(&format!("{}{name}", headers::ATTRIBUTE_PREFIX), Some(value))
 }

@@ -1,15 +1,13 @@
 //! Queues.
 
 use api::broker::{
-    PEEK, PURGE, Peeked, Purged, QUEUE, QUEUE_MESSAGES, QUEUES, QueueList, QueueSpec, QueueView,
-    REDRIVE, RedriveRequest, Redriven, SendLine, Sent,
+    Peeked, Purged, QueueList, QueueSpec, QueueView, RedriveRequest, Redriven, SendLine, Sent,
 };
 use api::headers;
-use http::Method;
 
-use super::{Broker, Payload, batch, merge_patch};
+use super::{Broker, Payload};
 use crate::Error;
-use crate::http::{Call, Path, Query};
+use crate::request::Request;
 
 /// What a queue needs to know about one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,13 +20,13 @@ pub struct SendOptions {
 }
 
 impl SendOptions {
-    fn put_into(&self, call: Call) -> Call {
-        let number = |number: Option<u64>| number.map(|number| number.to_string());
-        call.maybe_header(headers::PRIORITY, number(self.priority.map(u64::from)).as_deref())
-            .maybe_header(headers::DELAY_MS, number(self.delay_ms).as_deref())
-            .maybe_header(headers::TTL_MS, number(self.ttl_ms).as_deref())
-            .maybe_header(headers::DEDUP_ID, self.dedup_id.as_deref())
-            .maybe_header(headers::GROUP, self.group.as_deref())
+    pub(super) fn add_to(&self, request: Request<Sent>) -> Request<Sent> {
+        request
+            .header(headers::PRIORITY, self.priority)
+            .header(headers::DELAY_MS, self.delay_ms)
+            .header(headers::TTL_MS, self.ttl_ms)
+            .header(headers::DEDUP_ID, self.dedup_id.as_deref())
+            .header(headers::GROUP, self.group.as_deref())
     }
 }
 
@@ -39,8 +37,7 @@ impl Broker {
     ///
     /// As for every call.
     pub async fn put_queue(&self, queue: &str, spec: &QueueSpec) -> Result<QueueView, Error> {
-        let path = Path::fill(QUEUE, &[queue])?;
-        self.http.call(Method::PUT, path).json(spec).send().await?.json()
+        self.requests().queue(queue).put(spec).fetch().await
     }
 
     /// Changes some settings of a queue with a JSON merge patch (RFC 7396).
@@ -53,8 +50,7 @@ impl Broker {
         queue: &str,
         patch: &serde_json::Value,
     ) -> Result<QueueView, Error> {
-        let path = Path::fill(QUEUE, &[queue])?;
-        merge_patch(self.http.call(Method::PATCH, path), patch).send().await?.json()
+        self.requests().queue(queue).patch(patch).fetch().await
     }
 
     /// A queue: its settings, depths and counters.
@@ -63,14 +59,14 @@ impl Broker {
     ///
     /// `queue-not-found`, or as for every call.
     pub async fn queue(&self, queue: &str) -> Result<QueueView, Error> {
-        self.http.call(Method::GET, Path::fill(QUEUE, &[queue])?).send().await?.json()
+        self.requests().queue(queue).get().fetch().await
     }
 
     /// # Errors
     ///
     /// As for every call.
     pub async fn queues(&self) -> Result<QueueList, Error> {
-        self.http.call(Method::GET, QUEUES).send().await?.json()
+        self.requests().queues().fetch().await
     }
 
     /// Deletes a queue with its messages.
@@ -79,7 +75,7 @@ impl Broker {
     ///
     /// `queue-not-found`, or as for every call.
     pub async fn delete_queue(&self, queue: &str) -> Result<(), Error> {
-        self.http.call(Method::DELETE, Path::fill(QUEUE, &[queue])?).send().await.map(|_| ())
+        self.requests().queue(queue).delete().send().await.map(drop)
     }
 
     /// Sends one message.
@@ -93,8 +89,7 @@ impl Broker {
         payload: Payload,
         options: &SendOptions,
     ) -> Result<Sent, Error> {
-        let call = self.http.call(Method::POST, Path::fill(QUEUE_MESSAGES, &[queue])?);
-        payload.put_into(options.put_into(call)).send().await?.json()
+        self.requests().send(queue, payload, options).fetch().await
     }
 
     /// Sends a batch: all of it or nothing.
@@ -108,8 +103,7 @@ impl Broker {
         lines: &[SendLine],
         idempotency_key: Option<&str>,
     ) -> Result<Sent, Error> {
-        let call = self.http.call(Method::POST, Path::fill(QUEUE_MESSAGES, &[queue])?);
-        batch(call, lines, idempotency_key).send().await?.json()
+        self.requests().send_batch(queue, lines).idempotency_key(idempotency_key).fetch().await
     }
 
     /// Looks at the next messages without taking them.
@@ -118,8 +112,7 @@ impl Broker {
     ///
     /// As for every call.
     pub async fn peek(&self, queue: &str, limit: Option<u32>) -> Result<Peeked, Error> {
-        let call = self.http.call(Method::GET, Path::fill(PEEK, &[queue])?);
-        call.query(Query::new().maybe("limit", limit)).send().await?.json()
+        self.requests().peek(queue, limit, None).fetch().await
     }
 
     /// Removes every message.
@@ -128,7 +121,7 @@ impl Broker {
     ///
     /// As for every call.
     pub async fn purge(&self, queue: &str) -> Result<Purged, Error> {
-        self.http.call(Method::POST, Path::fill(PURGE, &[queue])?).send().await?.json()
+        self.requests().purge(queue).fetch().await
     }
 
     /// Brings dead-lettered messages back.
@@ -137,7 +130,6 @@ impl Broker {
     ///
     /// As for every call.
     pub async fn redrive(&self, queue: &str, request: &RedriveRequest) -> Result<Redriven, Error> {
-        let path = Path::fill(REDRIVE, &[queue])?;
-        self.http.call(Method::POST, path).json(request).send().await?.json()
+        self.requests().redrive(queue, request).fetch().await
     }
 }

@@ -2,32 +2,16 @@
 
 use std::time::Duration;
 
-use api::broker::{
-    AckRequest, Deliveries, ExtendRequest, NackRequest, PULL, PullRequest, QUEUE_ACK, QUEUE_EXTEND,
-    QUEUE_NACK, RECEIVE, SUBSCRIPTION_ACK, SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK, Settled,
-};
-use http::Method;
-use resilience::retry::Repeat;
-use serde::Serialize;
+use api::broker::{Deliveries, ExtendRequest, NackRequest, PullRequest, Settled};
 
-use super::{Broker, waiting};
+use super::Broker;
 use crate::Error;
-use crate::http::Path;
 
 /// Where a consumer takes its messages from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source<'a> {
     Subscription { topic: &'a str, name: &'a str },
     Queue(&'a str),
-}
-
-impl Source<'_> {
-    fn path(self, subscription: &'static str, queue: &'static str) -> Result<Path, Error> {
-        match self {
-            Self::Subscription { topic, name } => Path::fill(subscription, &[topic, name]),
-            Self::Queue(name) => Path::fill(queue, &[name]),
-        }
-    }
 }
 
 impl Broker {
@@ -42,8 +26,7 @@ impl Broker {
         source: Source<'_>,
         request: &PullRequest,
     ) -> Result<Deliveries, Error> {
-        let call = self.http.call(Method::POST, source.path(PULL, RECEIVE)?).json(request);
-        waiting(call, request.wait_seconds).send().await?.json()
+        self.requests().pull(source, request).fetch().await
     }
 
     /// Settles messages: they are done.
@@ -52,8 +35,7 @@ impl Broker {
     ///
     /// As for every call. What became of each id is in the answer.
     pub async fn ack(&self, source: Source<'_>, ack_ids: Vec<String>) -> Result<Settled, Error> {
-        let path = source.path(SUBSCRIPTION_ACK, QUEUE_ACK)?;
-        self.settle(path, &AckRequest { ack_ids }).await
+        self.requests().ack(source, ack_ids).fetch().await
     }
 
     /// Gives messages back, for `delay` or as long as their backoff says.
@@ -67,9 +49,9 @@ impl Broker {
         ack_ids: Vec<String>,
         delay: Option<Duration>,
     ) -> Result<Settled, Error> {
-        let path = source.path(SUBSCRIPTION_NACK, QUEUE_NACK)?;
         let delay_ms = delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
-        self.settle(path, &NackRequest { ack_ids, delay_ms, ..NackRequest::default() }).await
+        let request = NackRequest { ack_ids, delay_ms, ..NackRequest::default() };
+        self.requests().nack(source, &request).fetch().await
     }
 
     /// Holds messages longer: until `deadline` from now, or as long as the source says.
@@ -83,13 +65,8 @@ impl Broker {
         ack_ids: Vec<String>,
         deadline: Option<Duration>,
     ) -> Result<Settled, Error> {
-        let path = source.path(SUBSCRIPTION_EXTEND, QUEUE_EXTEND)?;
         let ack_deadline_seconds = deadline.map(|deadline| deadline.as_secs_f64());
-        self.settle(path, &ExtendRequest { ack_ids, ack_deadline_seconds }).await
-    }
-
-    async fn settle(&self, path: Path, request: &impl Serialize) -> Result<Settled, Error> {
-        let call = self.http.call(Method::POST, path).json(request);
-        call.repeat(Repeat::Safe).send().await?.json()
+        let request = ExtendRequest { ack_ids, ack_deadline_seconds };
+        self.requests().extend(source, &request).fetch().await
     }
 }

@@ -1,16 +1,14 @@
 //! Topics and their subscriptions.
 
 use api::broker::{
-    Appended, Message, Messages, PublishLine, SEEK, SUBJECTS, SUBSCRIPTION, SUBSCRIPTIONS,
-    SeekRequest, Sought, SubscriptionList, SubscriptionSpec, SubscriptionView, TOPIC,
-    TOPIC_MESSAGES, TOPICS, TopicList, TopicSpec, TopicView,
+    Appended, Message, Messages, PublishLine, Sought, SubscriptionList, SubscriptionSpec,
+    SubscriptionView, TopicList, TopicSpec, TopicView,
 };
-use api::headers;
-use http::Method;
 
-use super::{Broker, Payload, batch, merge_patch, waiting};
+use super::{Broker, Payload};
 use crate::Error;
-use crate::http::{Event, Events, Path, Query};
+use crate::http::{Event, Events};
+use crate::request::Request;
 
 /// What to read of a topic.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -37,12 +35,12 @@ impl Read {
         Self { from: Some(from.into()), ..Self::default() }
     }
 
-    fn query(&self) -> Query {
-        Query::new()
-            .maybe("partition", self.partition)
-            .maybe("from", self.from.as_deref())
-            .maybe("limit", self.limit)
-            .maybe("wait_seconds", self.wait_seconds)
+    pub(super) fn add_to<T>(&self, request: Request<T>) -> Request<T> {
+        request
+            .parameter("partition", self.partition)
+            .parameter("from", self.from.as_deref())
+            .parameter("limit", self.limit)
+            .parameter("wait_seconds", self.wait_seconds)
     }
 }
 
@@ -53,8 +51,7 @@ impl Broker {
     ///
     /// When the broker refuses, or its answer is lost.
     pub async fn put_topic(&self, topic: &str, spec: &TopicSpec) -> Result<TopicView, Error> {
-        let path = Path::fill(TOPIC, &[topic])?;
-        self.http.call(Method::PUT, path).json(spec).send().await?.json()
+        self.requests().topic(topic).put(spec).fetch().await
     }
 
     /// Changes some settings of a topic with a JSON merge patch (RFC 7396).
@@ -67,22 +64,21 @@ impl Broker {
         topic: &str,
         patch: &serde_json::Value,
     ) -> Result<TopicView, Error> {
-        let path = Path::fill(TOPIC, &[topic])?;
-        merge_patch(self.http.call(Method::PATCH, path), patch).send().await?.json()
+        self.requests().topic(topic).patch(patch).fetch().await
     }
 
     /// # Errors
     ///
     /// `topic-not-found`, or as for every call.
     pub async fn topic(&self, topic: &str) -> Result<TopicView, Error> {
-        self.http.call(Method::GET, Path::fill(TOPIC, &[topic])?).send().await?.json()
+        self.requests().topic(topic).get().fetch().await
     }
 
     /// # Errors
     ///
     /// As for every call.
     pub async fn topics(&self) -> Result<TopicList, Error> {
-        self.http.call(Method::GET, TOPICS).send().await?.json()
+        self.requests().topics().fetch().await
     }
 
     /// Deletes a topic with its messages and subscriptions.
@@ -91,7 +87,7 @@ impl Broker {
     ///
     /// `topic-not-found`, or as for every call.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
-        self.http.call(Method::DELETE, Path::fill(TOPIC, &[topic])?).send().await.map(|_| ())
+        self.requests().topic(topic).delete().send().await.map(drop)
     }
 
     /// Publishes one message; `key` chooses its partition.
@@ -105,9 +101,7 @@ impl Broker {
         key: Option<&str>,
         payload: Payload,
     ) -> Result<Vec<Appended>, Error> {
-        let call = self.http.call(Method::POST, Path::fill(TOPIC_MESSAGES, &[topic])?);
-        let call = call.maybe_header(headers::KEY, key);
-        payload.put_into(call).send().await?.json()
+        self.requests().publish(topic, key, payload).fetch().await
     }
 
     /// Publishes a batch. What went into each partition is all there or not at all.
@@ -121,8 +115,7 @@ impl Broker {
         lines: &[PublishLine],
         idempotency_key: Option<&str>,
     ) -> Result<Vec<Appended>, Error> {
-        let call = self.http.call(Method::POST, Path::fill(TOPIC_MESSAGES, &[topic])?);
-        batch(call, lines, idempotency_key).send().await?.json()
+        self.requests().publish_batch(topic, lines).idempotency_key(idempotency_key).fetch().await
     }
 
     /// Reads a page of a topic.
@@ -131,9 +124,7 @@ impl Broker {
     ///
     /// As for every call.
     pub async fn read(&self, topic: &str, read: &Read) -> Result<Messages, Error> {
-        let call = self.http.call(Method::GET, Path::fill(TOPIC_MESSAGES, &[topic])?);
-        let call = call.query(read.query()).accept("application/json");
-        waiting(call, read.wait_seconds).send().await?.json()
+        self.requests().read(topic, read).fetch().await
     }
 
     /// Follows a topic live. Goes on where it was when the connection breaks.
@@ -142,8 +133,7 @@ impl Broker {
     ///
     /// When it cannot be opened.
     pub async fn stream(&self, topic: &str, read: &Read) -> Result<MessageStream, Error> {
-        let call = self.http.call(Method::GET, Path::fill(TOPIC_MESSAGES, &[topic])?);
-        Ok(MessageStream(Events::open(call.query(read.query())).await?))
+        self.requests().stream(topic, read).open().await.map(MessageStream)
     }
 
     /// Follows every topic that matches a pattern (`*` one token, `>` the rest).
@@ -152,8 +142,7 @@ impl Broker {
     ///
     /// When it cannot be opened.
     pub async fn stream_matching(&self, pattern: &str, from: &str) -> Result<Events, Error> {
-        let query = Query::new().with("match", pattern).with("from", from);
-        Events::open(self.http.call(Method::GET, SUBJECTS).query(query)).await
+        self.requests().stream_matching(pattern, from).open().await
     }
 
     /// Creates or changes a subscription.
@@ -167,8 +156,7 @@ impl Broker {
         name: &str,
         spec: &SubscriptionSpec,
     ) -> Result<SubscriptionView, Error> {
-        let path = Path::fill(SUBSCRIPTION, &[topic, name])?;
-        self.http.call(Method::PUT, path).json(spec).send().await?.json()
+        self.requests().subscription(topic, name).put(spec).fetch().await
     }
 
     /// Changes some settings of a subscription with a JSON merge patch (RFC 7396).
@@ -182,8 +170,7 @@ impl Broker {
         name: &str,
         patch: &serde_json::Value,
     ) -> Result<SubscriptionView, Error> {
-        let path = Path::fill(SUBSCRIPTION, &[topic, name])?;
-        merge_patch(self.http.call(Method::PATCH, path), patch).send().await?.json()
+        self.requests().subscription(topic, name).patch(patch).fetch().await
     }
 
     /// A subscription: its settings, lag and counters.
@@ -192,35 +179,30 @@ impl Broker {
     ///
     /// `subscription-not-found`, or as for every call.
     pub async fn subscription(&self, topic: &str, name: &str) -> Result<SubscriptionView, Error> {
-        let path = Path::fill(SUBSCRIPTION, &[topic, name])?;
-        self.http.call(Method::GET, path).send().await?.json()
+        self.requests().subscription(topic, name).get().fetch().await
     }
 
     /// # Errors
     ///
     /// As for every call.
     pub async fn subscriptions(&self, topic: &str) -> Result<SubscriptionList, Error> {
-        let path = Path::fill(SUBSCRIPTIONS, &[topic])?;
-        self.http.call(Method::GET, path).send().await?.json()
+        self.requests().subscriptions(topic).fetch().await
     }
 
     /// # Errors
     ///
     /// `subscription-not-found`, or as for every call.
     pub async fn delete_subscription(&self, topic: &str, name: &str) -> Result<(), Error> {
-        let path = Path::fill(SUBSCRIPTION, &[topic, name])?;
-        self.http.call(Method::DELETE, path).send().await.map(|_| ())
+        self.requests().subscription(topic, name).delete().send().await.map(drop)
     }
 
-    /// Moves a subscription: see [`SeekRequest::to`].
+    /// Moves a subscription: see [`api::broker::SeekRequest::to`].
     ///
     /// # Errors
     ///
     /// As for every call.
     pub async fn seek(&self, topic: &str, name: &str, to: &str) -> Result<Sought, Error> {
-        let path = Path::fill(SEEK, &[topic, name])?;
-        let request = SeekRequest { to: to.to_owned() };
-        self.http.call(Method::POST, path).json(&request).send().await?.json()
+        self.requests().seek(topic, name, to).fetch().await
     }
 }
 

@@ -1,15 +1,12 @@
 //! Keys and transactions.
 
-use api::coordinator::{
-    DeleteReply, KEY, KEYS, KeyPage, KeyValue, LeaseId, PutReply, TXN, TxnReply, TxnRequest,
-};
+use api::coordinator::{DeleteReply, KeyPage, KeyValue, LeaseId, PutReply, TxnReply, TxnRequest};
 use bytes::Bytes;
-use http::Method;
-use http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::header::ETAG;
 
 use super::Coordinator;
 use crate::Error;
-use crate::http::{Call, Path, Query};
+use crate::request::{KeyRead, KeyWrite, Request};
 
 /// What a write is conditional on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,11 +20,11 @@ pub enum Condition {
 }
 
 impl Condition {
-    fn put_into(self, call: Call) -> Call {
+    fn add_to<T: KeyWrite>(self, request: Request<T>) -> Request<T> {
         match self {
-            Self::None => call,
-            Self::Revision(revision) => call.header(IF_MATCH.as_str(), &format!("\"{revision}\"")),
-            Self::Absent => call.header(IF_NONE_MATCH.as_str(), "*"),
+            Self::None => request,
+            Self::Revision(revision) => request.if_match(Some(&format!("\"{revision}\""))),
+            Self::Absent => request.if_absent(),
         }
     }
 }
@@ -49,9 +46,8 @@ pub struct GetOptions {
 }
 
 impl GetOptions {
-    fn query(self) -> Query {
-        let consistency = self.serializable.then_some("serializable");
-        Query::new().maybe("consistency", consistency).maybe("revision", self.revision)
+    fn add_to<T: KeyRead>(self, request: Request<T>) -> Request<T> {
+        request.consistency(self.serializable.then_some("serializable")).revision(self.revision)
     }
 }
 
@@ -79,10 +75,7 @@ impl Coordinator {
         lease: Option<LeaseId>,
         condition: Condition,
     ) -> Result<PutReply, Error> {
-        let call = self.http.call(Method::PUT, Path::key(KEY, key)?);
-        let call = call.body("application/octet-stream", value);
-        let call = call.query(Query::new().maybe("lease", lease));
-        condition.put_into(call).send().await?.json()
+        condition.add_to(self.requests().put(key, value).lease(lease)).fetch().await
     }
 
     /// Reads a key; `None` if it does not exist.
@@ -91,11 +84,11 @@ impl Coordinator {
     ///
     /// As for every call.
     pub async fn get(&self, key: &[u8], options: GetOptions) -> Result<Option<Value>, Error> {
-        let call = self.http.call(Method::GET, Path::key(KEY, key)?).query(options.query());
-        let reply = match call.send().await {
+        let response = match options.add_to(self.requests().get(key)).send().await {
             Err(error) if &*error.code == "key-not-found" => return Ok(None),
-            reply => reply?,
+            response => response?,
         };
+        let reply = response.reply();
         let etag = reply.header(ETAG.as_str()).unwrap_or_default().trim_matches('"');
         let mod_revision = etag.parse::<u64>().map_err(|error| {
             Error::bad_answer("the response has no valid revision in its ETag header")
@@ -114,10 +107,9 @@ impl Coordinator {
         key: &[u8],
         options: GetOptions,
     ) -> Result<Option<KeyValue>, Error> {
-        let call = self.http.call(Method::GET, Path::key(KEY, key)?);
-        match call.query(options.query().with("meta", true)).send().await {
+        match options.add_to(self.requests().get_meta(key)).fetch().await {
             Err(error) if &*error.code == "key-not-found" => Ok(None),
-            reply => reply?.json().map(Some),
+            found => found.map(Some),
         }
     }
 
@@ -127,8 +119,7 @@ impl Coordinator {
     ///
     /// `precondition-failed`, or as for every call.
     pub async fn delete(&self, key: &[u8], condition: Condition) -> Result<DeleteReply, Error> {
-        let call = self.http.call(Method::DELETE, Path::key(KEY, key)?);
-        condition.put_into(call).send().await?.json()
+        condition.add_to(self.requests().delete(key)).fetch().await
     }
 
     /// Deletes all keys that begin with `prefix`.
@@ -137,8 +128,7 @@ impl Coordinator {
     ///
     /// As for every call.
     pub async fn delete_prefix(&self, prefix: &[u8]) -> Result<DeleteReply, Error> {
-        let call = self.http.call(Method::DELETE, Path::key(KEY, prefix)?);
-        call.query(Query::new().with("prefix", true)).send().await?.json()
+        self.requests().delete_prefix(prefix).fetch().await
     }
 
     /// A page of the keys that begin with `prefix`.
@@ -147,16 +137,7 @@ impl Coordinator {
     ///
     /// `compacted` when the revision asked for is gone.
     pub async fn list(&self, prefix: &[u8], options: &ListOptions) -> Result<KeyPage, Error> {
-        let query = Query::new().bytes("prefix", prefix);
-        let query = match &options.start {
-            Some(start) => query.encoded("start", start),
-            None => query,
-        };
-        let query = query
-            .maybe("limit", options.limit)
-            .maybe("keys_only", options.keys_only.then_some(true))
-            .maybe("revision", options.revision);
-        self.http.call(Method::GET, KEYS).query(query).send().await?.json()
+        self.requests().list(prefix, options).fetch().await
     }
 
     /// If all comparisons hold, one list of operations, else the other. Never sent again once it
@@ -166,6 +147,6 @@ impl Coordinator {
     ///
     /// As for every call.
     pub async fn txn(&self, request: &TxnRequest) -> Result<TxnReply, Error> {
-        self.http.call(Method::POST, TXN).json(request).send().await?.json()
+        self.requests().txn(request).fetch().await
     }
 }

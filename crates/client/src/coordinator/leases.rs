@@ -1,18 +1,9 @@
 //! Leases.
 
-use api::coordinator::{
-    LEASE, LEASE_KEEPALIVE, LEASES, Lease, LeaseGrantRequest, LeaseId, LeaseList, LeaseRevoked,
-};
-use http::Method;
-use resilience::retry::Repeat;
+use api::coordinator::{Lease, LeaseId, LeaseList, LeaseRevoked};
 
 use super::Coordinator;
 use crate::Error;
-use crate::http::Path;
-
-fn path(pattern: &'static str, id: LeaseId) -> Result<Path, Error> {
-    Path::fill(pattern, &[&id.to_string()])
-}
 
 impl Coordinator {
     /// Makes a lease. If the answer is lost, the lease that may exist ends by itself.
@@ -21,9 +12,7 @@ impl Coordinator {
     ///
     /// As for every call.
     pub async fn grant(&self, ttl_seconds: u64) -> Result<Lease, Error> {
-        let request = LeaseGrantRequest { ttl_seconds, id: None };
-        let call = self.http.call(Method::POST, LEASES).json(&request);
-        call.repeat(Repeat::Safe).send().await?.json()
+        self.requests().grant(ttl_seconds).fetch().await
     }
 
     /// Starts its time anew.
@@ -32,7 +21,7 @@ impl Coordinator {
     ///
     /// `lease-not-found`: stop acting as its owner.
     pub async fn keepalive(&self, id: LeaseId) -> Result<Lease, Error> {
-        self.http.call(Method::PUT, path(LEASE_KEEPALIVE, id)?).send().await?.json()
+        self.requests().keepalive(id).fetch().await
     }
 
     /// A lease with its keys.
@@ -41,14 +30,14 @@ impl Coordinator {
     ///
     /// `lease-not-found`, or as for every call.
     pub async fn lease(&self, id: LeaseId) -> Result<Lease, Error> {
-        self.http.call(Method::GET, path(LEASE, id)?).send().await?.json()
+        self.requests().lease(id).fetch().await
     }
 
     /// # Errors
     ///
     /// As for every call.
     pub async fn leases(&self) -> Result<LeaseList, Error> {
-        self.http.call(Method::GET, LEASES).send().await?.json()
+        self.requests().leases().fetch().await
     }
 
     /// Ends a lease and deletes its keys.
@@ -57,6 +46,6 @@ impl Coordinator {
     ///
     /// `lease-not-found`, or as for every call.
     pub async fn revoke(&self, id: LeaseId) -> Result<LeaseRevoked, Error> {
-        self.http.call(Method::DELETE, path(LEASE, id)?).send().await?.json()
+        self.requests().revoke(id).fetch().await
     }
 }

@@ -1,23 +1,13 @@
 //! Locks and elections.
 
-use std::time::Duration;
-
 use api::coordinator::{
-    CAMPAIGN, CampaignRequest, Candidate, ELECTION, Election, LOCK, LeaseId, Lock, LockRequest,
-    LockState, OBSERVE, RESIGN, Released, ResignRequest,
+    CampaignRequest, Candidate, Election, LeaseId, Lock, LockRequest, LockState, OBSERVE, Released,
 };
 use http::Method;
 
 use super::Coordinator;
-use crate::Error;
-use crate::http::{Events, Path, Query};
-
-/// What an answer may take beyond the wait that was asked for.
-const MARGIN: Duration = Duration::from_secs(10);
-
-fn patience(wait_seconds: Option<u64>) -> Duration {
-    MARGIN.saturating_add(Duration::from_secs(wait_seconds.unwrap_or(0)))
-}
+use crate::http::{Events, Path};
+use crate::{Error, idempotency_key};
 
 impl Coordinator {
     /// Takes a lock. Hand its fencing token to what it protects. A lost answer is asked for again:
@@ -27,9 +17,7 @@ impl Coordinator {
     ///
     /// `held` when it is not free in time, or as for every call.
     pub async fn lock(&self, name: &str, request: &LockRequest) -> Result<Lock, Error> {
-        let call = self.http.call(Method::POST, Path::fill(LOCK, &[name])?).json(request);
-        let call = call.timeout(patience(request.wait_seconds)).waits();
-        call.idempotency_key(&crate::idempotency_key()).send().await?.json()
+        self.requests().lock(name, request).idempotency_key(Some(&idempotency_key())).fetch().await
     }
 
     /// Gives a lock up.
@@ -38,9 +26,7 @@ impl Coordinator {
     ///
     /// `lock-not-found` when the lease did not have it (any more).
     pub async fn unlock(&self, name: &str, lease: LeaseId) -> Result<Released, Error> {
-        let call = self.http.call(Method::DELETE, Path::fill(LOCK, &[name])?);
-        let call = call.query(Query::new().with("lease", lease));
-        call.idempotency_key(&crate::idempotency_key()).send().await?.json()
+        self.requests().unlock(name, lease).idempotency_key(Some(&idempotency_key())).fetch().await
     }
 
     /// Who holds a lock, and who waits for it.
@@ -49,7 +35,7 @@ impl Coordinator {
     ///
     /// As for every call.
     pub async fn lock_state(&self, name: &str) -> Result<LockState, Error> {
-        self.http.call(Method::GET, Path::fill(LOCK, &[name])?).send().await?.json()
+        self.requests().lock_state(name).fetch().await
     }
 
     /// Becomes the leader. Repeatable as [`Coordinator::lock`] is.
@@ -62,9 +48,11 @@ impl Coordinator {
         name: &str,
         request: &CampaignRequest,
     ) -> Result<Candidate, Error> {
-        let call = self.http.call(Method::POST, Path::fill(CAMPAIGN, &[name])?).json(request);
-        let call = call.timeout(patience(request.wait_seconds)).waits();
-        call.idempotency_key(&crate::idempotency_key()).send().await?.json()
+        self.requests()
+            .campaign(name, request)
+            .idempotency_key(Some(&idempotency_key()))
+            .fetch()
+            .await
     }
 
     /// Gives leadership up, or a candidacy.
@@ -73,9 +61,7 @@ impl Coordinator {
     ///
     /// `lock-not-found` when the lease did not have it (any more).
     pub async fn resign(&self, name: &str, lease: LeaseId) -> Result<Released, Error> {
-        let call = self.http.call(Method::POST, Path::fill(RESIGN, &[name])?);
-        let call = call.json(&ResignRequest { lease });
-        call.idempotency_key(&crate::idempotency_key()).send().await?.json()
+        self.requests().resign(name, lease).idempotency_key(Some(&idempotency_key())).fetch().await
     }
 
     /// Who leads, and who waits to.
@@ -84,7 +70,7 @@ impl Coordinator {
     ///
     /// As for every call.
     pub async fn election(&self, name: &str) -> Result<Election, Error> {
-        self.http.call(Method::GET, Path::fill(ELECTION, &[name])?).send().await?.json()
+        self.requests().election(name).fetch().await
     }
 
     /// Who leads now, then every change: events `leader` (a [`Candidate`]) and `vacant`.

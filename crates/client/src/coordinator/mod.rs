@@ -5,19 +5,21 @@
 mod kv;
 mod leases;
 mod locks;
+mod requests;
 mod watch;
 
 use api::coordinator::{
-    CLUSTER, COMPACT, Cluster, CompactReply, CompactRequest, INSTANCE, INSTANCE_HEARTBEAT,
-    RegisterRequest, Registered, SERVICE, SERVICE_WATCH, SERVICES, ServiceInstances, ServiceList,
+    Cluster, CompactReply, RegisterRequest, Registered, SERVICE_WATCH, ServiceInstances,
+    ServiceList,
 };
 use http::Method;
-use resilience::retry::Repeat;
 
 use crate::Error;
-use crate::http::{Client, Events, Path, Query};
+use crate::http::{Client, Events, Path};
+use crate::request::RequestFactory;
 
 pub use kv::{Condition, GetOptions, ListOptions, Value};
+pub use requests::CoordinatorRequests;
 pub use watch::{Watch, WatchItem};
 
 /// Calls a coordinator, directly or through the gateway (`http://host:8080/coordinator`). Clones
@@ -33,6 +35,13 @@ impl Coordinator {
         Self { http }
     }
 
+    /// Builds prepared requests, which cover more operations and options than the methods of this
+    /// type and give access to the unparsed response.
+    #[must_use]
+    pub fn requests(&self) -> CoordinatorRequests {
+        CoordinatorRequests(RequestFactory(self.http.clone()))
+    }
+
     /// Registers an instance of a service.
     ///
     /// # Errors
@@ -44,8 +53,7 @@ impl Coordinator {
         instance: &str,
         request: &RegisterRequest,
     ) -> Result<Registered, Error> {
-        let path = Path::fill(INSTANCE, &[service, instance])?;
-        self.http.call(Method::PUT, path).json(request).send().await?.json()
+        self.requests().instance(service, instance).put(request).fetch().await
     }
 
     /// Says that an instance with a TTL check is well.
@@ -54,16 +62,14 @@ impl Coordinator {
     ///
     /// `service-not-found` when it came too late.
     pub async fn heartbeat(&self, service: &str, instance: &str) -> Result<Registered, Error> {
-        let path = Path::fill(INSTANCE_HEARTBEAT, &[service, instance])?;
-        self.http.call(Method::PUT, path).repeat(Repeat::Safe).send().await?.json()
+        self.requests().heartbeat(service, instance).fetch().await
     }
 
     /// # Errors
     ///
     /// `service-not-found`, or as for every call.
     pub async fn deregister(&self, service: &str, instance: &str) -> Result<(), Error> {
-        let path = Path::fill(INSTANCE, &[service, instance])?;
-        self.http.call(Method::DELETE, path).send().await.map(|_| ())
+        self.requests().instance(service, instance).delete().send().await.map(drop)
     }
 
     /// All services.
@@ -72,7 +78,7 @@ impl Coordinator {
     ///
     /// As for every call.
     pub async fn services(&self) -> Result<ServiceList, Error> {
-        self.http.call(Method::GET, SERVICES).send().await?.json()
+        self.requests().services().fetch().await
     }
 
     /// The instances of one service, or only its healthy ones.
@@ -85,8 +91,7 @@ impl Coordinator {
         service: &str,
         healthy: Option<bool>,
     ) -> Result<ServiceInstances, Error> {
-        let call = self.http.call(Method::GET, Path::fill(SERVICE, &[service])?);
-        call.query(Query::new().maybe("healthy", healthy)).send().await?.json()
+        self.requests().service(service, healthy).fetch().await
     }
 
     /// Follows the instances of one service.
@@ -105,7 +110,7 @@ impl Coordinator {
     ///
     /// As for every call.
     pub async fn cluster(&self) -> Result<Cluster, Error> {
-        self.http.call(Method::GET, CLUSTER).send().await?.json()
+        self.requests().cluster().fetch().await
     }
 
     /// Drops history before a revision.
@@ -114,7 +119,6 @@ impl Coordinator {
     ///
     /// When that is compacted already, or lies in the future.
     pub async fn compact(&self, revision: u64) -> Result<CompactReply, Error> {
-        let request = CompactRequest { revision };
-        self.http.call(Method::POST, COMPACT).json(&request).send().await?.json()
+        self.requests().compact(revision).fetch().await
     }
 }

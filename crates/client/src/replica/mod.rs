@@ -1,19 +1,29 @@
 //! The replica service: keys with a choice of durability and freshness.
 
+mod requests;
 mod session;
 
 use api::headers;
 use api::replica::{
-    AckLevel, BATCH, BatchRequest, CHANGES, Consistency, DIGEST, DigestResponse, KEY, KEYS, Page,
-    Position, REPLICATION, ReplicationStatus, Role, Written,
+    AckLevel, BatchRequest, Consistency, DigestResponse, Page, Position, ReplicationStatus, Role,
+    Written,
 };
 use bytes::Bytes;
-use http::Method;
-use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::header::{CONTENT_TYPE, ETAG};
+use percent_encoding::percent_decode_str;
 
-use crate::http::{Call, Client, Events, Path, Query, Reply};
+use crate::http::{Client, Events, Reply};
+use crate::request::{KeyRead, Request, RequestFactory, Response};
 use crate::{Error, Outcome};
 use session::Session;
+
+pub use requests::ReplicaRequests;
+
+/// Decodes a key in a JSON body of the replica service; the inverse of [`crate::http::encode_key`].
+#[must_use]
+pub fn decode_key(encoded: &str) -> Vec<u8> {
+    percent_decode_str(encoded).collect()
+}
 
 /// Calls a replica service, directly or through the gateway (`http://host:8080/replica`). Clones
 /// share connections.
@@ -87,6 +97,13 @@ impl Replica {
         Self { http, session: None }
     }
 
+    /// Builds prepared requests, which cover more operations and options than the methods of this
+    /// type and give access to the unparsed response.
+    #[must_use]
+    pub fn requests(&self) -> ReplicaRequests {
+        ReplicaRequests(RequestFactory(self.http.clone()))
+    }
+
     /// The same store for one reader and writer, who never goes back: each answer shows at least what
     /// the answers before it have shown or written, whichever node gives it, and over all groups of
     /// the store. Clones belong to the same session.
@@ -111,8 +128,7 @@ impl Replica {
         options: &WriteOptions,
     ) -> Result<Written, Error> {
         let content_type = options.content_type.as_deref().unwrap_or("application/octet-stream");
-        let call = self.http.call(Method::PUT, Path::key(KEY, key)?).body(content_type, value);
-        self.send(options.put_into(call)).await?.json()
+        self.send(options.add_to(self.requests().put(key, content_type, value))).await?.parse()
     }
 
     /// Reads a key; `None` if it does not exist there.
@@ -121,9 +137,8 @@ impl Replica {
     ///
     /// `history-lost` for a token of a lost history; when no node can be as fresh as asked.
     pub async fn get(&self, key: &[u8], options: &ReadOptions) -> Result<Option<Value>, Error> {
-        let call = self.http.call(Method::GET, Path::key(KEY, key)?);
-        match self.send(call.query(options.query(Query::new()))).await {
-            Ok(reply) => Value::read(&reply).map(Some),
+        match self.send(options.add_to(self.requests().get(key))).await {
+            Ok(response) => Value::read(response.reply()).map(Some),
             Err(error) if &*error.code == "key-not-found" => Ok(None),
             Err(error) => Err(error),
         }
@@ -135,8 +150,7 @@ impl Replica {
     ///
     /// As [`Replica::put`].
     pub async fn delete(&self, key: &[u8], options: &WriteOptions) -> Result<Written, Error> {
-        let call = self.http.call(Method::DELETE, Path::key(KEY, key)?);
-        self.send(options.put_into(call)).await?.json()
+        self.send(options.add_to(self.requests().delete(key))).await?.parse()
     }
 
     /// A page of keys. `start` is the `next` of the page before.
@@ -151,9 +165,7 @@ impl Replica {
         limit: Option<usize>,
         options: &ReadOptions,
     ) -> Result<Page, Error> {
-        let query = Query::new().bytes("prefix", prefix);
-        let query = query.maybe("start", start).maybe("limit", limit);
-        self.send(self.http.call(Method::GET, KEYS).query(options.query(query))).await?.json()
+        self.send(options.add_to(self.requests().list(prefix, start, limit))).await?.parse()
     }
 
     /// Several changes, all or not at all.
@@ -167,9 +179,8 @@ impl Replica {
         ack: Option<AckLevel>,
         idempotency_key: Option<&str>,
     ) -> Result<Written, Error> {
-        let call = self.http.call(Method::POST, BATCH).json(batch);
-        let call = call.query(Query::new().maybe("ack", ack.map(AckLevel::as_str)));
-        self.send(call.maybe_header(headers::IDEMPOTENCY_KEY, idempotency_key)).await?.json()
+        let request = self.requests().batch(batch).ack_level(ack.map(AckLevel::as_str));
+        self.send(request.idempotency_key(idempotency_key)).await?.parse()
     }
 
     /// Role, position and lag of the node that answers.
@@ -178,7 +189,7 @@ impl Replica {
     ///
     /// As for every call.
     pub async fn replication(&self) -> Result<ReplicationStatus, Error> {
-        self.http.call(Method::GET, REPLICATION).send().await?.json()
+        self.requests().replication().fetch().await
     }
 
     /// The state's digest, now or at a position.
@@ -187,8 +198,7 @@ impl Replica {
     ///
     /// When that position is not there yet, or no longer.
     pub async fn digest(&self, at: Option<Position>) -> Result<DigestResponse, Error> {
-        let query = Query::new().maybe("at", at);
-        self.http.call(Method::GET, DIGEST).query(query).send().await?.json()
+        self.requests().digest(at).fetch().await
     }
 
     /// Follows the changes behind a position. The events' data is `api::replica::ChangeEvent`.
@@ -197,16 +207,15 @@ impl Replica {
     ///
     /// `compacted` when the log does not reach back so far.
     pub async fn changes(&self, from: Option<Position>) -> Result<Events, Error> {
-        let query = Query::new().maybe("from", from);
-        Events::open(self.http.call(Method::GET, CHANGES).query(query)).await
+        self.requests().changes(from, None).open().await
     }
 
-    async fn send(&self, call: Call) -> Result<Reply, Error> {
-        let Some(session) = &self.session else { return call.send().await };
-        let answer = call.maybe_header(headers::SESSION, session.token().as_deref()).send().await;
+    async fn send<T>(&self, request: Request<T>) -> Result<Response<T>, Error> {
+        let Some(session) = &self.session else { return request.send().await };
+        let answer = request.header(headers::SESSION, session.token()).send().await;
         // That there is no such key is something to have seen, too.
         let headers = match &answer {
-            Ok(reply) => Some(&reply.headers),
+            Ok(response) => Some(&response.reply().headers),
             Err(error) => error.headers(),
         };
         let seen = headers.and_then(|headers| headers.get(headers::SESSION)?.to_str().ok());
@@ -219,25 +228,22 @@ impl Replica {
 }
 
 impl WriteOptions {
-    fn put_into(&self, call: Call) -> Call {
-        let query = Query::new().maybe("ack", self.ack.map(AckLevel::as_str));
-        let call = call.query(query.maybe("ttl_seconds", self.ttl_seconds));
-        let call = call.maybe_header(headers::IDEMPOTENCY_KEY, self.idempotency_key.as_deref());
+    fn add_to(&self, request: Request<Written>) -> Request<Written> {
+        let request = request
+            .ack_level(self.ack.map(AckLevel::as_str))
+            .ttl_seconds(self.ttl_seconds)
+            .idempotency_key(self.idempotency_key.as_deref());
         match self.condition {
-            Condition::None => call,
-            Condition::Version(version) => {
-                call.header(IF_MATCH.as_str(), &format!("\"{version}\""))
-            }
-            Condition::Absent => call.header(IF_NONE_MATCH.as_str(), "*"),
+            Condition::None => request,
+            Condition::Version(version) => request.if_match(Some(&format!("\"{version}\""))),
+            Condition::Absent => request.if_absent(),
         }
     }
 }
 
 impl ReadOptions {
-    fn query(&self, query: Query) -> Query {
-        query
-            .maybe("consistency", self.consistency.map(Consistency::as_str))
-            .maybe("max_lag_ms", self.max_lag_ms)
+    fn add_to<T: KeyRead>(&self, request: Request<T>) -> Request<T> {
+        request.consistency(self.consistency.map(Consistency::as_str)).max_lag_ms(self.max_lag_ms)
     }
 }
 

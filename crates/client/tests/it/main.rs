@@ -14,6 +14,8 @@ mod live;
 #[cfg(test)]
 mod outcome;
 #[cfg(test)]
+mod requests;
+#[cfg(test)]
 mod retry;
 #[cfg(test)]
 mod stream;

@@ -1,18 +1,21 @@
 //! The gateway's own API: calls by method, and what it knows of its upstreams.
 
+mod requests;
+
 use std::time::Duration;
 
 use api::gateway::{
-    METHOD, METHODS, MethodList, MethodSpec, MethodView, ROUTE, ROUTES, RPC, RouteList, RouteSpec,
-    RouteView, RpcId, RpcRequest, RpcResponse, SERVICES, ServiceList, UPSTREAMS, UpstreamList,
+    METHOD, MethodList, MethodSpec, MethodView, ROUTE, RouteList, RouteSpec, RouteView, RpcId,
+    RpcRequest, RpcResponse, ServiceList, UpstreamList,
 };
-use api::headers;
-use http::Method;
 use serde::Serialize;
 use serde_json::value::to_raw_value;
 
 use crate::Error;
-use crate::http::{Client, Path};
+use crate::http::Client;
+use crate::request::RequestFactory;
+
+pub use requests::GatewayRequests;
 
 /// Calls a gateway. Clones share connections.
 #[derive(Clone, Debug)]
@@ -34,6 +37,13 @@ impl Gateway {
     #[must_use]
     pub const fn new(http: Client) -> Self {
         Self { http }
+    }
+
+    /// Builds prepared requests, which cover more operations and options than the methods of this
+    /// type and give access to the unparsed response.
+    #[must_use]
+    pub fn requests(&self) -> GatewayRequests {
+        GatewayRequests(RequestFactory(self.http.clone()))
     }
 
     /// Calls a method. A method that answers with an error is an answer: see
@@ -59,14 +69,14 @@ impl Gateway {
             callback: None,
             callback_secret: None,
         };
-        let call = self.http.call(Method::POST, RPC).json(&request);
-        let call = call.maybe_header(headers::IDEMPOTENCY_KEY, options.idempotency_key.as_deref());
+        let call =
+            self.requests().rpc(&request).idempotency_key(options.idempotency_key.as_deref());
         let call = match options.timeout {
             Some(timeout) => call.timeout(timeout),
             None => call,
         };
         match call.send().await {
-            Ok(reply) => reply.json(),
+            Ok(response) => response.parse(),
             Err(error) => {
                 let answer = error.answer().and_then(|body| serde_json::from_slice(body).ok());
                 answer.ok_or(error)
@@ -80,8 +90,7 @@ impl Gateway {
     ///
     /// As for every call.
     pub async fn put_method(&self, name: &str, spec: &MethodSpec) -> Result<(), Error> {
-        let path = Path::fill(METHOD, &[name])?;
-        self.http.call(Method::PUT, path).json(spec).send().await.map(|_| ())
+        self.requests().method(name).put(spec).send().await.map(drop)
     }
 
     /// Applies a JSON merge patch (RFC 7396) to a registered method and returns the result.
@@ -94,22 +103,21 @@ impl Gateway {
         name: &str,
         patch: &impl Serialize,
     ) -> Result<MethodView, Error> {
-        let path = Path::fill(METHOD, &[name])?;
-        self.http.call(Method::PATCH, path).json(patch).send().await?.json()
+        self.requests().0.patch(METHOD, &[name]).json(patch).fetch().await
     }
 
     /// # Errors
     ///
     /// As for every call.
     pub async fn methods(&self) -> Result<MethodList, Error> {
-        self.http.call(Method::GET, METHODS).send().await?.json()
+        self.requests().methods().fetch().await
     }
 
     /// # Errors
     ///
     /// `method-not-found`, or as for every call.
     pub async fn delete_method(&self, name: &str) -> Result<(), Error> {
-        self.http.call(Method::DELETE, Path::fill(METHOD, &[name])?).send().await.map(|_| ())
+        self.requests().method(name).delete().send().await.map(drop)
     }
 
     /// Creates or replaces a route.
@@ -118,8 +126,7 @@ impl Gateway {
     ///
     /// As for every call.
     pub async fn put_route(&self, name: &str, spec: &RouteSpec) -> Result<(), Error> {
-        let path = Path::fill(ROUTE, &[name])?;
-        self.http.call(Method::PUT, path).json(spec).send().await.map(|_| ())
+        self.requests().route(name).put(spec).send().await.map(drop)
     }
 
     /// Applies a JSON merge patch (RFC 7396) to a route and returns the result.
@@ -132,22 +139,21 @@ impl Gateway {
         name: &str,
         patch: &impl Serialize,
     ) -> Result<RouteView, Error> {
-        let path = Path::fill(ROUTE, &[name])?;
-        self.http.call(Method::PATCH, path).json(patch).send().await?.json()
+        self.requests().0.patch(ROUTE, &[name]).json(patch).fetch().await
     }
 
     /// # Errors
     ///
     /// As for every call.
     pub async fn routes(&self) -> Result<RouteList, Error> {
-        self.http.call(Method::GET, ROUTES).send().await?.json()
+        self.requests().routes().fetch().await
     }
 
     /// # Errors
     ///
     /// `route-not-found`, or as for every call.
     pub async fn delete_route(&self, name: &str) -> Result<(), Error> {
-        self.http.call(Method::DELETE, Path::fill(ROUTE, &[name])?).send().await.map(|_| ())
+        self.requests().route(name).delete().send().await.map(drop)
     }
 
     /// Every endpoint with its health, breaker and latency.
@@ -156,7 +162,7 @@ impl Gateway {
     ///
     /// As for every call.
     pub async fn upstreams(&self) -> Result<UpstreamList, Error> {
-        self.http.call(Method::GET, UPSTREAMS).send().await?.json()
+        self.requests().upstreams().fetch().await
     }
 
     /// What is registered, through the coordinator.
@@ -165,6 +171,6 @@ impl Gateway {
     ///
     /// As for every call.
     pub async fn services(&self) -> Result<ServiceList, Error> {
-        self.http.call(Method::GET, SERVICES).send().await?.json()
+        self.requests().services().fetch().await
     }
 }

@@ -1,0 +1,302 @@
+//! The routes of the broker as prepared requests.
+
+use std::time::Duration;
+
+use api::broker::{
+    self as wire, AckRequest, Appended, BeginRedrive, BrokerAddRequest, BrokerAdded,
+    ClusterResponse, Deliveries, ExtendRequest, Groups, Messages, NackRequest, Peeked, PublishLine,
+    PullRequest, Purged, PushTested, QueueList, QueueSpec, QueueView, RedriveList, RedriveRequest,
+    RedriveView, Redriven, Replied, ReplyRequest, Requested, RotateSecretRequest, RotatedSecret,
+    SeekRequest, SendLine, Sent, Settled, Sought, SubscriptionList, SubscriptionSpec,
+    SubscriptionView, TopicList, TopicSpec, TopicView, TransferRequest, Transferred,
+};
+use api::headers;
+use resilience::retry::Repeat;
+use serde::Serialize;
+
+use super::{Payload, Read, SendOptions, Source};
+use crate::http::{Call, Events, Streaming};
+use crate::request::{NoContent, Request, RequestFactory, Resource};
+
+/// Builds the requests of a broker. See [`crate::request`].
+#[derive(Clone, Debug)]
+pub struct BrokerRequests(pub(super) RequestFactory);
+
+/// Topics.
+impl BrokerRequests {
+    /// Lists the topics.
+    pub fn topics(&self) -> Request<TopicList> {
+        self.0.get(wire::TOPICS, &[])
+    }
+
+    /// Reads, creates, changes or deletes a topic.
+    pub fn topic(&self, topic: &str) -> Resource<TopicSpec, TopicView> {
+        self.0.resource(wire::TOPIC, &[topic])
+    }
+
+    /// Publishes one message, or a batch if the payload is NDJSON. `key` selects the partition.
+    pub fn publish(
+        &self,
+        topic: &str,
+        key: Option<&str>,
+        payload: Payload,
+    ) -> Request<Vec<Appended>> {
+        payload.add_to(self.0.post(wire::TOPIC_MESSAGES, &[topic]).header(headers::KEY, key))
+    }
+
+    /// Publishes a batch, which is atomic within each partition.
+    pub fn publish_batch(&self, topic: &str, lines: &[PublishLine]) -> Request<Vec<Appended>> {
+        batch(self.0.post(wire::TOPIC_MESSAGES, &[topic]), lines)
+    }
+
+    /// Reads a page of messages.
+    pub fn read(&self, topic: &str, read: &Read) -> Request<Messages> {
+        let request = read.add_to(self.0.get(wire::TOPIC_MESSAGES, &[topic]));
+        long_poll(request.map(|call| call.accept("application/json")), read.wait_seconds)
+    }
+
+    /// Streams the messages of a topic.
+    pub fn stream(&self, topic: &str, read: &Read) -> Request<Events> {
+        read.add_to(self.0.get(wire::TOPIC_MESSAGES, &[topic]))
+    }
+
+    /// Streams the messages of all topics that match a pattern.
+    pub fn stream_matching(&self, pattern: &str, from: &str) -> Request<Events> {
+        let request = self.0.get(wire::SUBJECTS, &[]);
+        request.parameter("match", Some(pattern)).parameter("from", Some(from))
+    }
+}
+
+/// Subscriptions.
+impl BrokerRequests {
+    /// Lists the subscriptions of a topic.
+    pub fn subscriptions(&self, topic: &str) -> Request<SubscriptionList> {
+        self.0.get(wire::SUBSCRIPTIONS, &[topic])
+    }
+
+    /// Reads, creates, changes or deletes a subscription.
+    pub fn subscription(
+        &self,
+        topic: &str,
+        name: &str,
+    ) -> Resource<SubscriptionSpec, SubscriptionView> {
+        self.0.resource(wire::SUBSCRIPTION, &[topic, name])
+    }
+
+    /// Moves a subscription to the position `to`; see [`SeekRequest::to`].
+    pub fn seek(&self, topic: &str, name: &str, to: &str) -> Request<Sought> {
+        self.0.post(wire::SEEK, &[topic, name]).json(&SeekRequest { to: to.to_owned() })
+    }
+
+    /// Resumes a paused webhook.
+    pub fn resume_webhook(&self, topic: &str, name: &str) -> Request<SubscriptionView> {
+        self.0.post(wire::PUSH_RESUME, &[topic, name])
+    }
+
+    /// Sends a test message to a webhook.
+    pub fn test_webhook(&self, topic: &str, name: &str) -> Request<PushTested> {
+        self.0.post(wire::PUSH_TEST, &[topic, name])
+    }
+
+    /// Replaces the signing secret of a webhook.
+    pub fn rotate_secret(
+        &self,
+        topic: &str,
+        name: &str,
+        request: &RotateSecretRequest,
+    ) -> Request<RotatedSecret> {
+        self.0.post(wire::PUSH_ROTATE, &[topic, name]).json(request)
+    }
+}
+
+/// Queues.
+impl BrokerRequests {
+    /// Lists the queues.
+    pub fn queues(&self) -> Request<QueueList> {
+        self.0.get(wire::QUEUES, &[])
+    }
+
+    /// Reads, creates, changes or deletes a queue.
+    pub fn queue(&self, queue: &str) -> Resource<QueueSpec, QueueView> {
+        self.0.resource(wire::QUEUE, &[queue])
+    }
+
+    /// Sends one message, or a batch if the payload is NDJSON.
+    pub fn send(&self, queue: &str, payload: Payload, options: &SendOptions) -> Request<Sent> {
+        payload.add_to(options.add_to(self.0.post(wire::QUEUE_MESSAGES, &[queue])))
+    }
+
+    /// Sends a batch atomically.
+    pub fn send_batch(&self, queue: &str, lines: &[SendLine]) -> Request<Sent> {
+        batch(self.0.post(wire::QUEUE_MESSAGES, &[queue]), lines)
+    }
+
+    /// Reads the next messages, or the one with a correlation ID, without receiving them.
+    pub fn peek(
+        &self,
+        queue: &str,
+        limit: Option<u32>,
+        correlation_id: Option<&str>,
+    ) -> Request<Peeked> {
+        let request = self.0.get(wire::PEEK, &[queue]);
+        request.parameter("limit", limit).parameter("correlation_id", correlation_id)
+    }
+
+    /// Deletes all messages of a queue.
+    pub fn purge(&self, queue: &str) -> Request<Purged> {
+        self.0.post(wire::PURGE, &[queue])
+    }
+
+    /// Sends a request message and waits for a consumer's reply.
+    pub fn request(&self, queue: &str, payload: Payload, wait_seconds: f64) -> Request<Requested> {
+        let wait = Some(wait_seconds);
+        let request = self.0.post(wire::REQUESTS, &[queue]).parameter("wait_seconds", wait);
+        long_poll(payload.add_to(request), wait)
+    }
+
+    /// Replies to a received request message and acknowledges it.
+    pub fn reply(&self, queue: &str, reply: &ReplyRequest) -> Request<Replied> {
+        self.0.post(wire::REPLIES, &[queue]).json(reply)
+    }
+
+    /// Moves one batch of messages out of a dead-letter queue.
+    pub fn redrive(&self, queue: &str, request: &RedriveRequest) -> Request<Redriven> {
+        self.0.post(wire::REDRIVE, &[queue]).json(request)
+    }
+
+    /// Lists the recent redrive tasks of a dead-letter queue.
+    pub fn redrive_tasks(&self, queue: &str) -> Request<RedriveList> {
+        self.0.get(wire::REDRIVES, &[queue])
+    }
+
+    /// Starts a redrive task.
+    pub fn start_redrive_task(&self, queue: &str, request: &BeginRedrive) -> Request<RedriveView> {
+        self.0.post(wire::REDRIVES, &[queue]).json(request)
+    }
+
+    /// Reads the progress of a redrive task.
+    pub fn redrive_task(&self, queue: &str, id: u64) -> Request<RedriveView> {
+        self.0.get(wire::REDRIVE_TASK, &[queue, &id.to_string()])
+    }
+
+    /// Cancels a redrive task.
+    pub fn cancel_redrive_task(&self, queue: &str, id: u64) -> Request<RedriveView> {
+        self.0.delete(wire::REDRIVE_TASK, &[queue, &id.to_string()])
+    }
+}
+
+/// Deliveries of subscriptions and queues.
+impl BrokerRequests {
+    /// Receives messages.
+    pub fn pull(&self, source: Source<'_>, request: &PullRequest) -> Request<Deliveries> {
+        let pull = self.post_to(source, wire::PULL, wire::RECEIVE).json(request);
+        long_poll(pull, request.wait_seconds)
+    }
+
+    /// Acknowledges deliveries.
+    pub fn ack(&self, source: Source<'_>, ack_ids: Vec<String>) -> Request<Settled> {
+        let body = AckRequest { ack_ids };
+        settle(self.post_to(source, wire::SUBSCRIPTION_ACK, wire::QUEUE_ACK), &body)
+    }
+
+    /// Releases messages for redelivery.
+    pub fn nack(&self, source: Source<'_>, request: &NackRequest) -> Request<Settled> {
+        settle(self.post_to(source, wire::SUBSCRIPTION_NACK, wire::QUEUE_NACK), request)
+    }
+
+    /// Extends the ack deadline of deliveries.
+    pub fn extend(&self, source: Source<'_>, request: &ExtendRequest) -> Request<Settled> {
+        settle(self.post_to(source, wire::SUBSCRIPTION_EXTEND, wire::QUEUE_EXTEND), request)
+    }
+
+    fn post_to<T>(
+        &self,
+        source: Source<'_>,
+        subscription_route: &'static str,
+        queue_route: &'static str,
+    ) -> Request<T> {
+        match source {
+            Source::Subscription { topic, name } => self.0.post(subscription_route, &[topic, name]),
+            Source::Queue(queue) => self.0.post(queue_route, &[queue]),
+        }
+    }
+}
+
+/// Cluster administration. A `broker` is a node name or a member ID.
+impl BrokerRequests {
+    /// Lists the brokers.
+    pub fn cluster(&self) -> Request<ClusterResponse> {
+        self.0.get(wire::CLUSTER, &[])
+    }
+
+    /// Lists all Raft groups, or those with a replica on one broker.
+    pub fn groups(&self, broker: Option<&str>) -> Request<Groups> {
+        self.0.get(wire::CLUSTER_GROUPS, &[]).parameter("node", broker)
+    }
+
+    /// Adds a broker.
+    pub fn add_member(&self, request: &BrokerAddRequest) -> Request<BrokerAdded> {
+        self.0.post(wire::MEMBERS, &[]).json(request)
+    }
+
+    /// Permanently removes a broker.
+    pub fn remove_member(&self, broker: &str) -> Request<NoContent> {
+        self.0.delete(wire::MEMBER, &[broker])
+    }
+
+    /// Starts moving all replicas off a broker.
+    pub fn drain(&self, broker: &str) -> Request<ClusterResponse> {
+        self.0.post(wire::MEMBER_DRAIN, &[broker])
+    }
+
+    /// Allows a drained broker to host replicas again.
+    pub fn undrain(&self, broker: &str) -> Request<ClusterResponse> {
+        self.0.post(wire::MEMBER_UNDRAIN, &[broker])
+    }
+
+    /// Transfers the leadership of one or more groups.
+    pub fn transfer(&self, request: &TransferRequest) -> Request<Transferred> {
+        self.0.post(wire::TRANSFER, &[]).json(request)
+    }
+
+    /// Downloads a backup. A `stale` one needs no quorum and may lack acknowledged writes.
+    pub fn snapshot(&self, stale: bool) -> Request<Streaming> {
+        self.0.get(wire::SNAPSHOT, &[]).flag("stale", stale)
+    }
+}
+
+impl Request<Vec<Appended>> {
+    /// Adds an attribute to the published messages. The broker rejects a duplicate name.
+    pub fn attribute(self, name: &str, value: &str) -> Self {
+        super::attribute(self, name, value)
+    }
+}
+
+impl Request<Sent> {
+    /// Sets the correlation ID by which the message can be looked up.
+    pub fn correlation_id(self, id: Option<&str>) -> Self {
+        self.header(headers::CORRELATION_ID, id)
+    }
+}
+
+fn batch<T>(request: Request<T>, lines: &[impl Serialize]) -> Request<T> {
+    let mut body = Vec::with_capacity(lines.len() * 128);
+    for line in lines {
+        serde_json::to_writer(&mut body, line).expect("batch lines are always serializable");
+        body.push(b'\n');
+    }
+    request.body(headers::NDJSON, body)
+}
+
+/// An ack ID names one delivery, so settling it twice is safe.
+fn settle(request: Request<Settled>, body: &impl Serialize) -> Request<Settled> {
+    request.json(body).map(|call| call.repeat(Repeat::Safe))
+}
+
+/// Sets the timeout to the requested wait plus the time for an ordinary request.
+fn long_poll<T>(request: Request<T>, wait_seconds: Option<f64>) -> Request<T> {
+    const ORDINARY: Duration = Duration::from_secs(15);
+    let wait = wait_seconds.and_then(|wait| Duration::try_from_secs_f64(wait).ok());
+    let request = request.timeout(ORDINARY.saturating_add(wait.unwrap_or_default()));
+    if wait.is_some() { request.map(Call::waits) } else { request }
+}

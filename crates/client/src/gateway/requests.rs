@@ -1,0 +1,72 @@
+//! The routes of the gateway's own API as prepared requests.
+
+use api::gateway::{
+    self as wire, AvailabilityList, MethodList, MethodSpec, MethodView, RouteList, RouteSpec,
+    RouteView, RpcPending, RpcRequest, RpcResponse, ServiceList, UpstreamList,
+};
+
+use crate::request::{Request, RequestFactory, Resource, Response};
+
+/// Builds the requests of a gateway. See [`crate::request`].
+#[derive(Clone, Debug)]
+pub struct GatewayRequests(pub(super) RequestFactory);
+
+impl GatewayRequests {
+    /// Calls a method. If the method fails, the [`RpcResponse`] is in [`crate::Error::answer`].
+    pub fn rpc(&self, request: &RpcRequest) -> Request<RpcResponse> {
+        self.0.post(wire::RPC, &[]).json(request)
+    }
+
+    /// Calls a method asynchronously.
+    pub fn rpc_async(&self, request: &RpcRequest) -> Request<RpcPending> {
+        self.0.post(wire::RPC, &[]).json(request).header("prefer", Some("respond-async"))
+    }
+
+    /// Fetches the result of an asynchronous call; see [`Response::is_pending`].
+    pub fn rpc_result(&self, id: &str) -> Request<RpcResponse> {
+        self.0.get(wire::RPC_CALL, &[id])
+    }
+
+    /// Lists the built-in and registered methods.
+    pub fn methods(&self) -> Request<MethodList> {
+        self.0.get(wire::METHODS, &[])
+    }
+
+    /// Reads, registers, changes or deletes a method.
+    pub fn method(&self, name: &str) -> Resource<MethodSpec, MethodView> {
+        self.0.resource(wire::METHOD, &[name])
+    }
+
+    /// Lists the routes.
+    pub fn routes(&self) -> Request<RouteList> {
+        self.0.get(wire::ROUTES, &[])
+    }
+
+    /// Reads, creates, changes or deletes a route.
+    pub fn route(&self, name: &str) -> Resource<RouteSpec, RouteView> {
+        self.0.resource(wire::ROUTE, &[name])
+    }
+
+    /// Lists all endpoints with their health, breaker state and latency.
+    pub fn upstreams(&self) -> Request<UpstreamList> {
+        self.0.get(wire::UPSTREAMS, &[])
+    }
+
+    /// Reads the availability and the recent outages of each service.
+    pub fn availability(&self) -> Request<AvailabilityList> {
+        self.0.get(wire::AVAILABILITY, &[])
+    }
+
+    /// Lists the services that are registered with the coordinator.
+    pub fn services(&self) -> Request<ServiceList> {
+        self.0.get(wire::SERVICES, &[])
+    }
+}
+
+impl Response<RpcResponse> {
+    /// Returns `true` if an asynchronous call has not finished, so that there is no result to parse.
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        self.reply().json::<RpcPending>().is_ok_and(|call| call.status == "pending")
+    }
+}

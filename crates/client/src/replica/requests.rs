@@ -1,0 +1,111 @@
+//! The routes of the replica service as prepared requests.
+
+use api::replica::{
+    self as wire, BatchRequest, DemoteRequest, DigestResponse, DiscardedWrites, MoveSlots,
+    MovingSlots, Page, Position, PromoteRequest, Promoted, ReplicationStatus, SlotTable,
+    Verification, Written,
+};
+use bytes::Bytes;
+use http::Method;
+
+use crate::http::{Events, Streaming};
+use crate::request::{Opaque, Request, RequestFactory};
+
+/// Builds the requests of the replica service. See [`crate::request`].
+///
+/// The requests are not part of a [session](super::Replica::session); pass tokens explicitly with
+/// [`Request::session_token`].
+#[derive(Clone, Debug)]
+pub struct ReplicaRequests(pub(super) RequestFactory);
+
+/// Keys.
+impl ReplicaRequests {
+    /// Reads the value of a key. The ETag of the response is its version.
+    pub fn get(&self, key: &[u8]) -> Request<Opaque> {
+        self.0.key(Method::GET, wire::KEY, key)
+    }
+
+    /// Writes a key. The content type is stored with the value.
+    pub fn put(&self, key: &[u8], content_type: &str, value: impl Into<Bytes>) -> Request<Written> {
+        self.0.key(Method::PUT, wire::KEY, key).body(content_type, value)
+    }
+
+    /// Writes a key with an empty value and no content type.
+    pub fn put_empty(&self, key: &[u8]) -> Request<Written> {
+        self.0.key(Method::PUT, wire::KEY, key)
+    }
+
+    /// Deletes a key.
+    pub fn delete(&self, key: &[u8]) -> Request<Written> {
+        self.0.key(Method::DELETE, wire::KEY, key)
+    }
+
+    /// Lists a page of the keys that start with `prefix`. `start` is the previous page's `next`.
+    pub fn list(&self, prefix: &[u8], start: Option<&str>, limit: Option<usize>) -> Request<Page> {
+        let request = self.0.get(wire::KEYS, &[]).bytes_parameter("prefix", Some(prefix));
+        request.parameter("start", start).parameter("limit", limit)
+    }
+
+    /// Applies several writes atomically.
+    pub fn batch(&self, batch: &BatchRequest) -> Request<Written> {
+        self.0.post(wire::BATCH, &[]).json(batch)
+    }
+
+    /// Applies a batch that only the server validates.
+    pub fn batch_json(&self, batch: &serde_json::Value) -> Request<Written> {
+        self.0.post(wire::BATCH, &[]).json(batch)
+    }
+
+    /// Streams the changes after a position, optionally only those of keys with a prefix.
+    pub fn changes(&self, from: Option<Position>, prefix: Option<&[u8]>) -> Request<Events> {
+        self.0.get(wire::CHANGES, &[]).parameter("from", from).bytes_parameter("prefix", prefix)
+    }
+}
+
+/// Administration. A `group` is required if the store is sharded.
+impl ReplicaRequests {
+    /// Reads the role, position and lag of the node.
+    pub fn replication(&self) -> Request<ReplicationStatus> {
+        self.0.get(wire::REPLICATION, &[])
+    }
+
+    /// Reads the digest of the node's data, by default at its current position.
+    pub fn digest(&self, at: Option<Position>) -> Request<DigestResponse> {
+        self.0.get(wire::DIGEST, &[]).parameter("at", at)
+    }
+
+    /// Compares the digests of all members. With `count`, each node also rereads its records.
+    pub fn verify(&self, group: Option<&str>, count: bool) -> Request<Verification> {
+        self.0.get(wire::VERIFY, &[]).flag("count", count).parameter("group", group)
+    }
+
+    /// Makes a node the primary.
+    pub fn promote(&self, request: &PromoteRequest) -> Request<Promoted> {
+        self.0.post(wire::PROMOTE, &[]).json(request)
+    }
+
+    /// Makes the primary step down.
+    pub fn demote(&self, request: &DemoteRequest) -> Request<Promoted> {
+        self.0.post(wire::DEMOTE, &[]).json(request)
+    }
+
+    /// Lists a page of the writes that a former primary discarded.
+    pub fn discarded(&self, after: Option<Position>) -> Request<DiscardedWrites> {
+        self.0.get(wire::DISCARDED, &[]).parameter("after", after)
+    }
+
+    /// Reads the slot table, or the slot and group of one key.
+    pub fn slots(&self, key: Option<&[u8]>) -> Request<SlotTable> {
+        self.0.get(wire::SLOTS, &[]).bytes_parameter("key", key)
+    }
+
+    /// Starts or cancels slot migrations.
+    pub fn move_slots(&self, request: &MoveSlots) -> Request<MovingSlots> {
+        self.0.post(wire::MOVE_SLOTS, &[]).json(request)
+    }
+
+    /// Downloads a backup. A `stale` one needs no quorum and may lack acknowledged writes.
+    pub fn snapshot(&self, group: Option<&str>, stale: bool) -> Request<Streaming> {
+        self.0.get(wire::SNAPSHOT, &[]).parameter("group", group).flag("stale", stale)
+    }
+}

@@ -1,0 +1,77 @@
+//! Options of the key requests of the coordinator and the replica service.
+//!
+//! Levels, versions and tokens are passed as text and validated by the server, which also rejects
+//! a query parameter that only the other store supports.
+
+use std::fmt::Display;
+
+use api::coordinator::{DeleteReply, KeyPage, KeyValue, PutReply};
+use api::headers;
+use api::replica::{Page, Written};
+use http::header::{IF_MATCH, IF_NONE_MATCH};
+
+use super::{Opaque, Request};
+
+/// Marks the response types of requests that read keys.
+pub trait KeyRead {}
+
+impl KeyRead for Opaque {}
+impl KeyRead for KeyValue {}
+impl KeyRead for KeyPage {}
+impl KeyRead for Page {}
+
+/// Marks the response types of requests that write or delete keys.
+pub trait KeyWrite {}
+
+impl KeyWrite for PutReply {}
+impl KeyWrite for DeleteReply {}
+impl KeyWrite for Written {}
+
+impl<T: KeyRead> Request<T> {
+    /// Sets the consistency level, such as `serializable` (coordinator) or `strong` (replica).
+    pub fn consistency(self, level: Option<&str>) -> Self {
+        self.parameter("consistency", level)
+    }
+
+    /// Reads the state as of a revision (coordinator only).
+    pub fn revision(self, revision: Option<u64>) -> Self {
+        self.parameter("revision", revision)
+    }
+
+    /// Limits the replication lag of the node that serves the read (replica only).
+    pub fn max_lag_ms(self, max_lag_ms: Option<u64>) -> Self {
+        self.parameter("max_lag_ms", max_lag_ms)
+    }
+
+    /// Requires a result that is at least as recent as a session token (replica only).
+    pub fn session_token(self, token: Option<&str>) -> Self {
+        self.header(headers::SESSION, token)
+    }
+}
+
+impl<T: KeyWrite> Request<T> {
+    /// Applies the write only if the key has this ETag.
+    pub fn if_match(self, etag: Option<&str>) -> Self {
+        self.header(IF_MATCH.as_str(), etag)
+    }
+
+    /// Applies the write only if the key does not exist.
+    pub fn if_absent(self) -> Self {
+        self.header(IF_NONE_MATCH.as_str(), Some("*"))
+    }
+
+    /// Sets the acknowledgement level, such as `quorum` (replica only).
+    pub fn ack_level(self, level: Option<&str>) -> Self {
+        self.parameter("ack", level)
+    }
+
+    /// Deletes the key after this many seconds (replica only).
+    pub fn ttl_seconds(self, seconds: Option<u64>) -> Self {
+        self.parameter("ttl_seconds", seconds)
+    }
+
+    /// Attaches the key to a lease (coordinator only).
+    pub fn lease(self, id: Option<impl Display>) -> Self {
+        self.parameter("lease", id)
+    }
+}

@@ -1,0 +1,62 @@
+//! Named objects that have settings: topics, subscriptions, queues, routes, methods and instances.
+
+use std::marker::PhantomData;
+
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{NoContent, Request, RequestFactory};
+
+/// Builds the requests for one object with settings of the type `Spec`. A read returns a `View`,
+/// and a write returns a `Saved`.
+#[derive(Debug)]
+pub struct Resource<Spec, View, Saved = View> {
+    factory: RequestFactory,
+    route: &'static str,
+    names: Vec<String>,
+    types: PhantomData<fn(Spec, View) -> Saved>,
+}
+
+impl RequestFactory {
+    pub(crate) fn resource<Spec, View, Saved>(
+        &self,
+        route: &'static str,
+        names: &[&str],
+    ) -> Resource<Spec, View, Saved> {
+        let names = names.iter().map(|name| (*name).to_owned()).collect();
+        Resource { factory: self.clone(), route, names, types: PhantomData }
+    }
+}
+
+impl<Spec: Serialize, View, Saved> Resource<Spec, View, Saved> {
+    /// Reads the object.
+    pub fn get(&self) -> Request<View> {
+        self.factory.get(self.route, &self.names())
+    }
+
+    /// Creates the object or replaces all its settings.
+    pub fn put(&self, spec: &Spec) -> Request<Saved> {
+        self.factory.put(self.route, &self.names()).json(spec)
+    }
+
+    /// As [`Resource::put`], with settings that only the server validates. They may include
+    /// fields that `Spec` does not have.
+    pub fn put_json(&self, spec: &Value) -> Request<Saved> {
+        self.factory.put(self.route, &self.names()).json(spec)
+    }
+
+    /// Changes some settings with a JSON merge patch (RFC 7396).
+    pub fn patch(&self, patch: &Value) -> Request<Saved> {
+        let request = self.factory.patch(self.route, &self.names());
+        request.body("application/merge-patch+json", patch.to_string())
+    }
+
+    /// Deletes the object.
+    pub fn delete(&self) -> Request<NoContent> {
+        self.factory.delete(self.route, &self.names())
+    }
+
+    fn names(&self) -> Vec<&str> {
+        self.names.iter().map(String::as_str).collect()
+    }
+}
