@@ -1,4 +1,7 @@
-//! One HTTP exchange with a service. No retries here: a person at a terminal wants the first answer.
+//! The HTTP clients of the CLI, and the text of their errors. Requests are never retried here.
+//!
+//! Commands build their requests with the typed clients and pass them to [`send`] or [`fetch`].
+//! The untyped [`Request`] is for `quartet api`, health probes and Jaeger.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,15 +12,18 @@ use std::time::Duration;
 
 use anyhow::Context;
 use client::Trust;
-use client::http::{Call, Client, Config, Events, Path, Query, Reply, Streaming};
+use client::http::{Call, Client, Config, Path, Query, Reply, Streaming};
+use client::request as typed;
 use http::HeaderValue;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 /// Longer than any wait a service takes part in, unless a request says otherwise.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Connections to every service that was asked. Clones share them.
+const UNEXPECTED: &str = "unexpected response; check that the endpoint is the right service";
+
+/// One client per base URL. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Http {
     /// `Authorization` of every request, if any.
@@ -26,6 +32,7 @@ pub(crate) struct Http {
     clients: Arc<Mutex<BTreeMap<String, Client>>>,
 }
 
+/// An untyped request to any URL.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     method: &'static str,
@@ -50,6 +57,30 @@ pub(crate) struct HttpError {
     text: String,
 }
 
+/// Sends a request of a typed client.
+pub(crate) async fn send<T>(request: typed::Request<T>) -> Result<typed::Response<T>, HttpError> {
+    Ok(request.send().await?)
+}
+
+/// Sends a request of a typed client and parses the response.
+pub(crate) async fn fetch<T: DeserializeOwned>(request: typed::Request<T>) -> anyhow::Result<T> {
+    parse(&send(request).await?)
+}
+
+/// Parses a response as the type of its operation.
+pub(crate) fn parse<T: DeserializeOwned>(response: &typed::Response<T>) -> anyhow::Result<T> {
+    serde_json::from_slice(&response.reply().body).context(UNEXPECTED)
+}
+
+/// Parses a response as untyped JSON, which keeps the fields that this version does not know. An
+/// empty body is `null`.
+pub(crate) fn json_value<T>(response: &typed::Response<T>) -> anyhow::Result<Value> {
+    match &*response.reply().body {
+        [] => Ok(Value::Null),
+        body => serde_json::from_slice(body).context(UNEXPECTED),
+    }
+}
+
 impl Http {
     /// With this token, if there is one, and the authorities of this file, if there is one.
     pub(crate) fn new(
@@ -69,13 +100,12 @@ impl Http {
 
     /// Sends one request, once.
     pub(crate) async fn send(&self, request: Request) -> Result<Response, HttpError> {
-        let sent = self.call(request)?.send().await;
-        sent.map(Response).map_err(|error| HttpError::new(&error))
+        Ok(Response(self.call(request)?.send().await?))
     }
 
     /// The same for an answer of any size.
     pub(crate) async fn stream(&self, request: Request) -> Result<Streaming, HttpError> {
-        self.call(request)?.stream().await.map_err(|error| HttpError::new(&error))
+        Ok(self.call(request)?.stream().await?)
     }
 
     fn call(&self, request: Request) -> Result<Call, HttpError> {
@@ -86,13 +116,6 @@ impl Http {
         let query = Query::raw(query);
         let mut call = client.call(method, Path::encoded(path)).query(query).timeout(timeout);
         for (name, value) in headers {
-            // The server would strip the whitespace and use a different key or ID.
-            if value.trim_matches([' ', '\t']) != value {
-                return Err(HttpError::local(format!(
-                    "cannot send `{value}` in the {name} header: HTTP headers do not preserve \
-                     leading or trailing whitespace"
-                )));
-            }
             call = call.header(&name, &value);
         }
         if !body.is_empty() {
@@ -106,11 +129,6 @@ impl Http {
         let url = request.url.clone();
         let response = self.send(request).await?;
         response.parse().with_context(|| format!("unexpected response from {url}"))
-    }
-
-    /// Follows a stream of events, across broken connections.
-    pub(crate) async fn events(&self, url: &str) -> Result<Events, HttpError> {
-        Events::open(self.call(Request::get(url))?).await.map_err(|error| HttpError::new(&error))
     }
 
     /// A breaker would answer in place of the service, which the commands want to hear itself.
@@ -127,15 +145,16 @@ impl Http {
         config
     }
 
-    fn client(&self, origin: &str) -> Result<Client, HttpError> {
+    /// The client of a base URL, which may include a gateway prefix.
+    pub(crate) fn client(&self, url: &str) -> Result<Client, HttpError> {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = clients.get(origin) {
+        if let Some(client) = clients.get(url) {
             return Ok(client.clone());
         }
-        let base = client::Url::parse(origin)
-            .map_err(|error| HttpError::local(format!("`{origin}` is not a URL: {error}")))?;
-        let client = Client::new(self.config(), [base]).map_err(|error| HttpError::new(&error))?;
-        clients.insert(origin.to_owned(), client.clone());
+        let base = client::Url::parse(url)
+            .map_err(|error| HttpError::local(format!("`{url}` is not a URL: {error}")))?;
+        let client = Client::new(self.config(), [base])?;
+        clients.insert(url.to_owned(), client.clone());
         Ok(client)
     }
 }
@@ -145,15 +164,17 @@ impl HttpError {
     const fn local(text: String) -> Self {
         Self { status: None, answer: None, text }
     }
+}
 
-    fn new(error: &client::Error) -> Self {
+impl From<client::Error> for HttpError {
+    fn from(error: client::Error) -> Self {
         let mut text = error.detail.to_string();
         let status = error.status.map(|status| status.as_u16());
         match status {
             Some(status) => {
                 let _ = write!(text, " ({status} {})", error.code);
             }
-            None if is_refused(error) => text.push_str(
+            None if is_refused(&error) => text.push_str(
                 "\nhint: start a local cluster with `quartet up`, or pass --endpoint URL",
             ),
             None => (),
@@ -188,18 +209,6 @@ impl Request {
         Self::new("GET", url)
     }
 
-    pub(crate) fn put(url: impl Into<String>) -> Self {
-        Self::new("PUT", url)
-    }
-
-    pub(crate) fn post(url: impl Into<String>) -> Self {
-        Self::new("POST", url)
-    }
-
-    pub(crate) fn delete(url: impl Into<String>) -> Self {
-        Self::new("DELETE", url)
-    }
-
     pub(crate) fn header(
         mut self,
         name: impl Into<Cow<'static, str>>,
@@ -207,13 +216,6 @@ impl Request {
     ) -> Self {
         self.headers.push((name.into(), value.into()));
         self
-    }
-
-    pub(crate) fn header_if(self, name: &'static str, value: Option<impl Into<String>>) -> Self {
-        match value {
-            Some(value) => self.header(name, value),
-            None => self,
-        }
     }
 
     pub(crate) fn body(
@@ -226,11 +228,6 @@ impl Request {
         self
     }
 
-    pub(crate) fn json<T: Serialize>(self, value: &T) -> Self {
-        let body = serde_json::to_vec(value).expect("request types have only string keys");
-        self.body("application/json", body)
-    }
-
     pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -238,27 +235,7 @@ impl Request {
 }
 
 impl Response {
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.0.header(name)
-    }
-
-    pub(crate) fn body(&self) -> &[u8] {
-        &self.0.body
-    }
-
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
         serde_json::from_slice(&self.0.body)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn header_value_with_surrounding_whitespace_is_rejected() {
-        let request = Request::post("http://host/v1/topics/t/messages").header("x-key", "a ");
-        let error = Http::default().call(request).err().unwrap();
-        assert!(error.to_string().contains("x-key"), "{error}");
     }
 }

@@ -1,8 +1,8 @@
 //! The command `quartet`: a local cluster, every API from the command line, and the demonstration.
 //!
-//! A command is three steps: arguments become a request, the request goes to one service, the
-//! answer becomes a table for people or stays the service's own JSON for programs. Data goes to
-//! stdout, everything else to stderr, and the exit code is 1 when something went wrong.
+//! A command builds a request with one of the typed clients of `client`, sends it to one service,
+//! and prints the response as a table or as the service's own JSON. Data goes to stdout, everything
+//! else to stderr, and the exit code is 1 on failure.
 //!
 //! Commands talk straight to the service they concern, so they work with any subset of the four
 //! running; `--endpoint http://gateway:8080/broker` goes through a gateway instead.

@@ -1,28 +1,24 @@
-//! Builds URLs from the keys, names and cursors that a user types.
+//! Validates the names, keys and URLs that a user types.
 //!
 //! **Invariant:** a URL addresses exactly what the user named. URL libraries and proxies resolve
-//! `.` and `..` segments and may merge or drop empty ones, so such input is either escaped or
-//! rejected before a request is sent.
+//! `.` and `..` segments and may merge or drop empty ones, so the typed clients escape such
+//! input, and input that cannot be escaped is rejected here.
 
 use std::fmt;
+use std::ops::Deref;
 use std::str::FromStr;
 
 use anyhow::{bail, ensure};
-use percent_encoding::{
-    AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode,
-};
-
-/// Everything except the unreserved characters of RFC 3986.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-const ESCAPED_EXCEPT_SLASH: &AsciiSet = &ESCAPED.remove(b'/');
 
 /// A name or ID that can be one segment of a path. Displays as the user typed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Segment(String);
 
-impl Segment {
-    pub(crate) fn encoded(&self) -> String {
-        utf8_percent_encode(&self.0, ESCAPED).to_string()
+impl Deref for Segment {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.0
     }
 }
 
@@ -44,9 +40,8 @@ impl fmt::Display for Segment {
     }
 }
 
-/// The path of a key in either store. Slashes stay readable, unless they would form a dot segment
-/// or an empty one.
-pub(crate) fn key_path(key: &str) -> anyhow::Result<String> {
+/// The bytes of a key of either store, if a URL can address it.
+pub(crate) fn key_bytes(key: &str) -> anyhow::Result<&[u8]> {
     ensure!(!key.is_empty(), "the key must not be empty");
     if matches!(key, "." | "..") {
         bail!(
@@ -54,36 +49,7 @@ pub(crate) fn key_path(key: &str) -> anyhow::Result<String> {
              `quartet replica batch` (replica), which send keys in the request body"
         );
     }
-    let is_fragile = key.split('/').any(|segment| matches!(segment, "" | "." | ".."));
-    let escaped = if is_fragile { ESCAPED } else { ESCAPED_EXCEPT_SLASH };
-    Ok(format!("/v1/kv/{}", utf8_percent_encode(key, escaped)))
-}
-
-/// A key in the form that the replica service expects in JSON bodies.
-pub(crate) fn encode_key(key: &str) -> String {
-    utf8_percent_encode(key, ESCAPED_EXCEPT_SLASH).to_string()
-}
-
-/// The inverse of [`encode_key`]. A key that is not UTF-8 stays encoded.
-pub(crate) fn decode_key(encoded: String) -> String {
-    let decoded = percent_decode_str(&encoded).decode_utf8().map(Into::into);
-    decoded.unwrap_or(encoded)
-}
-
-/// `?a=1&b=2` for the values that are present; empty if none is.
-pub(crate) fn query<V: AsRef<[u8]>>(pairs: &[(&str, Option<V>)]) -> String {
-    let given: Vec<String> = pairs
-        .iter()
-        .filter_map(|(name, value)| {
-            Some(format!("{name}={}", percent_encode(value.as_ref()?.as_ref(), ESCAPED)))
-        })
-        .collect();
-    if given.is_empty() { String::new() } else { format!("?{}", given.join("&")) }
-}
-
-/// The bytes that a page cursor of the coordinator stands for: it arrives percent-encoded.
-pub(crate) fn decode_cursor(cursor: &str) -> Vec<u8> {
-    percent_decode_str(cursor).collect()
+    Ok(key.as_bytes())
 }
 
 /// Splits a URL into `http://host:port`, `/path` and `a=1&b=2`. Fails if URL normalization would
@@ -93,7 +59,8 @@ pub(crate) fn split(url: &str) -> Result<(&str, &str, &str), String> {
     let authority = url.find("://").map_or(0, |at| at + 3);
     let (origin, path) =
         url.split_at(url[authority..].find('/').map_or(url.len(), |at| authority + at));
-    let is_dots = |segment| matches!(&*decode_cursor(segment), b"." | b"..");
+    let is_dots =
+        |segment: &str| matches!(&*segment.to_ascii_lowercase().replace("%2e", "."), "." | "..");
     if path.split('/').any(is_dots) {
         return Err(format!(
             "the path {path} has a `.` or `..` segment, which would address a different \
@@ -126,43 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_with_reserved_characters_stays_one_segment() {
-        let name: Segment = "a/../b c%+?#&ü".parse().unwrap();
-        assert_eq!(name.encoded(), "a%2F..%2Fb%20c%25%2B%3F%23%26%C3%BC");
+    fn empty_or_dot_name_is_rejected() {
         for name in ["", ".", ".."] {
             assert!(name.parse::<Segment>().is_err(), "{name}");
+            assert!(key_bytes(name).is_err(), "{name}");
         }
-    }
-
-    #[test]
-    fn key_path_survives_url_normalization() {
-        assert_eq!(key_path("app/db host").unwrap(), "/v1/kv/app/db%20host");
-        assert_eq!(key_path("app/tmp/..").unwrap(), "/v1/kv/app%2Ftmp%2F..");
-        for key in ["a/./b", "../a", "/a", "a/", "a//b", "/", "%2e%2e", "a\\..\\b", "a?b#c", "a\n"]
-        {
-            let sent = format!("http://host{}", key_path(key).unwrap());
-            assert!(split(&sent).is_ok(), "{key}");
-            let url = client::Url::parse(&sent).unwrap();
-            assert_eq!(decode_key(url.path().replacen("/v1/kv/", "", 1)), key);
-        }
-        for key in ["", ".", ".."] {
-            assert!(key_path(key).is_err(), "{key}");
-        }
-    }
-
-    #[test]
-    fn listed_key_decodes_to_typed_key() {
-        for key in ["x y?z/\u{fc}%20", "a~b", "a+b", "a/../b"] {
-            assert_eq!(decode_key(encode_key(key)), key);
-        }
-        assert_eq!(decode_key("%FF".into()), "%FF");
-    }
-
-    #[test]
-    fn query_omits_absent_values_and_escapes_others() {
-        assert_eq!(query(&[("a", None::<&str>)]), "");
-        assert_eq!(query(&[("a", Some("1")), ("b", None), ("c", Some("&+"))]), "?a=1&c=%26%2B");
-        assert_eq!(query(&[("start", Some(decode_cursor("a%20%FF")))]), "?start=a%20%FF");
+        assert_eq!(&*"a/..".parse::<Segment>().unwrap(), "a/..");
+        assert_eq!(key_bytes("a/..").unwrap(), b"a/..");
     }
 
     #[test]

@@ -4,16 +4,13 @@ mod snapshot;
 
 use std::path::PathBuf;
 
-use api::broker::{
-    BrokerAddRequest, BrokerAdded, Cluster, GroupView, Groups, TransferRequest, Transferred,
-};
+use api::broker::{BrokerAddRequest, ClusterResponse, GroupView, TransferRequest, Transferred};
 use clap::Subcommand;
+use client::request::Request;
 
 use super::{Session, or_dash};
-use crate::cluster::Service;
-use crate::http::Request;
 use crate::output::{Table, say};
-use crate::url::{Segment, query};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BrokerCommand {
@@ -85,43 +82,42 @@ pub(crate) enum BrokerCommand {
 }
 
 pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Result<()> {
-    let url = |path: &str| session.url(Service::Broker, &format!("{}{path}", api::broker::CLUSTER));
+    let requests = session.broker()?;
     match command {
-        BrokerCommand::Ls => list(session, Request::get(url(""))).await,
+        BrokerCommand::Ls => list(session, requests.cluster()).await,
         BrokerCommand::Groups { node } => {
-            let request = Request::get(url("/groups") + &query(&[("node", node)]));
-            let Some(groups) = session.ask::<Groups>(request).await? else { return Ok(()) };
+            let request = requests.groups(node.as_deref());
+            let Some(groups) = session.ask(request).await? else { return Ok(()) };
             places(&groups.groups);
             Ok(())
         }
         BrokerCommand::Add { peer_url, name } => {
-            let request = Request::post(url("/members")).json(&BrokerAddRequest { name, peer_url });
-            let Some(added) = session.ask::<BrokerAdded>(request).await? else { return Ok(()) };
+            let request = requests.add_member(&BrokerAddRequest { name, peer_url });
+            let Some(added) = session.ask(request).await? else { return Ok(()) };
             say!("added broker {}; start it with:\n{}", added.id, added.command);
             Ok(())
         }
         BrokerCommand::Rm { broker } => {
-            let request = Request::delete(url(&format!("/members/{}", broker.encoded())));
-            session.tell(request, &format!("removed broker {broker}")).await
+            session.tell(requests.remove_member(&broker), &format!("removed broker {broker}")).await
         }
         BrokerCommand::Transfer { topic, partition, queue, streams, from, to } => {
             let body = TransferRequest { topic, partition, queue, streams, from, to };
-            transfer(session, Request::post(url("/transfer")).json(&body)).await
+            transfer(session, requests.transfer(&body)).await
         }
         BrokerCommand::Snapshot { file, stale } => snapshot::save(session, &file, stale).await,
         BrokerCommand::Drain { broker } => {
-            let request = Request::post(url(&format!("/members/{}/drain", broker.encoded())));
-            session.tell(request, &format!("draining broker {broker}")).await
+            session.tell(requests.drain(&broker), &format!("draining broker {broker}")).await
         }
         BrokerCommand::Undrain { broker } => {
-            let request = Request::post(url(&format!("/members/{}/undrain", broker.encoded())));
-            session.tell(request, &format!("broker {broker} accepts replicas again")).await
+            session
+                .tell(requests.undrain(&broker), &format!("broker {broker} accepts replicas again"))
+                .await
         }
     }
 }
 
-async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(cluster) = session.ask::<Cluster>(request).await? else { return Ok(()) };
+async fn list(session: &Session, request: Request<ClusterResponse>) -> anyhow::Result<()> {
+    let Some(ClusterResponse { cluster, .. }) = session.ask(request).await? else { return Ok(()) };
     let mut table = Table::new([
         "BROKER",
         "ID",
@@ -158,8 +154,8 @@ async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn transfer(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(done) = session.ask::<Transferred>(request).await? else { return Ok(()) };
+async fn transfer(session: &Session, request: Request<Transferred>) -> anyhow::Result<()> {
+    let Some(done) = session.ask(request).await? else { return Ok(()) };
     match done.leader {
         Some(leader) => say!("{leader} is the leader in term {}", or_dash(done.term)),
         None => say!("groups transferred: {}", done.moved),

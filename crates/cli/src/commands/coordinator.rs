@@ -4,17 +4,13 @@ mod snapshot;
 
 use std::path::PathBuf;
 
-use api::coordinator::{
-    CLUSTER, COMPACT, Cluster, CompactReply, CompactRequest, MEMBERS, MemberAddRequest,
-    MemberAdded, MemberMoveRequest, MemberRole, TRANSFER, TransferRequest, Transferred,
-};
+use api::coordinator::{Cluster, MemberAddRequest, MemberRole};
 use clap::Subcommand;
+use client::request::Request;
 
 use super::{Session, or_dash};
-use crate::cluster::Service;
-use crate::http::Request;
 use crate::output::{Table, say};
-use crate::url::{Segment, query};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CoordinatorCommand {
@@ -76,40 +72,36 @@ pub(crate) enum CoordinatorCommand {
 }
 
 pub(crate) async fn run(session: &Session, command: CoordinatorCommand) -> anyhow::Result<()> {
-    let url = |path: &str| session.url(Service::Coordinator, path);
-    let member = |id: &Segment| url(&format!("{MEMBERS}/{}", id.encoded()));
+    let coordinator = session.coordinator()?.requests();
     match command {
-        CoordinatorCommand::Ls => list(session, Request::get(url(CLUSTER))).await,
+        CoordinatorCommand::Ls => list(session, coordinator.cluster()).await,
         CoordinatorCommand::Add { peer_url, name, learner } => {
-            let request =
-                Request::post(url(MEMBERS)).json(&MemberAddRequest { name, peer_url, learner });
-            let Some(added) = session.ask::<MemberAdded>(request).await? else { return Ok(()) };
+            let request = coordinator.add_member(&MemberAddRequest { name, peer_url, learner });
+            let Some(added) = session.ask(request).await? else { return Ok(()) };
             say!("added member {}; start it with:\n{}", added.member.id, added.start.command);
             Ok(())
         }
         CoordinatorCommand::Rm { id, force } => {
-            let query = query(&[("force", force.then(|| "true".to_owned()))]);
-            let request = Request::delete(member(&id) + &query);
+            let request = coordinator.remove_member(&id, force);
             session.tell(request, &format!("removed member {id}")).await
         }
         CoordinatorCommand::Move { id, peer_url } => {
             let done = format!("changed the peer URL of member {id} to {peer_url}");
-            let request = Request::new("PATCH", member(&id)).json(&MemberMoveRequest { peer_url });
-            session.tell(request, &done).await
+            session.tell(coordinator.move_member(&id, &peer_url), &done).await
         }
         CoordinatorCommand::Promote { id } => {
-            let request = Request::post(member(&id) + "/promote");
+            let request = coordinator.promote_member(&id);
             session.tell(request, &format!("promoted member {id} to a voter")).await
         }
         CoordinatorCommand::Transfer { to } => {
-            let request = Request::post(url(TRANSFER)).json(&TransferRequest { to });
-            let Some(now) = session.ask::<Transferred>(request).await? else { return Ok(()) };
+            let Some(now) = session.ask(coordinator.transfer(&to)).await? else { return Ok(()) };
             say!("{} is the leader in term {}", now.leader, now.term);
             Ok(())
         }
         CoordinatorCommand::Compact { revision } => {
-            let request = Request::post(url(COMPACT)).json(&CompactRequest { revision });
-            let Some(now) = session.ask::<CompactReply>(request).await? else { return Ok(()) };
+            let Some(now) = session.ask(coordinator.compact(revision)).await? else {
+                return Ok(());
+            };
             say!("compacted the history up to revision {}", now.compact_revision);
             Ok(())
         }
@@ -117,8 +109,8 @@ pub(crate) async fn run(session: &Session, command: CoordinatorCommand) -> anyho
     }
 }
 
-async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(cluster) = session.ask::<Cluster>(request).await? else { return Ok(()) };
+async fn list(session: &Session, request: Request<Cluster>) -> anyhow::Result<()> {
+    let Some(cluster) = session.ask(request).await? else { return Ok(()) };
     let mut table =
         Table::new(["MEMBER", "ID", "ROLE", "REACHABLE", "LAG", "CLIENT URL", "PEER URL"]);
     for member in cluster.members {

@@ -1,15 +1,13 @@
 //! What `sub pull` and `queue receive` show, and what they then settle.
 
-use std::time::Duration;
-
-use api::broker::{
-    AckOutcome, AckRequest, Deliveries, Delivery, ExtendRequest, NackRequest, Settled,
-};
+use api::broker::{AckOutcome, Delivery, ExtendRequest, NackRequest, Settled};
+use client::broker::Source;
+use client::request::Request;
 use serde_json::value::RawValue;
 
-use super::Session;
 use super::input::seconds;
-use crate::http::Request;
+use super::{Session, long_poll_timeout};
+use crate::http;
 use crate::output::{Table, count};
 
 /// Flags of `sub pull` and `queue receive`.
@@ -54,11 +52,10 @@ pub(crate) struct ExtendArgs {
     ack_deadline_seconds: Option<f64>,
 }
 
-/// Takes messages at `base` + `verb` and shows them.
+/// Receives and prints messages, and with `--ack` acknowledges them.
 pub(crate) async fn take(
     session: &Session,
-    base: &str,
-    verb: &str,
+    source: Source<'_>,
     args: &TakeArgs,
 ) -> anyhow::Result<()> {
     let body = api::broker::PullRequest {
@@ -66,19 +63,18 @@ pub(crate) async fn take(
         wait_seconds: Some(args.wait),
         ..api::broker::PullRequest::default()
     };
-    let patience = Duration::try_from_secs_f64(args.wait + 30.0).unwrap_or(Duration::MAX);
-    let request = Request::post(format!("{base}/{verb}")).json(&body).timeout(patience);
-    let response = session.http.send(request).await?;
-    let taken: Deliveries = response.parse()?;
+    let broker = session.broker()?;
+    let response =
+        http::send(broker.pull(source, &body).timeout(long_poll_timeout(args.wait))).await?;
+    let taken = http::parse(&response)?;
     if session.output == crate::output::Output::Json {
-        session.output.json(&response.parse::<serde_json::Value>()?)?;
+        session.output.json(&http::json_value(&response)?)?;
     } else {
         show(&taken.messages);
     }
     if args.ack && !taken.messages.is_empty() {
         let ack_ids = taken.messages.into_iter().map(|message| message.ack_id).collect();
-        let request = Request::post(format!("{base}/ack")).json(&AckRequest { ack_ids });
-        let settled: Settled = session.http.json(request).await?;
+        let settled = http::fetch(broker.ack(source, ack_ids)).await?;
         report(&settled, "acknowledged");
     }
     Ok(())
@@ -107,33 +103,40 @@ pub(crate) fn data(json: Option<&RawValue>, base64: Option<&str>) -> String {
 }
 
 /// Settles by id.
-pub(crate) async fn ack(session: &Session, base: &str, ack_ids: Vec<String>) -> anyhow::Result<()> {
-    let request = Request::post(format!("{base}/ack")).json(&AckRequest { ack_ids });
-    settle(session, request, "acknowledged").await
+pub(crate) async fn ack(
+    session: &Session,
+    source: Source<'_>,
+    ack_ids: Vec<String>,
+) -> anyhow::Result<()> {
+    settle(session, session.broker()?.ack(source, ack_ids), "acknowledged").await
 }
 
 /// Gives back by id.
-pub(crate) async fn nack(session: &Session, base: &str, nack: NackArgs) -> anyhow::Result<()> {
+pub(crate) async fn nack(
+    session: &Session,
+    source: Source<'_>,
+    nack: NackArgs,
+) -> anyhow::Result<()> {
     let NackArgs { ack_ids, delay_ms, reason, untried } = nack;
     let failed = untried.then_some(false);
-    let request = Request::post(format!("{base}/nack")).json(&NackRequest {
-        ack_ids,
-        delay_ms,
-        failed,
-        reason,
-    });
+    let request =
+        session.broker()?.nack(source, &NackRequest { ack_ids, delay_ms, failed, reason });
     settle(session, request, "released").await
 }
 
 /// Keeps by id.
-pub(crate) async fn extend(session: &Session, base: &str, args: ExtendArgs) -> anyhow::Result<()> {
+pub(crate) async fn extend(
+    session: &Session,
+    source: Source<'_>,
+    args: ExtendArgs,
+) -> anyhow::Result<()> {
     let ExtendArgs { ack_ids, ack_deadline_seconds } = args;
     let body = ExtendRequest { ack_ids, ack_deadline_seconds };
-    settle(session, Request::post(format!("{base}/extend")).json(&body), "extended").await
+    settle(session, session.broker()?.extend(source, &body), "extended").await
 }
 
-async fn settle(session: &Session, request: Request, verb: &str) -> anyhow::Result<()> {
-    let Some(settled) = session.ask::<Settled>(request).await? else { return Ok(()) };
+async fn settle(session: &Session, request: Request<Settled>, verb: &str) -> anyhow::Result<()> {
+    let Some(settled) = session.ask(request).await? else { return Ok(()) };
     report(&settled, verb);
     if settled.results.iter().any(|result| result.result != AckOutcome::Ok) {
         anyhow::bail!(

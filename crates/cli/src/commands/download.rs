@@ -10,13 +10,14 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use client::http::Streaming;
+use client::request::Request;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(super) use self::checksum::ChecksumVerifier;
 use self::destination::Destination;
 use super::Session;
-use crate::http::Request;
+use crate::http::HttpError;
 use crate::output::{Output, note, say};
 
 /// Verifies one service's backup format while the backup is downloaded.
@@ -52,18 +53,12 @@ impl<S> SavedBackup<S> {
     }
 }
 
-/// The `stale` query parameter for the value of `--stale`.
-pub(super) fn stale_parameter(stale: bool) -> (&'static str, Option<String>) {
-    ("stale", stale.then(|| "true".to_owned()))
-}
-
-/// Downloads the backup at `url`, verifies it and saves it as `file`.
+/// Downloads the backup that `request` returns, verifies it and saves it as `file`.
 ///
 /// The new file is readable only by its owner. A symbolic link is followed. `-`, `/dev/stdout`,
 /// pipes and devices are written directly, so their reader must check the exit status.
 pub(super) async fn save<V: BackupVerifier>(
-    session: &Session,
-    url: &str,
+    request: Request<Streaming>,
     file: &Path,
     verifier: V,
 ) -> anyhow::Result<SavedBackup<V::Summary>> {
@@ -71,7 +66,7 @@ pub(super) async fn save<V: BackupVerifier>(
         let mut destination = Destination::open(file)?;
         let has_temporary_name = destination.has_temporary_name();
         let transfer = async {
-            let body = session.http.stream(Request::get(url)).await?;
+            let body = request.stream().await.map_err(HttpError::from)?;
             copy(body, &mut destination, verifier).await
         };
         let summary = tokio::select! {

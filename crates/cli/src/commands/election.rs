@@ -1,16 +1,12 @@
 //! `quartet election`: elections of the coordinator.
 
 use anyhow::Context as _;
-use api::coordinator::{
-    CampaignRequest, Candidate, Election, LeaseId, Released, ResignRequest, Text,
-};
+use api::coordinator::{CampaignRequest, Candidate, Election, LeaseId, Text};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::lock::patience;
-use super::{Session, kv};
-use crate::cluster::Service;
-use crate::http::Request;
+use super::{Session, kv, long_poll_timeout};
+use crate::http::HttpError;
 use crate::output::{Output, Table, say};
 use crate::url::Segment;
 
@@ -56,33 +52,30 @@ pub(crate) enum ElectionCommand {
 }
 
 pub(crate) async fn run(session: &Session, command: ElectionCommand) -> anyhow::Result<()> {
-    let of = |name: &Segment, what: &str| {
-        session.url(Service::Coordinator, &format!("/v1/elections/{}{what}", name.encoded()))
-    };
+    let coordinator = session.coordinator()?.requests();
     match command {
         ElectionCommand::Campaign { name, value, ttl, wait, lease, idempotency_key } => {
             let value = Some(Text::Plain(value));
             let ask = CampaignRequest { value, ttl_seconds: ttl, wait_seconds: Some(wait), lease };
-            let request = Request::post(of(&name, "/campaign"))
-                .json(&ask)
-                .header_if("idempotency-key", idempotency_key)
-                .timeout(patience(wait));
-            let Some(leader) = session.ask::<Candidate>(request).await? else { return Ok(()) };
+            let request = coordinator
+                .campaign(&name, &ask)
+                .idempotency_key(idempotency_key.as_deref())
+                .timeout(long_poll_timeout(wait as f64));
+            let Some(leader) = session.ask(request).await? else { return Ok(()) };
             let Candidate { name, lease, fencing_token, .. } = leader;
             say!("elected leader of {name} with lease {lease}, fencing token {fencing_token}");
         }
         ElectionCommand::Resign { name, lease } => {
-            let request = Request::post(of(&name, "/resign")).json(&ResignRequest { lease });
-            if session.ask::<Released>(request).await?.is_some() {
+            if session.ask(coordinator.resign(&name, lease)).await?.is_some() {
                 say!("resigned from {name}");
             }
         }
         ElectionCommand::Show { name } => {
-            let election = session.ask::<Election>(Request::get(of(&name, ""))).await?;
+            let election = session.ask(coordinator.election(&name)).await?;
             let Some(election) = election else { return Ok(()) };
             show(election);
         }
-        ElectionCommand::Observe { name } => observe(session, &of(&name, "/observe")).await?,
+        ElectionCommand::Observe { name } => observe(session, &name).await?,
     }
     Ok(())
 }
@@ -102,8 +95,8 @@ fn show(election: Election) {
     table.print();
 }
 
-async fn observe(session: &Session, url: &str) -> anyhow::Result<()> {
-    let mut events = session.http.events(url).await?.failing_over();
+async fn observe(session: &Session, name: &str) -> anyhow::Result<()> {
+    let mut events = session.coordinator()?.observe(name).await.map_err(HttpError::from)?;
     loop {
         let event = events.next().await.context("the election stream failed")?;
         if session.output == Output::Json {

@@ -5,13 +5,12 @@ mod route;
 
 use std::collections::BTreeMap;
 
-use api::gateway::{AvailabilityList, BreakerState, MethodList, RouteList, UpstreamList};
+use api::gateway::BreakerState;
 use clap::Subcommand;
-use serde_json::Value;
+use client::request::Request;
 
 use super::{Session, or_dash};
-use crate::cluster::Service;
-use crate::http::Request;
+use crate::http;
 use crate::output::{Output, Table, note};
 use crate::url::Segment;
 
@@ -64,12 +63,10 @@ fn tell_refused(refused: &BTreeMap<String, String>) {
 }
 
 pub(crate) async fn method(session: &Session, command: MethodCommand) -> anyhow::Result<()> {
-    let of =
-        |name: &Segment| session.url(Service::Gateway, &format!("/v1/methods/{}", name.encoded()));
+    let gateway = session.gateway()?;
     match command {
         MethodCommand::Ls => {
-            let request = Request::get(session.url(Service::Gateway, "/v1/methods"));
-            let Some(list) = session.ask::<MethodList>(request).await? else { return Ok(()) };
+            let Some(list) = session.ask(gateway.methods()).await? else { return Ok(()) };
             let mut table = Table::new(["METHOD", "SERVICE", "REQUEST", "DESCRIPTION"]);
             for method in list.methods {
                 let spec = method.spec;
@@ -87,21 +84,19 @@ pub(crate) async fn method(session: &Session, command: MethodCommand) -> anyhow:
             tell_refused(&list.refused);
             Ok(())
         }
-        MethodCommand::Show { name } => show(session, of(&name)).await,
-        MethodCommand::Put(args) => method::put(session, of(&args.name), args).await,
+        MethodCommand::Show { name } => show(gateway.method(&name).get()).await,
+        MethodCommand::Put(args) => method::put(session, args).await,
         MethodCommand::Rm { name } => {
-            session.tell(Request::delete(of(&name)), &format!("deleted method {name}")).await
+            session.tell(gateway.method(&name).delete(), &format!("deleted method {name}")).await
         }
     }
 }
 
 pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::Result<()> {
-    let of =
-        |name: &Segment| session.url(Service::Gateway, &format!("/v1/routes/{}", name.encoded()));
+    let gateway = session.gateway()?;
     match command {
         RouteCommand::Ls => {
-            let request = Request::get(session.url(Service::Gateway, "/v1/routes"));
-            let Some(list) = session.ask::<RouteList>(request).await? else { return Ok(()) };
+            let Some(list) = session.ask(gateway.routes()).await? else { return Ok(()) };
             let mut table = Table::new(["ROUTE", "HOST", "PREFIX", "DESTINATION"]);
             for route in list.routes {
                 let fixed = route.spec.endpoints.join(", ");
@@ -116,23 +111,22 @@ pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::R
             tell_refused(&list.refused);
             Ok(())
         }
-        RouteCommand::Show { name } => show(session, of(&name)).await,
-        RouteCommand::Put(args) => route::put(session, of(&args.name), args).await,
+        RouteCommand::Show { name } => show(gateway.route(&name).get()).await,
+        RouteCommand::Put(args) => route::put(session, args).await,
         RouteCommand::Rm { name } => {
-            session.tell(Request::delete(of(&name)), &format!("deleted route {name}")).await
+            session.tell(gateway.route(&name).delete(), &format!("deleted route {name}")).await
         }
     }
 }
 
 /// One thing with all its members, which are too many for a table.
-async fn show(session: &Session, url: String) -> anyhow::Result<()> {
-    Output::Json.json(&session.http.json::<Value>(Request::get(url)).await?)
+async fn show<T>(request: Request<T>) -> anyhow::Result<()> {
+    Output::Json.json(&http::json_value(&http::send(request).await?)?)
 }
 
 /// Every endpoint with what the gateway thinks of it.
 pub(crate) async fn upstreams(session: &Session) -> anyhow::Result<()> {
-    let request = Request::get(session.url(Service::Gateway, "/v1/upstreams"));
-    let Some(list) = session.ask::<UpstreamList>(request).await? else { return Ok(()) };
+    let Some(list) = session.ask(session.gateway()?.upstreams()).await? else { return Ok(()) };
     let mut table = Table::new([
         "SERVICE",
         "ENDPOINT",
@@ -167,8 +161,7 @@ pub(crate) async fn upstreams(session: &Session) -> anyhow::Result<()> {
 
 /// Availability, time between failures and time to repair.
 pub(crate) async fn availability(session: &Session) -> anyhow::Result<()> {
-    let request = Request::get(session.url(Service::Gateway, "/v1/availability"));
-    let Some(list) = session.ask::<AvailabilityList>(request).await? else { return Ok(()) };
+    let Some(list) = session.ask(session.gateway()?.availability()).await? else { return Ok(()) };
     let mut table =
         Table::new(["SERVICE", "STATE", "AVAILABILITY", "OUTAGES", "MTBF", "MTTR", "LAST OUTAGE"]);
     let seconds = |seconds: Option<f64>| or_dash(seconds.map(|seconds| format!("{seconds:.0} s")));

@@ -7,6 +7,7 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use client::broker::Payload;
 use serde_json::Value;
 
 const BOM: &[u8] = b"\xef\xbb\xbf";
@@ -21,14 +22,15 @@ pub(crate) fn payload(argument: &str) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The content type and body of one message, or with `is_batch` of an NDJSON batch.
-pub(crate) fn messages(argument: &str, is_batch: bool) -> anyhow::Result<(&'static str, Vec<u8>)> {
+/// One message, or with `is_batch` an NDJSON batch.
+pub(crate) fn messages(argument: &str, is_batch: bool) -> anyhow::Result<Payload> {
     let body = payload(argument)?;
-    if !is_batch {
-        return Ok((content_type(&body), body));
+    if is_batch {
+        let lines = text(&body).context("the input is not valid NDJSON")?.replace("\r\n", "\n");
+        return Ok(Payload::bytes(lines).content_type(api::headers::NDJSON));
     }
-    let lines = text(&body).context("the input is not valid NDJSON")?.replace("\r\n", "\n");
-    Ok((api::headers::NDJSON, lines.into_bytes()))
+    let content_type = (!body.is_empty()).then(|| content_type(&body).to_owned());
+    Ok(Payload { content_type, ..Payload::bytes(body) })
 }
 
 /// `application/json` if the payload is JSON, otherwise plain text or bytes.
@@ -102,14 +104,14 @@ mod tests {
     #[test]
     fn json_with_bom_and_crlf_is_accepted() {
         assert_eq!(json_argument("\u{feff}{\r\n\"a\": 1\r\n}\r\n").unwrap()["a"], 1);
-        let (_, batch) = messages("\u{feff}{\"data\":1}\r\n{\"data\":2}\r\n", true).unwrap();
-        assert_eq!(batch, b"{\"data\":1}\n{\"data\":2}\n");
+        let batch = messages("\u{feff}{\"data\":1}\r\n{\"data\":2}\r\n", true).unwrap();
+        assert_eq!(batch.data, "{\"data\":1}\n{\"data\":2}\n");
     }
 
     #[test]
     fn opaque_message_keeps_bom_and_crlf() {
         let message = "\u{feff}{}\r\n";
-        assert_eq!(messages(message, false).unwrap().1, message.as_bytes());
+        assert_eq!(messages(message, false).unwrap().data, message.as_bytes());
     }
 
     #[test]

@@ -1,16 +1,18 @@
 //! `quartet kv`: keys of the coordinator or of the replicated store.
 
 use anyhow::{Context as _, bail};
-use api::coordinator::{DeleteReply, TXN, WATCH};
 use api::replica::Written;
 use clap::Subcommand;
+use client::coordinator::{ListOptions, Watch};
+use client::http::Reply;
+use client::request::{KeyRead, KeyWrite, Request};
 use serde_json::{Value, json};
 
+use super::replica::readable_key;
 use super::{Session, content_type, json_argument, payload};
-use crate::cluster::Service;
-use crate::http::{Request, Response};
+use crate::http::{self, HttpError};
 use crate::output::{self, Output, Table, count, say};
-use crate::url::{decode_cursor, decode_key, key_path, query};
+use crate::url::key_bytes;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct KvArgs {
@@ -29,15 +31,6 @@ enum Store {
     Replica,
 }
 
-impl Store {
-    const fn service(self) -> Service {
-        match self {
-            Self::Coordinator => Service::Coordinator,
-            Self::Replica => Service::Replica,
-        }
-    }
-}
-
 #[derive(Debug, Subcommand)]
 enum KvCommand {
     /// Print the value of a key.
@@ -48,24 +41,7 @@ enum KvCommand {
         freshness: Freshness,
     },
     /// Set the value of a key.
-    Put {
-        /// Key to write.
-        key: String,
-        /// Value, or - to read it from stdin. It is stored byte for byte.
-        value: String,
-        /// Write only if the key has this version (ETag). With `*`, write only if the key does not
-        /// exist.
-        #[arg(long, value_name = "ETAG")]
-        if_match: Option<String>,
-        #[command(flatten)]
-        safety: Safety,
-        /// Delete the key after this many seconds (replica only).
-        #[arg(long, value_name = "SECONDS")]
-        ttl_seconds: Option<u64>,
-        /// Attach the key to this lease (coordinator only).
-        #[arg(long, value_name = "ID")]
-        lease: Option<String>,
-    },
+    Put(PutArgs),
     /// Delete a key, or all keys with a prefix.
     #[command(visible_alias = "rm")]
     Del {
@@ -111,6 +87,26 @@ enum KvCommand {
 }
 
 #[derive(Debug, clap::Args)]
+struct PutArgs {
+    /// Key to write.
+    key: String,
+    /// Value, or - to read it from stdin. It is stored byte for byte.
+    value: String,
+    /// Write only if the key has this version (ETag). With `*`, write only if the key does not
+    /// exist.
+    #[arg(long, value_name = "ETAG")]
+    if_match: Option<String>,
+    #[command(flatten)]
+    safety: Safety,
+    /// Delete the key after this many seconds (replica only).
+    #[arg(long, value_name = "SECONDS")]
+    ttl_seconds: Option<u64>,
+    /// Attach the key to this lease (coordinator only).
+    #[arg(long, value_name = "ID")]
+    lease: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
 struct ListArgs {
     /// List only keys that start with this prefix.
     #[arg(default_value = "", hide_default_value = true)]
@@ -142,9 +138,11 @@ struct Freshness {
 }
 
 impl Freshness {
-    fn query(&mut self) -> [(&'static str, Option<String>); 2] {
-        let max_lag_ms = self.max_lag_ms.map(|ms| ms.to_string());
-        [("consistency", self.consistency.take()), ("max_lag_ms", max_lag_ms)]
+    fn add_to<T: KeyRead>(&self, request: Request<T>) -> Request<T> {
+        request
+            .consistency(self.consistency.as_deref())
+            .max_lag_ms(self.max_lag_ms)
+            .session_token(self.session.as_deref())
     }
 }
 
@@ -159,9 +157,25 @@ struct Safety {
     idempotency_key: Option<String>,
 }
 
+impl Safety {
+    fn add_to<T: KeyWrite>(&self, request: Request<T>) -> Request<T> {
+        request.ack_level(self.ack.as_deref()).idempotency_key(self.idempotency_key.as_deref())
+    }
+}
+
+impl PutArgs {
+    fn add_to<T: KeyWrite>(&self, request: Request<T>) -> Request<T> {
+        let request =
+            self.safety.add_to(request).ttl_seconds(self.ttl_seconds).lease(self.lease.as_ref());
+        match self.if_match.as_deref() {
+            Some("*") => request.if_absent(),
+            etag => request.if_match(etag),
+        }
+    }
+}
+
 pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
     let store = args.store;
-    let url = |key: &str| key_path(key).map(|path| session.url(store.service(), &path));
     match args.command {
         KvCommand::Txn { .. } if store == Store::Replica => {
             bail!("`kv txn` supports only the coordinator; use `quartet replica batch`")
@@ -172,35 +186,25 @@ pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
         KvCommand::Del { prefix: true, .. } if store == Store::Replica => {
             bail!("`kv del --prefix` supports only the coordinator")
         }
-        KvCommand::Get { key, mut freshness } => {
-            let request = Request::get(url(&key)? + &query(&freshness.query()));
-            let request = request.header_if("x-session", freshness.session);
-            show(session, &key, &session.http.send(request).await?)
-        }
-        KvCommand::Put { key, value, if_match, safety, ttl_seconds, lease } => {
-            let (url, body) = (url(&key)?, payload(&value)?);
-            let ttl_seconds = ttl_seconds.map(|seconds| seconds.to_string());
-            let pairs = [("ack", safety.ack), ("ttl_seconds", ttl_seconds), ("lease", lease)];
-            let (new, version) = match if_match {
-                Some(etag) if etag == "*" => (Some(etag), None),
-                other => (None, other),
+        KvCommand::Get { key, freshness } => {
+            let request = match store {
+                Store::Coordinator => session.coordinator()?.requests().get(key_bytes(&key)?),
+                Store::Replica => session.replica()?.get(key_bytes(&key)?),
             };
-            let request = Request::put(url + &query(&pairs))
-                .header_if("if-none-match", new)
-                .header_if("if-match", version)
-                .header_if("idempotency-key", safety.idempotency_key)
-                .body(content_type(&body), body);
-            change(session, store, request, &format!("wrote {key}")).await
+            show(session, &key, http::send(freshness.add_to(request)).await?.reply())
+        }
+        KvCommand::Put(args) => put(session, store, &args).await,
+        KvCommand::Del { key, if_match, safety, .. } if store == Store::Replica => {
+            let request = session.replica()?.delete(key_bytes(&key)?).if_match(if_match.as_deref());
+            write_replica(session, safety.add_to(request), &format!("deleted {key}")).await
         }
         KvCommand::Del { key, prefix, if_match, safety } => {
-            let pairs = [("ack", safety.ack), ("prefix", prefix.then(|| "true".to_owned()))];
-            let request = Request::delete(url(&key)? + &query(&pairs))
-                .header_if("if-match", if_match)
-                .header_if("idempotency-key", safety.idempotency_key);
-            if store == Store::Replica {
-                return change(session, store, request, &format!("deleted {key}")).await;
-            }
-            match session.ask::<DeleteReply>(request).await?.map(|reply| reply.deleted) {
+            let coordinator = session.coordinator()?.requests();
+            let request = match prefix {
+                true => coordinator.delete_prefix(key_bytes(&key)?),
+                false => coordinator.delete(key_bytes(&key)?).if_match(if_match.as_deref()),
+            };
+            match session.ask(safety.add_to(request)).await?.map(|reply| reply.deleted) {
                 Some(keys) if prefix => say!("deleted {} with prefix {key}", count(keys, "key")),
                 Some(0) => say!("{key} does not exist; nothing was deleted"),
                 Some(_) => say!("deleted {key}"),
@@ -209,25 +213,40 @@ pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
             Ok(())
         }
         KvCommand::Txn { json, idempotency_key } => {
-            let request = Request::post(session.url(Service::Coordinator, TXN))
-                .json(&json_argument(&json)?)
-                .header_if("idempotency-key", idempotency_key);
+            let request = session.coordinator()?.requests().txn_json(&json_argument(&json)?);
+            let response = http::send(request.idempotency_key(idempotency_key.as_deref())).await?;
             // The nested results do not fit a table.
-            Output::Json.json(&session.http.json::<Value>(request).await?)
+            Output::Json.json(&http::json_value(&response)?)
         }
         KvCommand::Watch { key, prefix, from, max } => {
-            let what = if prefix { "prefix" } else { "key" };
-            let from = from.map(|from| from.to_string());
-            let query = query(&[(what, Some(key)), ("from_revision", from)]);
-            watch(session, &(session.url(Service::Coordinator, WATCH) + &query), max).await
+            let coordinator = session.coordinator()?;
+            let opened = match prefix {
+                true => coordinator.watch_prefix(key.as_bytes(), from).await,
+                false => coordinator.watch(key.as_bytes(), from).await,
+            };
+            watch(session, opened.map_err(HttpError::from)?, max).await
         }
         KvCommand::Ls(args) => list(session, store, args).await,
     }
 }
 
-/// A line for each change; as JSON what the coordinator says of it.
-async fn watch(session: &Session, url: &str, max: u64) -> anyhow::Result<()> {
-    let mut events = session.http.events(url).await?.failing_over();
+async fn put(session: &Session, store: Store, args: &PutArgs) -> anyhow::Result<()> {
+    let (key, value) = (key_bytes(&args.key)?, payload(&args.value)?);
+    let done = format!("wrote {}", args.key);
+    if store == Store::Coordinator {
+        let request = session.coordinator()?.requests().put(key, value);
+        return session.tell(args.add_to(request), &done).await;
+    }
+    let request = match value.is_empty() {
+        true => session.replica()?.put_empty(key),
+        false => session.replica()?.put(key, content_type(&value), value),
+    };
+    write_replica(session, args.add_to(request), &done).await
+}
+
+/// Prints a line for each change; with `--output json`, the coordinator's own event.
+async fn watch(session: &Session, mut watch: Watch, max: u64) -> anyhow::Result<()> {
+    let events = watch.events();
     let mut seen = 0;
     while seen < max {
         let event = events.next().await.context("the watch failed")?;
@@ -249,28 +268,19 @@ async fn watch(session: &Session, url: &str, max: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn change(
+/// Sends a write to the replica service, and prints its version and durability.
+pub(super) async fn write_replica(
     session: &Session,
-    store: Store,
-    request: Request,
+    request: Request<Written>,
     done: &str,
 ) -> anyhow::Result<()> {
-    match store {
-        Store::Coordinator => session.tell(request, done).await,
-        Store::Replica => {
-            if let Some(answer) = session.ask::<Written>(request).await? {
-                written(done, &answer);
-            }
-            Ok(())
-        }
-    }
-}
-
-/// What a write has reached, and the token to read it with.
-pub(super) fn written(done: &str, Written { version, acked_by, replayed, .. }: &Written) {
-    let replayed = if *replayed { " (result of an earlier request)" } else { "" };
-    let nodes = if *acked_by == 1 { "node" } else { "nodes" };
+    let Some(Written { version, acked_by, replayed, .. }) = session.ask(request).await? else {
+        return Ok(());
+    };
+    let replayed = if replayed { " (result of an earlier request)" } else { "" };
+    let nodes = if acked_by == 1 { "node" } else { "nodes" };
     say!("{done} at version {version}, acknowledged by {acked_by} {nodes}{replayed}");
+    Ok(())
 }
 
 const SHOWN: [&str; 8] = [
@@ -285,16 +295,17 @@ const SHOWN: [&str; 8] = [
 ];
 
 /// The value as it is; with `--output json` also what its headers say.
-fn show(session: &Session, key: &str, response: &Response) -> anyhow::Result<()> {
+fn show(session: &Session, key: &str, response: &Reply) -> anyhow::Result<()> {
+    let body: &[u8] = &response.body;
     if session.output == Output::Table {
-        let end: &[u8] = if response.body().ends_with(b"\n") { b"" } else { b"\n" };
-        output::bytes(&[response.body(), end].concat());
+        let end: &[u8] = if body.ends_with(b"\n") { b"" } else { b"\n" };
+        output::bytes(&[body, end].concat());
         return Ok(());
     }
     let mut shown = json!({ "key": key });
-    match std::str::from_utf8(response.body()) {
+    match std::str::from_utf8(body) {
         Ok(text) => shown["value"] = Value::from(text),
-        Err(_) => shown["value_bytes"] = Value::from(response.body()),
+        Err(_) => shown["value_bytes"] = Value::from(body),
     }
     for header in SHOWN {
         if let Some(value) = response.header(header) {
@@ -305,21 +316,14 @@ fn show(session: &Session, key: &str, response: &Response) -> anyhow::Result<()>
 }
 
 async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result<()> {
-    let ListArgs { prefix, limit, start, mut freshness } = args;
-    let start = start.map(|cursor| match store {
-        Store::Coordinator => decode_cursor(&cursor),
-        Store::Replica => cursor.into_bytes(),
-    });
-    let pairs = [("prefix", Some(prefix)), ("limit", Some(limit.to_string()))];
-    let pairs = pairs.into_iter().chain(freshness.query());
-    let pairs = pairs.map(|(name, value)| (name, value.map(String::into_bytes)));
-    let pairs: Vec<_> = pairs.chain([("start", start)]).collect();
-    let url = session.url(store.service(), "/v1/kv") + &query(&pairs);
-    let request = Request::get(url).header_if("x-session", freshness.session);
+    let ListArgs { prefix, limit, start, freshness } = args;
     let mut table = Table::new(["KEY", "VALUE", "VERSION"]);
     let next = match store {
         Store::Coordinator => {
-            let page = session.ask::<api::coordinator::KeyPage>(request).await?;
+            let options =
+                ListOptions { start, limit: Some(limit.into()), ..ListOptions::default() };
+            let request = session.coordinator()?.requests().list(prefix.as_bytes(), &options);
+            let page = session.ask(freshness.add_to(request)).await?;
             let Some(page) = page else { return Ok(()) };
             for kv in page.kvs {
                 let value = kv.value.as_ref().map_or_else(String::new, text);
@@ -329,11 +333,13 @@ async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result
             page.next.map(|cursor| cursor.replace('~', "%7E"))
         }
         Store::Replica => {
-            let page = session.ask::<api::replica::Page>(request).await?;
+            let request =
+                session.replica()?.list(prefix.as_bytes(), start.as_deref(), Some(limit as usize));
+            let page = session.ask(freshness.add_to(request)).await?;
             let Some(page) = page else { return Ok(()) };
             for item in page.items {
                 let value = item.value.or(item.value_base64).unwrap_or_default();
-                table.row([decode_key(item.key), cut(&value), item.version.to_string()]);
+                table.row([readable_key(item.key), cut(&value), item.version.to_string()]);
             }
             page.next
         }

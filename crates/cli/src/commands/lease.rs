@@ -1,11 +1,9 @@
 //! `quartet lease`: how long keys of the coordinator live without their owner.
 
-use api::coordinator::{LEASES, Lease, LeaseGrantRequest, LeaseList};
+use api::coordinator::Lease;
 use clap::Subcommand;
 
 use super::Session;
-use crate::cluster::Service;
-use crate::http::Request;
 use crate::output::{Table, say};
 use crate::url::Segment;
 
@@ -39,33 +37,32 @@ pub(crate) enum LeaseCommand {
 }
 
 pub(crate) async fn run(session: &Session, command: LeaseCommand) -> anyhow::Result<()> {
-    let all = session.url(Service::Coordinator, LEASES);
-    let one = |id: &Segment| format!("{all}/{}", id.encoded());
+    let coordinator = session.coordinator()?.requests();
     match command {
         LeaseCommand::Grant { ttl_seconds } => {
-            let request = Request::post(&all).json(&LeaseGrantRequest { ttl_seconds, id: None });
-            let Some(lease) = session.ask::<Lease>(request).await? else { return Ok(()) };
+            let Some(lease) = session.ask(coordinator.grant(ttl_seconds)).await? else {
+                return Ok(());
+            };
             say!("{}", lease.id);
             Ok(())
         }
         LeaseCommand::Ls => {
-            let Some(list) = session.ask::<LeaseList>(Request::get(&all)).await? else {
+            let Some(list) = session.ask(coordinator.leases()).await? else {
                 return Ok(());
             };
             table(&list.leases);
             Ok(())
         }
         LeaseCommand::Show { id } => {
-            let lease = session.ask::<Lease>(Request::get(one(&id))).await?;
+            let lease = session.ask(coordinator.lease(id)).await?;
             lease.inspect(|lease| table(std::slice::from_ref(lease)));
             Ok(())
         }
         LeaseCommand::Keepalive { id } => {
-            let request = Request::put(one(&id) + "/keepalive");
-            session.tell(request, &format!("renewed lease {id}")).await
+            session.tell(coordinator.keepalive(&id), &format!("renewed lease {id}")).await
         }
         LeaseCommand::Revoke { id } => {
-            session.tell(Request::delete(one(&id)), &format!("revoked lease {id}")).await
+            session.tell(coordinator.revoke(&id), &format!("revoked lease {id}")).await
         }
     }
 }

@@ -1,15 +1,11 @@
 //! `quartet lock`: locks of the coordinator.
 
-use std::time::Duration;
-
-use api::coordinator::{LeaseId, Lock, LockPlace, LockRequest, LockState, Released};
+use api::coordinator::{LeaseId, Lock, LockPlace, LockRequest, LockState};
 use clap::Subcommand;
 
-use super::Session;
-use crate::cluster::Service;
-use crate::http::Request;
+use super::{Session, long_poll_timeout};
 use crate::output::{Table, say};
-use crate::url::{Segment, query};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockCommand {
@@ -48,28 +44,25 @@ pub(crate) enum LockCommand {
 }
 
 pub(crate) async fn run(session: &Session, command: LockCommand) -> anyhow::Result<()> {
-    let of = |name: &Segment| {
-        session.url(Service::Coordinator, &format!("/v1/locks/{}", name.encoded()))
-    };
+    let coordinator = session.coordinator()?.requests();
     match command {
         LockCommand::Acquire { name, ttl, wait, owner, lease, idempotency_key } => {
             let ask = LockRequest { ttl_seconds: ttl, wait_seconds: Some(wait), owner, lease };
-            let request = Request::post(of(&name))
-                .json(&ask)
-                .header_if("idempotency-key", idempotency_key)
-                .timeout(patience(wait));
-            let Some(lock) = session.ask::<Lock>(request).await? else { return Ok(()) };
+            let request = coordinator
+                .lock(&name, &ask)
+                .idempotency_key(idempotency_key.as_deref())
+                .timeout(long_poll_timeout(wait as f64));
+            let Some(lock) = session.ask(request).await? else { return Ok(()) };
             let Lock { name, lease, fencing_token, .. } = lock;
             say!("acquired {name} with lease {lease}, fencing token {fencing_token}");
         }
         LockCommand::Release { name, lease } => {
-            let url = of(&name) + &query(&[("lease", Some(lease.to_string()))]);
-            if session.ask::<Released>(Request::delete(url)).await?.is_some() {
+            if session.ask(coordinator.unlock(&name, lease)).await?.is_some() {
                 say!("released {name}");
             }
         }
         LockCommand::Show { name } => {
-            let Some(state) = session.ask::<LockState>(Request::get(of(&name))).await? else {
+            let Some(state) = session.ask(coordinator.lock_state(&name)).await? else {
                 return Ok(());
             };
             show(state);
@@ -96,9 +89,4 @@ fn show(state: LockState) {
     }
     state.waiters.into_iter().for_each(|waiter| row("waiter", waiter));
     table.print();
-}
-
-/// Longer than the service waits, so that the answer is its own.
-pub(super) fn patience(wait_seconds: u64) -> Duration {
-    Duration::from_secs(wait_seconds.saturating_add(30))
 }

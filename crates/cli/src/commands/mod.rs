@@ -28,17 +28,22 @@ mod settings;
 
 use std::ffi::OsStr;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::CommandFactory;
+use client::broker::{Broker, BrokerRequests};
+use client::coordinator::Coordinator;
+use client::gateway::{Gateway, GatewayRequests};
+use client::replica::{Replica, ReplicaRequests};
+use client::request::{Request, Response};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use self::input::{content_type, json_argument, pair, payload};
 use crate::args::{Args, Command, GlobalArgs, UpArgs};
 use crate::cluster::{Cluster, Node, Service, down, status, up};
 use crate::demo;
-use crate::http::{Http, Request, Response};
+use crate::http::{self, Http};
 use crate::output::{self, Output, say};
 
 /// Carries out one command line.
@@ -157,33 +162,54 @@ impl Session {
         }
     }
 
+    fn client(&self, service: Service) -> anyhow::Result<client::http::Client> {
+        Ok(self.http.client(&self.url(service, ""))?)
+    }
+
+    pub(crate) fn broker(&self) -> anyhow::Result<BrokerRequests> {
+        Ok(Broker::new(self.client(Service::Broker)?).requests())
+    }
+
+    /// The whole client, because it also opens the event streams.
+    pub(crate) fn coordinator(&self) -> anyhow::Result<Coordinator> {
+        Ok(Coordinator::new(self.client(Service::Coordinator)?))
+    }
+
+    pub(crate) fn replica(&self) -> anyhow::Result<ReplicaRequests> {
+        Ok(Replica::new(self.client(Service::Replica)?).requests())
+    }
+
+    pub(crate) fn gateway(&self) -> anyhow::Result<GatewayRequests> {
+        Ok(Gateway::new(self.client(Service::Gateway)?).requests())
+    }
+
     /// Sends a request and handles its response as [`Self::render`] does.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
-        request: Request,
+        request: Request<T>,
     ) -> anyhow::Result<Option<T>> {
-        self.render(&self.http.send(request).await?)
+        self.render(&http::send(request).await?)
     }
 
     /// With `--output json`, prints the response and returns `None`. Otherwise returns the parsed
     /// response for the caller to print.
     pub(crate) fn render<T: DeserializeOwned>(
         &self,
-        response: &Response,
+        response: &Response<T>,
     ) -> anyhow::Result<Option<T>> {
         match self.output {
-            Output::Table => response.parse().map(Some).context(UNEXPECTED),
+            Output::Table => http::parse(response).map(Some),
             Output::Json => self.print_json(response).map(|()| None),
         }
     }
 
     /// Sends a request and handles its response as [`Self::confirm`] does.
-    pub(crate) async fn tell(&self, request: Request, done: &str) -> anyhow::Result<()> {
-        self.confirm(&self.http.send(request).await?, done)
+    pub(crate) async fn tell<T>(&self, request: Request<T>, done: &str) -> anyhow::Result<()> {
+        self.confirm(&http::send(request).await?, done)
     }
 
     /// Prints `done`, or the response with `--output json`.
-    pub(crate) fn confirm(&self, response: &Response, done: &str) -> anyhow::Result<()> {
+    pub(crate) fn confirm<T>(&self, response: &Response<T>, done: &str) -> anyhow::Result<()> {
         match self.output {
             Output::Table => say!("{done}"),
             Output::Json => self.print_json(response)?,
@@ -191,15 +217,15 @@ impl Session {
         Ok(())
     }
 
-    fn print_json(&self, response: &Response) -> anyhow::Result<()> {
-        if response.body().is_empty() {
-            return self.output.json(&Value::Null);
-        }
-        self.output.json(&response.parse::<Value>().context(UNEXPECTED)?)
+    fn print_json<T>(&self, response: &Response<T>) -> anyhow::Result<()> {
+        self.output.json(&http::json_value(response)?)
     }
 }
 
-const UNEXPECTED: &str = "unexpected response; check that the endpoint is the right service";
+/// The timeout of a long poll. It exceeds the wait, so that the service responds first.
+fn long_poll_timeout(wait_seconds: f64) -> Duration {
+    Duration::try_from_secs_f64(wait_seconds + 30.0).unwrap_or(Duration::MAX)
+}
 
 /// Something that may be absent, in a table.
 pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {

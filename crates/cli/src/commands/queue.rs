@@ -4,8 +4,10 @@ mod ask;
 mod create;
 mod redrives;
 
-use api::broker::{Peeked, Purged, QueueList, QueueView, RedriveRequest, Redriven, Sent};
+use api::broker::{Peeked, QueueList, QueueView, RedriveRequest};
 use clap::Subcommand;
+use client::broker::{SendOptions, Source};
+use client::request::{Request, Response};
 
 use self::ask::{AskArgs, ReplyArgs};
 use self::create::CreateArgs;
@@ -13,10 +15,9 @@ use self::redrives::RedrivesCommand;
 use super::broker::places;
 use super::deliveries::{self, ExtendArgs, NackArgs, TakeArgs};
 use super::{Session, input, or_dash};
-use crate::cluster::Service;
-use crate::http::{Request, Response};
+use crate::http;
 use crate::output::{Table, count, say};
-use crate::url::{Segment, query};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueCommand {
@@ -135,78 +136,71 @@ pub(crate) struct SendArgs {
 }
 
 pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Result<()> {
-    let of =
-        |queue: &Segment| session.url(Service::Broker, &format!("/v1/queues/{}", queue.encoded()));
+    let broker = session.broker()?;
     match command {
-        QueueCommand::Ls => {
-            list(session, Request::get(session.url(Service::Broker, "/v1/queues"))).await
-        }
-        QueueCommand::Create(args) => show(session, &args.apply(session, of(&args.queue)).await?),
+        QueueCommand::Ls => list(session, broker.queues()).await,
+        QueueCommand::Create(args) => show(session, &args.apply(&broker).await?),
         QueueCommand::Show { queue } => {
-            show(session, &session.http.send(Request::get(of(&queue))).await?)
+            show(session, &http::send(broker.queue(&queue).get()).await?)
         }
-        QueueCommand::Send(args) => send(session, &of(&args.queue), args).await,
+        QueueCommand::Send(args) => send(session, args).await,
         QueueCommand::Receive { queue, take } => {
-            deliveries::take(session, &of(&queue), "receive", &take).await
+            deliveries::take(session, Source::Queue(&queue), &take).await
         }
         QueueCommand::Ack { queue, ack_ids } => {
-            deliveries::ack(session, &of(&queue), ack_ids).await
+            deliveries::ack(session, Source::Queue(&queue), ack_ids).await
         }
-        QueueCommand::Nack { queue, nack } => deliveries::nack(session, &of(&queue), nack).await,
+        QueueCommand::Nack { queue, nack } => {
+            deliveries::nack(session, Source::Queue(&queue), nack).await
+        }
         QueueCommand::Extend { queue, extend } => {
-            deliveries::extend(session, &of(&queue), extend).await
+            deliveries::extend(session, Source::Queue(&queue), extend).await
         }
-        QueueCommand::Request(args) => ask::ask(session, &of(&args.queue), args).await,
-        QueueCommand::Reply(args) => ask::reply(session, &of(&args.queue), args).await,
+        QueueCommand::Request(args) => ask::ask(session, args).await,
+        QueueCommand::Reply(args) => ask::reply(session, args).await,
         QueueCommand::Peek { queue, limit, correlation_id } => {
-            let limit = Some(limit.to_string());
-            let query = query(&[("limit", limit), ("correlation_id", correlation_id)]);
-            peek(session, Request::get(of(&queue) + "/peek" + &query)).await
+            peek(session, broker.peek(&queue, Some(limit), correlation_id.as_deref())).await
         }
         QueueCommand::Purge { queue } => {
-            let purged = session.ask::<Purged>(Request::post(of(&queue) + "/purge")).await?;
+            let purged = session.ask(broker.purge(&queue)).await?;
             purged.inspect(|purged| say!("purged {}", count(purged.removed, "message")));
             Ok(())
         }
         QueueCommand::Redrive { queue, to, max } => {
-            let request = Request::post(of(&queue) + "/redrive").json(&RedriveRequest { to, max });
-            let redriven = session.ask::<Redriven>(request).await?;
+            let redriven = session.ask(broker.redrive(&queue, &RedriveRequest { to, max })).await?;
             redriven.inspect(|done| {
                 say!("moved {}, skipped {}", count(done.moved, "message"), done.left)
             });
             Ok(())
         }
-        QueueCommand::Redrives(command) => redrives::run(session, of, command).await,
+        QueueCommand::Redrives(command) => redrives::run(session, command).await,
         QueueCommand::Rm { queue } => {
-            session.tell(Request::delete(of(&queue)), &format!("deleted queue {queue}")).await
+            session.tell(broker.queue(&queue).delete(), &format!("deleted queue {queue}")).await
         }
     }
 }
 
-async fn send(session: &Session, url: &str, args: SendArgs) -> anyhow::Result<()> {
-    let (kind, body) = input::messages(&args.data, args.ndjson)?;
-    let request = Request::post(format!("{url}/messages"))
-        .header_if("x-priority", args.priority.map(|value| value.to_string()))
-        .header_if("x-delay-ms", args.delay_ms.map(|value| value.to_string()))
-        .header_if("x-ttl-ms", args.ttl_ms.map(|value| value.to_string()))
-        .header_if("x-dedup-id", args.dedup_id)
-        .header_if("x-group", args.group)
-        .header_if("x-correlation-id", args.correlation_id)
-        .body(kind, body);
-    if let Some(sent) = session.ask::<Sent>(request).await? {
+async fn send(session: &Session, args: SendArgs) -> anyhow::Result<()> {
+    let SendArgs { priority, delay_ms, ttl_ms, dedup_id, group, .. } = args;
+    let options = SendOptions { priority, delay_ms, ttl_ms, dedup_id, group };
+    let request = session
+        .broker()?
+        .send(&args.queue, input::messages(&args.data, args.ndjson)?, &options)
+        .correlation_id(args.correlation_id.as_deref());
+    if let Some(sent) = session.ask(request).await? {
         say!("{} sent, {} deduplicated: {}", sent.count, sent.deduplicated, sent.ids.join(" "));
     }
     Ok(())
 }
 
-async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(list) = session.ask::<QueueList>(request).await? else { return Ok(()) };
+async fn list(session: &Session, request: Request<QueueList>) -> anyhow::Result<()> {
+    let Some(list) = session.ask(request).await? else { return Ok(()) };
     table(list.queues);
     Ok(())
 }
 
-fn show(session: &Session, response: &Response) -> anyhow::Result<()> {
-    let Some(view) = session.render::<QueueView>(response)? else { return Ok(()) };
+fn show(session: &Session, response: &Response<QueueView>) -> anyhow::Result<()> {
+    let Some(view) = session.render(response)? else { return Ok(()) };
     let placement = view.placement.clone();
     table(vec![view]);
     places(placement.as_slice());
@@ -239,8 +233,8 @@ fn table(views: Vec<QueueView>) {
     table.print();
 }
 
-async fn peek(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(peeked) = session.ask::<Peeked>(request).await? else { return Ok(()) };
+async fn peek(session: &Session, request: Request<Peeked>) -> anyhow::Result<()> {
+    let Some(peeked) = session.ask(request).await? else { return Ok(()) };
     let mut table = Table::new(["ID", "PRIORITY", "DELIVERIES", "PUBLISHED", "DATA"]);
     for message in peeked.messages {
         table.row([

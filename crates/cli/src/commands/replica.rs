@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use api::replica::{
-    CHANGES, ChangeEvent, ChangeKind, DEMOTE, DIGEST, DISCARDED, DemoteRequest, DigestResponse,
-    DiscardedWrites, MOVE_SLOTS, MoveSlots, MovingSlots, PROMOTE, Position, PromoteRequest,
-    Promoted, SLOTS, SlotMove, SlotTable, VERIFY, Verification,
+    ChangeEvent, ChangeKind, DemoteRequest, DigestResponse, MoveSlots, Position, PromoteRequest,
+    Promoted, SlotMove, Verification,
 };
 use clap::Subcommand;
+use client::http::Events;
+use client::replica::decode_key;
+use client::request::Request;
 use serde::Serialize;
 
 use super::{Session, or_dash};
-use crate::cluster::Service;
-use crate::http::Request;
+use crate::http::{self, HttpError};
 use crate::output::{Output, Table, say};
-use crate::url::{decode_key, query};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReplicaCommand {
@@ -127,21 +127,19 @@ pub(crate) enum ReplicaCommand {
 const COUNT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::Result<()> {
-    let url = |path: &str| session.url(Service::Replica, path);
+    let replica = session.replica()?;
     match command {
         ReplicaCommand::Status => status::run(session).await,
         ReplicaCommand::Digest { at } => {
-            let at = query(&[("at", at.map(|at| at.to_string()))]);
-            let digest = session.ask::<DigestResponse>(Request::get(url(DIGEST) + &at)).await?;
+            let digest = session.ask(replica.digest(at)).await?;
             let Some(DigestResponse { at, digest, .. }) = digest else { return Ok(()) };
             say!("{digest} at {at}");
             Ok(())
         }
         ReplicaCommand::Batch(args) => batch::run(session, args).await,
         ReplicaCommand::Changes { from, prefix, max } => {
-            let from = from.map(|from| from.to_string());
-            let url = url(CHANGES) + &query(&[("from", from), ("prefix", prefix)]);
-            changes(session, &url, max.unwrap_or(u64::MAX)).await
+            let request = replica.changes(from, prefix.as_deref().map(str::as_bytes));
+            changes(session, request, max.unwrap_or(u64::MAX)).await
         }
         ReplicaCommand::Snapshot { file, group, stale } => {
             let groups = several(session, group).await?;
@@ -157,23 +155,22 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
             whole::restore(session, &file, &data_dir).await
         }
         ReplicaCommand::Promote { node } => {
-            promoted(session, Request::post(url(PROMOTE)).json(&PromoteRequest { node })).await
+            promoted(session, replica.promote(&PromoteRequest { node })).await
         }
         ReplicaCommand::Demote { to } => {
-            promoted(session, Request::post(url(DEMOTE)).json(&DemoteRequest { to })).await
+            promoted(session, replica.demote(&DemoteRequest { to })).await
         }
         ReplicaCommand::Discarded => discarded(session).await,
         ReplicaCommand::Verify { count, group } => verify(session, count, group).await,
         ReplicaCommand::Slots { key } => slots(session, key).await,
         ReplicaCommand::Move { cancel: true, .. } => {
             let request = MoveSlots { cancel: true, ..MoveSlots::default() };
-            let request = Request::post(url(MOVE_SLOTS)).json(&request);
-            session.tell(request, "cancelled all slot migrations").await
+            session.tell(replica.move_slots(&request), "cancelled all slot migrations").await
         }
         ReplicaCommand::Move { adopt: true, .. } => {
             let request = MoveSlots { adopt: true, ..MoveSlots::default() };
-            let request = Request::post(url(MOVE_SLOTS)).json(&request);
-            let Some(begun) = session.ask::<MovingSlots>(request).await? else { return Ok(()) };
+            let request = replica.move_slots(&request);
+            let Some(begun) = session.ask(request).await? else { return Ok(()) };
             say!("adopted slots: {}", or_dash(Some(begun.adopted).filter(|it| !it.is_empty())));
             Ok(())
         }
@@ -186,7 +183,7 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
     }
 }
 
-async fn promoted(session: &Session, request: Request) -> anyhow::Result<()> {
+async fn promoted(session: &Session, request: Request<Promoted>) -> anyhow::Result<()> {
     let Some(Promoted { node }) = session.ask(request).await? else { return Ok(()) };
     say!("{node} is the primary");
     Ok(())
@@ -197,8 +194,7 @@ async fn several(session: &Session, named: Option<String>) -> anyhow::Result<Vec
     if let Some(named) = named {
         return Ok(vec![named]);
     }
-    let table: SlotTable =
-        session.http.json(Request::get(session.url(Service::Replica, SLOTS))).await?;
+    let table = http::fetch(session.replica()?.slots(None)).await?;
     let groups: Vec<_> = table.groups.into_iter().map(|group| group.name).collect();
     Ok(if groups.len() == 1 { Vec::new() } else { groups })
 }
@@ -223,13 +219,11 @@ async fn verify(session: &Session, count: bool, group: Option<String>) -> anyhow
 }
 
 async fn verify_one(session: &Session, count: bool, group: Option<&str>) -> anyhow::Result<()> {
-    let query =
-        query(&[("count", count.then(|| "true".to_owned())), ("group", group.map(str::to_owned))]);
-    let mut request = Request::get(session.url(Service::Replica, VERIFY) + &query);
+    let mut request = session.replica()?.verify(group, count);
     if count {
         request = request.timeout(COUNT_TIMEOUT);
     }
-    let found: Verification = session.http.json(request).await?;
+    let found = http::fetch(request).await?;
     match session.output {
         Output::Json => session.output.json(&OfGroup { group, found: &found })?,
         Output::Table => print(&found),
@@ -250,8 +244,8 @@ struct OfGroup<'a> {
 }
 
 /// A line for each key; as JSON one for each entry, which is what happened at once.
-async fn changes(session: &Session, url: &str, max: u64) -> anyhow::Result<()> {
-    let mut events = session.http.events(url).await?;
+async fn changes(session: &Session, request: Request<Events>, max: u64) -> anyhow::Result<()> {
+    let mut events = request.open().await.map_err(HttpError::from)?;
     for _ in 0..max {
         let event = events.next().await.context("the change feed failed")?;
         if session.output == Output::Json {
@@ -288,9 +282,8 @@ async fn discarded(session: &Session) -> anyhow::Result<()> {
     let mut table = Table::new(["POSITION", "CHANGE", "KEY", "VALUE"]);
     let mut after = None;
     loop {
-        let request = query(&[("after", after.map(|after: Position| after.to_string()))]);
-        let request = Request::get(session.url(Service::Replica, DISCARDED) + &request);
-        let Some(page) = session.ask::<DiscardedWrites>(request).await? else { return Ok(()) };
+        let request = session.replica()?.discarded(after);
+        let Some(page) = session.ask(request).await? else { return Ok(()) };
         page.items.into_iter().flat_map(rows).for_each(|row| table.row(row));
         if page.next.is_none() {
             table.print();
@@ -302,8 +295,8 @@ async fn discarded(session: &Session) -> anyhow::Result<()> {
 
 async fn slots(session: &Session, key: Option<String>) -> anyhow::Result<()> {
     let asks_key = key.is_some();
-    let url = session.url(Service::Replica, SLOTS) + &query(&[("key", key)]);
-    let Some(found) = session.ask::<SlotTable>(Request::get(url)).await? else { return Ok(()) };
+    let request = session.replica()?.slots(key.as_deref().map(str::as_bytes));
+    let Some(found) = session.ask(request).await? else { return Ok(()) };
     if asks_key {
         say!("slot {} in group {}", or_dash(found.slot), or_dash(found.group));
         return Ok(());
@@ -327,8 +320,8 @@ async fn slots(session: &Session, key: Option<String>) -> anyhow::Result<()> {
 }
 
 async fn moving(session: &Session, request: &MoveSlots) -> anyhow::Result<()> {
-    let request = Request::post(session.url(Service::Replica, MOVE_SLOTS)).json(request);
-    let Some(begun) = session.ask::<MovingSlots>(request).await? else { return Ok(()) };
+    let request = session.replica()?.move_slots(request);
+    let Some(begun) = session.ask(request).await? else { return Ok(()) };
     match begun.moves.is_empty() {
         true => say!("no slots need to move"),
         false => moves(begun.moves),
@@ -353,6 +346,22 @@ fn rows(event: ChangeEvent) -> impl Iterator<Item = [String; 4]> {
             ChangeKind::Expire => "expire",
         };
         let value = change.value.or(change.value_base64).unwrap_or_default();
-        [event.position.to_string(), kind.to_owned(), decode_key(change.key), value]
+        [event.position.to_string(), kind.to_owned(), readable_key(change.key), value]
     })
+}
+
+/// Decodes a key of a response for display. A key that is not UTF-8 stays encoded.
+pub(super) fn readable_key(encoded: String) -> String {
+    String::from_utf8(decode_key(&encoded)).unwrap_or(encoded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_is_decoded_only_if_utf8() {
+        assert_eq!(readable_key("a%20b/%C3%BC%2520".into()), "a b/\u{fc}%20");
+        assert_eq!(readable_key("%FF".into()), "%FF");
+    }
 }

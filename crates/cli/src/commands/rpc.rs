@@ -1,42 +1,39 @@
 //! `quartet rpc`: one call through the gateway, and the answer to an earlier one.
 
 use anyhow::bail;
-use api::gateway::{RpcPending, RpcResponse, RpcStatus};
-use serde_json::{Value, json};
+use api::gateway::{RpcId, RpcRequest, RpcResponse, RpcStatus};
+use serde_json::value::to_raw_value;
 
 use super::{Session, json_argument};
 use crate::args::RpcArgs;
-use crate::cluster::Service;
-use crate::http::Request;
+use crate::http;
 use crate::output::{Output, say};
 
 pub(crate) async fn run(session: &Session, args: RpcArgs) -> anyhow::Result<()> {
+    let gateway = session.gateway()?;
     if let Some(id) = args.result {
-        let url = session.url(Service::Gateway, &format!("/v1/rpc/{}", id.encoded()));
-        let answer = session.http.send(Request::get(url)).await?;
-        if answer.parse::<RpcPending>().is_ok_and(|call| call.status == "pending") {
+        let response = http::send(gateway.rpc_result(&id)).await?;
+        if response.is_pending() {
             bail!("call {id} is still pending; retry later");
         }
-        return show(session, answer.parse()?);
+        return show(session, http::parse(&response)?);
     }
-    let mut call = json!({ "method": args.method });
-    if let Some(id) = args.id {
-        call["id"] = Value::from(id);
-    }
-    if let Some(data) = args.data {
-        call["data"] = json_argument(&data)?;
-    }
-    let request = Request::post(session.url(Service::Gateway, "/v1/rpc"))
-        .json(&call)
-        .header_if("idempotency-key", args.idempotency_key)
-        .header_if("prefer", args.respond_async.then_some("respond-async"));
+    let data = args.data.as_deref().map(json_argument).transpose()?;
+    let call = RpcRequest {
+        id: args.id.map(RpcId::Text),
+        method: args.method.unwrap_or_default(),
+        data: data.as_ref().map(to_raw_value).transpose()?,
+        callback: None,
+        callback_secret: None,
+    };
+    let key = args.idempotency_key.as_deref();
     if args.respond_async {
-        let stored = session.ask::<RpcPending>(request).await?;
+        let stored = session.ask(gateway.rpc_async(&call).idempotency_key(key)).await?;
         stored.inspect(|call| say!("{}", call.id));
         return Ok(());
     }
-    let answer: RpcResponse = match session.http.send(request).await {
-        Ok(response) => response.parse()?,
+    let answer = match http::send(gateway.rpc(&call).idempotency_key(key)).await {
+        Ok(response) => http::parse(&response)?,
         // A method that failed is an answer, too, and says more than the HTTP status.
         Err(error) => match error.answer.as_deref().map(serde_json::from_slice) {
             Some(Ok(answer)) => answer,

@@ -1,16 +1,15 @@
 //! `quartet service`: what is registered in the coordinator.
 
 use anyhow::Context as _;
-use api::coordinator::{Instance, ServiceInstances, ServiceList};
+use api::coordinator::Instance;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::settings::{Flags, Patch, Resource, only};
 use super::{Session, or_dash, pair};
-use crate::cluster::Service;
-use crate::http::Request;
+use crate::http::HttpError;
 use crate::output::{Output, Table, say};
-use crate::url::{Segment, query};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
@@ -104,7 +103,7 @@ fn instance(text: &str) -> Result<Segment, &'static str> {
     text.parse()
 }
 
-async fn register(session: &Session, url: String, args: RegisterArgs) -> anyhow::Result<()> {
+async fn register(session: &Session, args: RegisterArgs) -> anyhow::Result<()> {
     let mut patch = Patch::new(FLAGS);
     if args.ttl_seconds.is_some() || args.http.is_some() {
         // An instance has at most one kind of check.
@@ -122,23 +121,20 @@ async fn register(session: &Session, url: String, args: RegisterArgs) -> anyhow:
     patch.set("interval-seconds", args.interval_seconds);
     patch.unset(&args.unset)?;
     let resource = Resource {
-        url,
+        requests: session.coordinator()?.requests().instance(&args.service, &args.instance),
         label: format!("instance {} of service {}", args.instance, args.service),
         settings: |view| only(view, &["address", "port", "tags", "meta", "check"]),
         required: &[(&["/port"], "an address and a port")],
     };
-    let response = resource.apply(session, &patch, None).await?;
+    let response = resource.apply(&patch, None).await?;
     session.confirm(&response, &format!("registered {}", resource.label))
 }
 
 pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::Result<()> {
-    let url = |path: &str| session.url(Service::Coordinator, &format!("/v1/services{path}"));
-    let one = |service: &Segment, instance: &Segment| {
-        url(&format!("/{}/{}", service.encoded(), instance.encoded()))
-    };
+    let coordinator = session.coordinator()?.requests();
     match command {
         ServiceCommand::Ls => {
-            let list = session.ask::<ServiceList>(Request::get(url(""))).await?;
+            let list = session.ask(coordinator.services()).await?;
             let Some(list) = list else { return Ok(()) };
             let mut table = Table::new(["SERVICE", "INSTANCES", "HEALTHY"]);
             for of in list.services {
@@ -147,9 +143,7 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
             table.print();
         }
         ServiceCommand::Show { service, healthy } => {
-            let query = query(&[("healthy", healthy.then(|| "true".to_owned()))]);
-            let path = format!("/{}", service.encoded());
-            let found = session.ask::<ServiceInstances>(Request::get(url(&path) + &query)).await?;
+            let found = session.ask(coordinator.service(&service, healthy.then_some(true))).await?;
             let Some(found) = found else { return Ok(()) };
             let mut table = Table::new(["INSTANCE", "ADDRESS", "STATUS", "LEASE", "TAGS"]);
             for of in found.instances {
@@ -163,26 +157,23 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
             }
             table.print();
         }
-        ServiceCommand::Register(args) => {
-            register(session, one(&args.service, &args.instance), args).await?;
-        }
+        ServiceCommand::Register(args) => register(session, args).await?,
         ServiceCommand::Heartbeat { service, instance } => {
             let done = format!("sent a heartbeat for instance {instance} of service {service}");
-            session.tell(Request::put(one(&service, &instance) + "/heartbeat"), &done).await?;
+            session.tell(coordinator.heartbeat(&service, &instance), &done).await?;
         }
-        ServiceCommand::Watch { service } => {
-            watch(session, &url(&format!("/{}/watch", service.encoded()))).await?;
-        }
+        ServiceCommand::Watch { service } => watch(session, &service).await?,
         ServiceCommand::Rm { service, instance } => {
             let done = format!("deregistered instance {instance} of service {service}");
-            session.tell(Request::delete(one(&service, &instance)), &done).await?;
+            session.tell(coordinator.instance(&service, &instance).delete(), &done).await?;
         }
     }
     Ok(())
 }
 
-async fn watch(session: &Session, url: &str) -> anyhow::Result<()> {
-    let mut events = session.http.events(url).await?.failing_over();
+async fn watch(session: &Session, service: &str) -> anyhow::Result<()> {
+    let mut events =
+        session.coordinator()?.watch_service(service).await.map_err(HttpError::from)?;
     loop {
         let event = events.next().await.context("the watch failed")?;
         let data: Value = serde_json::from_str(&event.data)?;

@@ -7,11 +7,12 @@
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use client::request::{self, Response};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{Session, input};
-use crate::http::{Request, Response};
+use super::input;
+use crate::http;
 
 /// Pairs of a flag name and the JSON pointer of the setting that the flag controls.
 pub(super) type Flags = &'static [(&'static str, &'static str)];
@@ -139,8 +140,8 @@ fn only_removes(patch: &Value) -> bool {
 }
 
 /// A resource that supports `GET`, `PUT` and `PATCH` at one URL.
-pub(super) struct Resource {
-    pub(super) url: String,
+pub(super) struct Resource<Spec, View, Saved> {
+    pub(super) requests: request::Resource<Spec, View, Saved>,
     /// For messages, such as `queue jobs`.
     pub(super) label: String,
     /// Extracts the body of a `PUT` from the response to a `GET`.
@@ -150,42 +151,40 @@ pub(super) struct Resource {
     pub(super) required: &'static [(&'static [&'static str], &'static str)],
 }
 
-impl Resource {
+impl<Spec: Serialize, View, Saved> Resource<Spec, View, Saved> {
     /// Changes the settings in `patch`, creating the resource if it does not exist. With a `spec`
     /// file, replaces all settings with those of the file plus the patch.
     pub(super) async fn apply(
         &self,
-        session: &Session,
         patch: &Patch,
         spec: Option<&Path>,
-    ) -> anyhow::Result<Response> {
+    ) -> anyhow::Result<Response<Saved>> {
         let settings = match spec {
             Some(file) => patch.applied_to(input::json_file(file)?),
             None => {
-                let update = Request::new("PATCH", &self.url)
-                    .body("application/merge-patch+json", patch.document.to_string());
-                let has_patch = match session.http.send(update.clone()).await {
+                let update = self.requests.patch(&patch.document);
+                let has_patch = match http::send(update.clone()).await {
                     Err(error) if error.status == Some(404) => true,
                     Err(error) if error.status == Some(405) => false,
                     result => return Ok(result?),
                 };
-                match self.read(session).await? {
+                match self.read().await? {
                     None => self.initial(patch)?,
                     // The 404 was about something that the settings refer to, or another client
                     // has just created the resource. A PUT would discard its settings.
-                    Some(_) if has_patch => return Ok(session.http.send(update).await?),
+                    Some(_) if has_patch => return Ok(http::send(update).await?),
                     Some(current) => patch.applied_to(current),
                 }
             }
         };
-        Ok(session.http.send(Request::put(&self.url).json(&settings)).await?)
+        Ok(http::send(self.requests.put_json(&settings)).await?)
     }
 
     /// The current settings, or `None` if the resource does not exist.
-    async fn read(&self, session: &Session) -> anyhow::Result<Option<Value>> {
-        match session.http.send(Request::get(&self.url)).await {
+    async fn read(&self) -> anyhow::Result<Option<Value>> {
+        match http::send(self.requests.get()).await {
             Err(error) if error.status == Some(404) => Ok(None),
-            result => Ok(Some((self.settings)(result?.parse()?))),
+            result => Ok(Some((self.settings)(http::json_value(&result?)?))),
         }
     }
 

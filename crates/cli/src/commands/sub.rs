@@ -3,17 +3,17 @@
 mod create;
 
 use api::broker::{
-    PushFailing, PushPaused, PushTested, RotateSecretRequest, RotatedSecret, SeekRequest, Sought,
-    SubscriptionList, SubscriptionView,
+    PushFailing, PushPaused, PushTested, RotateSecretRequest, SubscriptionList, SubscriptionView,
 };
 use clap::Subcommand;
+use client::broker::Source;
+use client::request::{Request, Response};
 
 use self::create::CreateArgs;
 use super::deliveries::{self, ExtendArgs, NackArgs, TakeArgs};
 use super::input::seconds;
 use super::{Session, or_dash};
-use crate::cluster::Service;
-use crate::http::{Request, Response};
+use crate::http;
 use crate::output::{Table, say};
 use crate::url::Segment;
 
@@ -123,81 +123,75 @@ pub(crate) struct RotateArgs {
 }
 
 pub(crate) async fn run(session: &Session, command: SubCommand) -> anyhow::Result<()> {
-    let all = |topic: &Segment| {
-        session.url(Service::Broker, &format!("/v1/topics/{}/subscriptions", topic.encoded()))
-    };
-    let of = |topic: &Segment, name: &Segment| format!("{}/{}", all(topic), name.encoded());
+    let broker = session.broker()?;
     match command {
-        SubCommand::Ls { topic } => list(session, Request::get(all(&topic))).await,
-        SubCommand::Create(args) => {
-            let url = of(&args.topic, &args.name);
-            print(session, &args.apply(session, url).await?)
-        }
+        SubCommand::Ls { topic } => list(session, broker.subscriptions(&topic)).await,
+        SubCommand::Create(args) => print(session, &args.apply(&broker).await?),
         SubCommand::Resume { topic, name } => {
-            show(session, Request::post(of(&topic, &name) + "/resume")).await
+            show(session, broker.resume_webhook(&topic, &name)).await
         }
-        SubCommand::Test { topic, name } => {
-            test(session, Request::post(of(&topic, &name) + "/test")).await
+        SubCommand::Test { topic, name } => test(session, broker.test_webhook(&topic, &name)).await,
+        SubCommand::RotateSecret(args) => rotate(session, args).await,
+        SubCommand::Show { topic, name } => {
+            show(session, broker.subscription(&topic, &name).get()).await
         }
-        SubCommand::RotateSecret(args) => {
-            let url = of(&args.topic, &args.name) + "/rotate-secret";
-            rotate(session, &url, args).await
-        }
-        SubCommand::Show { topic, name } => show(session, Request::get(of(&topic, &name))).await,
         SubCommand::Pull { topic, name, take } => {
-            deliveries::take(session, &of(&topic, &name), "pull", &take).await
+            deliveries::take(session, source(&topic, &name), &take).await
         }
         SubCommand::Ack { topic, name, ack_ids } => {
-            deliveries::ack(session, &of(&topic, &name), ack_ids).await
+            deliveries::ack(session, source(&topic, &name), ack_ids).await
         }
         SubCommand::Nack { topic, name, nack } => {
-            deliveries::nack(session, &of(&topic, &name), nack).await
+            deliveries::nack(session, source(&topic, &name), nack).await
         }
         SubCommand::Extend { topic, name, extend } => {
-            deliveries::extend(session, &of(&topic, &name), extend).await
+            deliveries::extend(session, source(&topic, &name), extend).await
         }
         SubCommand::Seek { topic, name, to } => {
-            let request = Request::post(of(&topic, &name) + "/seek").json(&SeekRequest { to });
-            if let Some(sought) = session.ask::<Sought>(request).await? {
+            if let Some(sought) = session.ask(broker.seek(&topic, &name, &to)).await? {
                 say!("next offset of each partition: {:?}", sought.positions);
             }
             Ok(())
         }
         SubCommand::Rm { topic, name } => {
             let done = format!("deleted subscription {name} of topic {topic}");
-            session.tell(Request::delete(of(&topic, &name)), &done).await
+            session.tell(broker.subscription(&topic, &name).delete(), &done).await
         }
     }
 }
 
-async fn rotate(session: &Session, url: &str, args: RotateArgs) -> anyhow::Result<()> {
-    let RotateArgs { secret, keep_seconds, .. } = args;
-    let request = Request::post(url).json(&RotateSecretRequest { secret, keep_seconds });
-    let rotated = session.ask::<RotatedSecret>(request).await?;
+const fn source<'a>(topic: &'a str, name: &'a str) -> Source<'a> {
+    Source::Subscription { topic, name }
+}
+
+async fn rotate(session: &Session, args: RotateArgs) -> anyhow::Result<()> {
+    let RotateArgs { topic, name, secret, keep_seconds } = args;
+    let request = RotateSecretRequest { secret, keep_seconds };
+    let rotated = session.ask(session.broker()?.rotate_secret(&topic, &name, &request)).await?;
     rotated.inspect(|rotated| say!("{}", rotated.secret));
     Ok(())
 }
 
-async fn test(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(tested) = session.ask::<PushTested>(request).await? else { return Ok(()) };
+async fn test(session: &Session, request: Request<PushTested>) -> anyhow::Result<()> {
+    let Some(tested) = session.ask(request).await? else { return Ok(()) };
     let PushTested { delivered, status, detail } = tested;
     let status = status.map_or_else(|| "no response".to_owned(), |status| status.to_string());
     say!("delivered: {delivered} ({status}) {detail}");
     Ok(())
 }
 
-async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(list) = session.ask::<SubscriptionList>(request).await? else { return Ok(()) };
+async fn list(session: &Session, request: Request<SubscriptionList>) -> anyhow::Result<()> {
+    let Some(list) = session.ask(request).await? else { return Ok(()) };
     table(list.subscriptions);
     Ok(())
 }
 
-async fn show(session: &Session, request: Request) -> anyhow::Result<()> {
-    print(session, &session.http.send(request).await?)
+async fn show(session: &Session, request: Request<SubscriptionView>) -> anyhow::Result<()> {
+    print(session, &http::send(request).await?)
 }
 
-fn print(session: &Session, response: &Response) -> anyhow::Result<()> {
-    let Some(mut view) = session.render::<SubscriptionView>(response)? else { return Ok(()) };
+fn print(session: &Session, response: &Response<SubscriptionView>) -> anyhow::Result<()> {
+    let Some(mut view) = session.render(response)? else { return Ok(()) };
     let (paused, failing) = (view.push_paused.take(), view.push_failing.take());
     let drawn = view.config.push.as_mut().and_then(|push| push.secret.take());
     table(vec![view]);

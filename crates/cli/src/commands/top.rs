@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use api::broker::{QueueList, TopicList};
 use api::gateway::{EndpointHealth, UpstreamList};
-use serde::de::DeserializeOwned;
+use client::broker::Broker;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::Session;
 use crate::cluster::Service;
-use crate::http::Request;
+use crate::http::fetch;
 use crate::output::{self, Output, Table, say};
 
 /// Rows of a table: a screen holds three tables.
@@ -64,13 +64,13 @@ pub(crate) async fn run(session: &Session, args: TopArgs) -> anyhow::Result<()> 
 impl Look {
     /// Fails only if the gateway does not answer: a service may be away.
     async fn take(session: &Session) -> anyhow::Result<Self> {
-        async fn ask<T: DeserializeOwned>(session: &Session, path: &str) -> anyhow::Result<T> {
-            session.http.json(Request::get(session.url(Service::Gateway, path))).await
-        }
+        let gateway = session.gateway()?;
+        let broker = session.http.client(&session.url(Service::Gateway, "/broker"))?;
+        let broker = Broker::new(broker).requests();
         let (upstreams, queues, topics) = tokio::join!(
-            ask(session, "/v1/upstreams"),
-            ask(session, "/broker/v1/queues"),
-            ask(session, "/broker/v1/topics"),
+            fetch(gateway.upstreams()),
+            fetch(broker.queues()),
+            fetch(broker.topics())
         );
         Ok(Self {
             at: Instant::now(),

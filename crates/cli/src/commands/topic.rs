@@ -1,16 +1,18 @@
 //! `quartet topic`: publish, read and follow.
 
 use anyhow::Context;
-use api::broker::{Appended, Message, Messages, SUBJECTS, TopicList, TopicView};
+use api::broker::{Appended, Message, Messages, TopicList, TopicView};
 use clap::Subcommand;
+use client::broker::Read;
+use client::http::Events;
+use client::request::{Request, Response};
 
 use super::broker::places;
 use super::settings::{Flags, Patch, Resource, only};
-use super::{Session, deliveries, input, pair};
-use crate::cluster::Service;
-use crate::http::{Request, Response};
+use super::{Session, deliveries, input, long_poll_timeout, pair};
+use crate::http::{self, HttpError};
 use crate::output::{Output, Table, count, say};
-use crate::url::{Segment, query};
+use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopicCommand {
@@ -114,7 +116,7 @@ const FLAGS: Flags = &[
     ("compact-by-key", "/compact_by_key"),
 ];
 
-async fn create(session: &Session, url: String, args: &CreateArgs) -> anyhow::Result<()> {
+async fn create(session: &Session, args: &CreateArgs) -> anyhow::Result<()> {
     let mut patch = Patch::new(FLAGS);
     patch.set("partitions", args.partitions);
     patch.set("replicas", args.replicas);
@@ -123,58 +125,51 @@ async fn create(session: &Session, url: String, args: &CreateArgs) -> anyhow::Re
     patch.set("compact-by-key", args.compact_by_key);
     patch.unset(&args.unset)?;
     let resource = Resource {
-        url,
+        requests: session.broker()?.topic(&args.topic),
         label: format!("topic {}", args.topic),
         settings: |view| only(view, &["partitions", "replicas", "retention", "compact_by_key"]),
         required: &[],
     };
-    show(session, &resource.apply(session, &patch, None).await?)
+    show(session, &resource.apply(&patch, None).await?)
 }
 
 pub(crate) async fn run(session: &Session, command: TopicCommand) -> anyhow::Result<()> {
-    let url = |path: &str| session.url(Service::Broker, &format!("/v1/topics{path}"));
-    let of = |topic: &Segment| url(&format!("/{}", topic.encoded()));
+    let broker = session.broker()?;
     match command {
-        TopicCommand::Ls => list(session, Request::get(url(""))).await,
-        TopicCommand::Create(args) => create(session, of(&args.topic), &args).await,
+        TopicCommand::Ls => list(session, broker.topics()).await,
+        TopicCommand::Create(args) => create(session, &args).await,
         TopicCommand::Show { topic } => {
-            show(session, &session.http.send(Request::get(of(&topic))).await?)
+            show(session, &http::send(broker.topic(&topic).get()).await?)
         }
         TopicCommand::Publish { topic, data, key, attributes, ndjson, idempotency_key } => {
-            let (kind, body) = input::messages(&data, ndjson)?;
-            let mut request = Request::post(of(&topic) + "/messages")
-                .header_if("x-key", key)
-                .header_if("idempotency-key", idempotency_key)
-                .body(kind, body);
+            let mut request = broker
+                .publish(&topic, key.as_deref(), input::messages(&data, ndjson)?)
+                .idempotency_key(idempotency_key.as_deref());
             for (name, value) in attributes {
-                request = request.header(format!("x-attr-{name}"), value);
+                request = request.attribute(&name, &value);
             }
             publish(session, request).await
         }
         TopicCommand::Read { topic, partition, from, limit, wait } => {
-            let pairs = [
-                ("partition", Some(partition.to_string())),
-                ("from", Some(from)),
-                ("limit", Some(limit.to_string())),
-                ("wait_seconds", Some(wait.to_string())),
-            ];
-            let url = of(&topic) + "/messages" + &query(&pairs);
-            let patience = std::time::Duration::from_secs(u64::from(wait) + 30);
-            read(session, Request::get(url).timeout(patience)).await
+            let page = Read {
+                partition: Some(partition),
+                from: Some(from),
+                limit: Some(limit),
+                wait_seconds: Some(wait.into()),
+            };
+            read(session, broker.read(&topic, &page).timeout(long_poll_timeout(wait.into()))).await
         }
         TopicCommand::Follow { pattern, from, max } => {
-            let query = query(&[("match", Some(pattern)), ("from", Some(from))]);
-            let url = session.url(Service::Broker, SUBJECTS) + &query;
-            follow(session, &url, max.unwrap_or(u64::MAX)).await
+            follow(session, broker.stream_matching(&pattern, &from), max.unwrap_or(u64::MAX)).await
         }
         TopicCommand::Rm { topic } => {
-            session.tell(Request::delete(of(&topic)), &format!("deleted topic {topic}")).await
+            session.tell(broker.topic(&topic).delete(), &format!("deleted topic {topic}")).await
         }
     }
 }
 
-async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(list) = session.ask::<TopicList>(request).await? else { return Ok(()) };
+async fn list(session: &Session, request: Request<TopicList>) -> anyhow::Result<()> {
+    let Some(list) = session.ask(request).await? else { return Ok(()) };
     let mut table = Table::new(["TOPIC", "PARTITIONS", "MESSAGES", "BYTES", "SUBSCRIPTIONS"]);
     for topic in list.topics {
         table.row([
@@ -189,8 +184,8 @@ async fn list(session: &Session, request: Request) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn show(session: &Session, response: &Response) -> anyhow::Result<()> {
-    let Some(topic) = session.render::<TopicView>(response)? else { return Ok(()) };
+fn show(session: &Session, response: &Response<TopicView>) -> anyhow::Result<()> {
+    let Some(topic) = session.render(response)? else { return Ok(()) };
     let kept = if topic.compact_by_key { ", compacted by key" } else { "" };
     let oldest = topic.oldest_age_seconds.map(|age| format!(", oldest {age:.0} s"));
     let oldest = oldest.unwrap_or_default();
@@ -211,8 +206,8 @@ fn show(session: &Session, response: &Response) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn publish(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(appended) = session.ask::<Vec<Appended>>(request).await? else { return Ok(()) };
+async fn publish(session: &Session, request: Request<Vec<Appended>>) -> anyhow::Result<()> {
+    let Some(appended) = session.ask(request).await? else { return Ok(()) };
     for of in appended {
         let Appended { partition, count, first, last, .. } = of;
         match count {
@@ -225,8 +220,8 @@ async fn publish(session: &Session, request: Request) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn read(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(read) = session.ask::<Messages>(request).await? else { return Ok(()) };
+async fn read(session: &Session, request: Request<Messages>) -> anyhow::Result<()> {
+    let Some(read) = session.ask(request).await? else { return Ok(()) };
     let mut table = Table::new(["OFFSET", "PUBLISHED", "KEY", "DATA"]);
     for message in read.messages {
         table.row([
@@ -242,12 +237,12 @@ async fn read(session: &Session, request: Request) -> anyhow::Result<()> {
 }
 
 /// A line for each message, as soon as it is there.
-async fn follow(session: &Session, url: &str, max: u64) -> anyhow::Result<()> {
+async fn follow(session: &Session, request: Request<Events>, max: u64) -> anyhow::Result<()> {
     #[derive(serde::Deserialize)]
     struct Named {
         topic: String,
     }
-    let mut events = session.http.events(url).await?;
+    let mut events = request.open().await.map_err(HttpError::from)?;
     for _ in 0..max {
         let event = events.next().await.context("the message stream failed")?;
         if session.output == Output::Json {

@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use anyhow::{Context, bail};
+use api::replica::Written;
+use client::replica::ReplicaRequests;
+use client::request::{Opaque, Request, Response};
 use serde::{Deserialize, Serialize};
 
 use super::patience::{is_status, persist};
-use crate::http::{Http, Request, Response};
-use crate::url::key_path;
 
 /// Compare-and-set attempts on one key. Only a handful of workers ever meet there.
 const MAX_CONFLICTS: u32 = 1_000;
@@ -69,16 +70,14 @@ impl Account {
 
 /// The store, through the gateway.
 pub(crate) struct Ledger {
-    http: Http,
-    base: String,
+    replica: ReplicaRequests,
     /// The newest position that a write was answered with: a replica that has it has all of them.
     newest: Mutex<api::replica::Position>,
 }
 
 impl Ledger {
-    pub(crate) fn new(http: Http, gateway: &str) -> Self {
-        let base = format!("{gateway}/replica");
-        Self { http, base, newest: Mutex::default() }
+    pub(crate) fn new(replica: ReplicaRequests) -> Self {
+        Self { replica, newest: Mutex::default() }
     }
 
     /// Returns when the items are counted on a quorum. `trace` is the message they came with.
@@ -88,20 +87,21 @@ impl Ledger {
         items: &[Item],
         trace: Option<&str>,
     ) -> anyhow::Result<()> {
-        let url = format!("{}{}", self.base, key_path(key)?);
+        let read = self.replica.get(key.as_bytes()).consistency(Some("strong")).traceparent(trace);
         for _ in 0..MAX_CONFLICTS {
-            let read = Request::get(format!("{url}?consistency=strong"));
-            let current = self.read(read.header_if("traceparent", trace)).await?;
+            let current = Self::read(&read).await?;
             let (mut account, etag) = current.unwrap_or_default();
             if !account.count(items) {
                 return Ok(());
             }
-            let write = Request::put(&url).header_if("traceparent", trace).json(&account);
+            let value = serde_json::to_vec(&account)?;
+            let write =
+                self.replica.put(key.as_bytes(), "application/json", value).traceparent(trace);
             let write = match etag {
-                Some(etag) => write.header("if-match", etag),
-                None => write.header("if-none-match", "*"),
+                Some(etag) => write.if_match(Some(&etag)),
+                None => write.if_absent(),
             };
-            match persist(&self.http, &write).await {
+            match persist(&write).await {
                 // Another worker was faster, or a lost answer was a success. Look again.
                 Err(error) if is_status(&error, 412) => (),
                 Err(error) => return Err(error),
@@ -120,17 +120,17 @@ impl Ledger {
     }
 
     /// The account and its ETag; `None` if there is none yet.
-    async fn read(&self, request: Request) -> anyhow::Result<Option<(Account, Option<String>)>> {
-        let response = match persist(&self.http, &request).await {
+    async fn read(request: &Request<Opaque>) -> anyhow::Result<Option<(Account, Option<String>)>> {
+        let response = match persist(request).await {
             Err(error) if is_status(&error, 404) => return Ok(None),
             other => other?,
         };
-        let account = response.parse().context("cannot parse the stored totals")?;
-        Ok(Some((account, response.header("etag").map(str::to_owned))))
+        let account = response.reply().json().context("cannot parse the stored totals")?;
+        Ok(Some((account, response.reply().header("etag").map(str::to_owned))))
     }
 
-    fn remember(&self, written: &Response) {
-        let token = written.header("x-session");
+    fn remember(&self, written: &Response<Written>) {
+        let token = written.reply().header(api::headers::SESSION);
         let position: Option<api::replica::Position> = token.and_then(|token| token.parse().ok());
         if let Some(position) = position {
             let mut newest = self.newest.lock().expect("the lock is not poisoned");

@@ -31,9 +31,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use api::broker::{QueueSpec, SubscriptionSpec, TopicSpec};
+use client::broker::{Broker, BrokerRequests};
+use client::replica::Replica;
 use futures_util::FutureExt;
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -63,8 +65,8 @@ const REPLICA: Node = Node { service: Service::Replica, number: 2 };
 pub(crate) struct Demo {
     http: Http,
     cluster: Cluster,
-    /// `http://127.0.0.1:8080`, the only entrance that publishers and workers use.
-    gateway: String,
+    /// The broker, through the gateway.
+    broker: BrokerRequests,
     ledger: ledger::Ledger,
     published: AtomicU64,
     redelivered: AtomicU64,
@@ -147,11 +149,13 @@ async fn play(
     }
     let http = Http::default();
     let gateway = cluster.url(GATEWAY);
+    let broker = Broker::new(http.client(&format!("{gateway}/broker"))?);
+    let replica = Replica::new(http.client(&format!("{gateway}/replica"))?);
     let demo = Arc::new(Demo {
-        ledger: ledger::Ledger::new(http.clone(), &gateway),
+        ledger: ledger::Ledger::new(replica.requests()),
         http,
         cluster: cluster.clone(),
-        gateway,
+        broker: broker.requests(),
         published: AtomicU64::new(0),
         redelivered: AtomicU64::new(0),
         progress: bar(total),
@@ -190,29 +194,34 @@ async fn play(
 
 /// Topic, subscription and queue. Repeating it changes nothing.
 async fn prepare(demo: &Demo) -> anyhow::Result<()> {
-    let topic = json!({ "partitions": PARTITIONS });
-    let subscription = json!({ "start": "earliest", "ack_deadline_seconds": ACK_DEADLINE_SECONDS, "max_deliveries": 100 });
-    let queue = json!({ "max_priority": 9, "ack_deadline_seconds": ACK_DEADLINE_SECONDS, "max_deliveries": 100 });
-    for (path, body) in [
-        (format!("/v1/topics/{TOPIC}"), topic),
-        (format!("/v1/topics/{TOPIC}/subscriptions/{SUBSCRIPTION}"), subscription),
-        (format!("/v1/queues/{QUEUE}"), queue),
-    ] {
-        persist(&demo.http, &Request::put(demo.broker(&path)).json(&body)).await?;
-    }
+    let (ack_deadline_seconds, max_deliveries) = (Some(ACK_DEADLINE_SECONDS), Some(100));
+    let topic = TopicSpec { partitions: Some(PARTITIONS), ..TopicSpec::default() };
+    let subscription = SubscriptionSpec {
+        start: Some("earliest".to_owned()),
+        ack_deadline_seconds,
+        max_deliveries,
+        ..SubscriptionSpec::default()
+    };
+    let queue = QueueSpec {
+        max_priority: Some(9),
+        ack_deadline_seconds,
+        max_deliveries,
+        ..QueueSpec::default()
+    };
+    persist(&demo.broker.topic(TOPIC).put(&topic)).await?;
+    persist(&demo.broker.subscription(TOPIC, SUBSCRIPTION).put(&subscription)).await?;
+    persist(&demo.broker.queue(QUEUE).put(&queue)).await?;
     Ok(())
 }
 
 /// Waits until the subscription and the queue have nothing left.
 async fn drain(demo: &Demo) -> anyhow::Result<()> {
-    let subscription =
-        Request::get(demo.broker(&format!("/v1/topics/{TOPIC}/subscriptions/{SUBSCRIPTION}")));
-    let queue = Request::get(demo.broker(&format!("/v1/queues/{QUEUE}")));
+    let subscription = demo.broker.subscription(TOPIC, SUBSCRIPTION).get();
+    let queue = demo.broker.queue(QUEUE).get();
     let (mut smallest, mut deadline) = (u64::MAX, Instant::now());
     loop {
-        let of: api::broker::SubscriptionView =
-            persist(&demo.http, &subscription).await?.parse()?;
-        let jobs: api::broker::QueueView = persist(&demo.http, &queue).await?.parse()?;
+        let of = persist(&subscription).await?.parse()?;
+        let jobs = persist(&queue).await?.parse()?;
         let left = of.stats.lag + of.stats.in_flight + of.stats.retrying + jobs.stats.messages;
         if left == 0 {
             return Ok(());
@@ -227,12 +236,6 @@ async fn drain(demo: &Demo) -> anyhow::Result<()> {
             );
         }
         sleep(Duration::from_millis(100)).await;
-    }
-}
-
-impl Demo {
-    fn broker(&self, path: &str) -> String {
-        format!("{}/broker{path}", self.gateway)
     }
 }
 

@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use client::request::{Request, Response};
 use tokio::time::{Instant, sleep};
 
-use crate::http::{Http, HttpError, Request, Response};
+use crate::http::{self, HttpError};
 
 /// Longer than a broker needs to come back; a service that is away longer is a failed demo.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(45);
@@ -16,11 +17,11 @@ const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
 /// Returns the first answer that is not about the service being away or busy.
-pub(crate) async fn persist(http: &Http, request: &Request) -> anyhow::Result<Response> {
+pub(crate) async fn persist<T>(request: &Request<T>) -> anyhow::Result<Response<T>> {
     let deadline = Instant::now() + GIVE_UP_AFTER;
     let mut pause = FIRST_PAUSE;
     loop {
-        let failure = match http.send(request.clone()).await {
+        let failure = match http::send(request.clone()).await {
             Ok(response) => return Ok(response),
             Err(error) if error.status.is_some_and(|status| !passes(status)) => {
                 return Err(error.into());

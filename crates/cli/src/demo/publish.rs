@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
+use client::broker::Payload;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::flights::Flight;
 use super::patience::persist;
 use super::{Demo, TOPIC};
-use crate::http::Request;
 
 /// Limits the number of connections if the input has many carriers.
 const MAX_PUBLISHERS: usize = 32;
@@ -51,21 +51,18 @@ pub(crate) async fn all(demo: &Arc<Demo>, flights: Vec<Flight>) -> anyhow::Resul
 }
 
 async fn lane(demo: &Demo, flights: Vec<Flight>) -> anyhow::Result<Published> {
-    let url = demo.broker(&format!("/v1/topics/{TOPIC}/messages"));
     let mut published = Published::default();
     for flight in flights {
         let start = Instant::now();
-        let request = Request::post(&url)
-            .header("x-key", &flight.carrier)
-            // After a lost answer the repeat must not publish the flight twice.
-            .header("idempotency-key", format!("flight-{}", flight.line))
-            .json(&flight);
-        let response = persist(&demo.http, &request)
+        // With the idempotency key, a retry after a lost response does not publish the flight twice.
+        let payload = Payload::json(&flight)?.idempotency_key(format!("flight-{}", flight.line));
+        let request = demo.broker.publish(TOPIC, Some(&flight.carrier), payload);
+        let response = persist(&request)
             .await
             .with_context(|| format!("cannot publish the flight on line {}", flight.line))?;
         published.latencies.push(start.elapsed());
         if flight.late().is_some()
-            && let Some(trace_id) = response.header("x-trace-id")
+            && let Some(trace_id) = response.reply().trace_id()
         {
             published.trace_id = Some(trace_id.to_owned());
         }

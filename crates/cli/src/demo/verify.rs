@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
+use client::replica::Replica;
 
 use super::expected::Totals;
 use super::ledger::Account;
 use super::patience::{is_status, persist};
 use super::{Demo, REPLICA, TOPIC, key};
-use crate::http::Request;
-use crate::url::key_path;
 
 /// Reads the totals of every carrier through a replica that has seen the last write.
 pub(crate) async fn read_back(
@@ -36,26 +35,26 @@ pub(crate) async fn read_back(
 }
 
 async fn account(demo: &Demo, key: &str) -> anyhow::Result<Account> {
-    let url = format!("{}{}", demo.cluster.url(REPLICA), key_path(key)?);
-    let request =
-        Request::get(format!("{url}?consistency=session")).header("x-session", demo.ledger.token());
-    let response = match persist(&demo.http, &request).await {
+    let replica = Replica::new(demo.http.client(&demo.cluster.url(REPLICA))?).requests();
+    let request = replica
+        .get(key.as_bytes())
+        .consistency(Some("session"))
+        .session_token(Some(&demo.ledger.token()));
+    let response = match persist(&request).await {
         // Nothing was counted, as for a carrier that was never late.
         Err(error) if is_status(&error, 404) => return Ok(Account::default()),
         other => other.with_context(|| format!("cannot read `{key}` from {}", REPLICA.name()))?,
     };
-    match response.header("x-role") {
+    match response.reply().header(api::headers::ROLE) {
         Some("replica") => (),
         role => {
             bail!("{} has the role {}, expected replica", REPLICA.name(), role.unwrap_or("unknown"))
         }
     }
-    response.parse().with_context(|| format!("cannot parse the totals in `{key}`"))
+    response.reply().json().with_context(|| format!("cannot parse the totals in `{key}`"))
 }
 
 /// How many messages the topic holds: more than flights, if a repeat was stored twice.
 pub(crate) async fn messages_in_topic(demo: &Demo) -> anyhow::Result<u64> {
-    let request = Request::get(demo.broker(&format!("/v1/topics/{TOPIC}")));
-    let topic: api::broker::TopicView = persist(&demo.http, &request).await?.parse()?;
-    Ok(topic.messages)
+    Ok(persist(&demo.broker.topic(TOPIC).get()).await?.parse()?.messages)
 }

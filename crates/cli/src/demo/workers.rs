@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::Context;
-use api::broker::{AckRequest, Deliveries, Delivery, PullRequest, SendLine};
+use api::broker::{Delivery, PullRequest, SendLine};
+use client::broker::Source;
 use serde_json::value::to_raw_value;
 use tokio::task::JoinSet;
 
@@ -13,7 +14,6 @@ use super::flights::{Flight, LATE_MINUTES};
 use super::ledger::Item;
 use super::patience::persist;
 use super::{Demo, QUEUE, SUBSCRIPTION, TOPIC, key};
-use crate::http::Request;
 
 const SUBSCRIPTION_WORKERS: usize = 3;
 const QUEUE_WORKERS: usize = 2;
@@ -28,15 +28,14 @@ pub(crate) fn spawn(demo: &Arc<Demo>) -> JoinSet<anyhow::Result<()>> {
     for _ in 0..SUBSCRIPTION_WORKERS {
         let demo = Arc::clone(demo);
         workers.spawn(async move {
-            let base = format!("/v1/topics/{TOPIC}/subscriptions/{SUBSCRIPTION}");
-            run(&demo, &base, "pull", Step::Flights).await.context("a subscription worker failed")
+            let source = Source::Subscription { topic: TOPIC, name: SUBSCRIPTION };
+            run(&demo, source, Step::Flights).await.context("a subscription worker failed")
         });
     }
     for _ in 0..QUEUE_WORKERS {
         let demo = Arc::clone(demo);
         workers.spawn(async move {
-            let base = format!("/v1/queues/{QUEUE}");
-            run(&demo, &base, "receive", Step::Jobs).await.context("a queue worker failed")
+            run(&demo, Source::Queue(QUEUE), Step::Jobs).await.context("a queue worker failed")
         });
     }
     workers
@@ -49,21 +48,20 @@ enum Step {
     Jobs,
 }
 
-async fn run(demo: &Demo, base: &str, verb: &str, step: Step) -> anyhow::Result<()> {
-    let base = demo.broker(base);
+async fn run(demo: &Demo, source: Source<'_>, step: Step) -> anyhow::Result<()> {
     let request = PullRequest {
         max: Some(BATCH),
         wait_seconds: Some(WAIT_SECONDS),
         ..PullRequest::default()
     };
-    let take = Request::post(format!("{base}/{verb}")).json(&request);
+    let take = demo.broker.pull(source, &request);
     while !demo.done.is_cancelled() {
         // A lost answer leaves its messages in flight until their deadline, then they come again.
         let taken = tokio::select! {
-            taken = persist(&demo.http, &take) => taken?,
+            taken = persist(&take) => taken?,
             () = demo.done.cancelled() => return Ok(()),
         };
-        let taken: Deliveries = taken.parse().context("cannot parse a delivery")?;
+        let taken = taken.parse().context("cannot parse a delivery")?;
         if taken.messages.is_empty() {
             continue;
         }
@@ -77,8 +75,7 @@ async fn run(demo: &Demo, base: &str, verb: &str, step: Step) -> anyhow::Result<
         let ack_ids = taken.messages.into_iter().map(|message| message.ack_id).collect();
         // Ids that are late or unknown are no error here: those messages come again and change
         // nothing.
-        let ack = Request::post(format!("{base}/ack")).json(&AckRequest { ack_ids });
-        persist(&demo.http, &ack).await?;
+        persist(&demo.broker.ack(source, ack_ids)).await?;
     }
     Ok(())
 }
@@ -108,10 +105,8 @@ async fn enqueue(demo: &Demo, batch: &[Traced]) -> anyhow::Result<()> {
             dedup_id: Some(format!("flight-{}", flight.line)),
             ..SendLine::default()
         };
-        let request = Request::post(demo.broker(&format!("/v1/queues/{QUEUE}/messages")))
-            .header_if("traceparent", trace.as_deref())
-            .body(api::headers::NDJSON, serde_json::to_vec(&job)?);
-        persist(&demo.http, &request).await.context("cannot send a job")?;
+        let request = demo.broker.send_batch(QUEUE, &[job]).traceparent(trace.as_deref());
+        persist(&request).await.context("cannot send a job")?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 mod demo;
 mod literal;
+mod responses;
 mod settings;
 
 use std::net::TcpListener;

@@ -3,22 +3,19 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use api::broker::{BackupSummary, MAX_BACKUP_SUMMARY_BYTES, SNAPSHOT};
+use api::broker::{BackupSummary, MAX_BACKUP_SUMMARY_BYTES};
 use serde_json::json;
 
 use super::super::Session;
 use super::super::download::{self, BackupVerifier, ChecksumVerifier};
-use crate::cluster::Service;
 use crate::output::note;
-use crate::url::query;
 
 /// The start of a broker backup, without its format version.
 const MAGIC: &[u8] = b"QTBROKR";
 
 pub(super) async fn save(session: &Session, file: &Path, stale: bool) -> anyhow::Result<()> {
-    let url = session.url(Service::Broker, SNAPSHOT) + &query(&[download::stale_parameter(stale)]);
     let verifier = Verifier { checksum: ChecksumVerifier::new("broker", MAGIC), head: Vec::new() };
-    let saved = download::save(session, &url, file, verifier).await?;
+    let saved = download::save(session.broker()?.snapshot(stale), file, verifier).await?;
     let BackupSummary { topics, queues, stale, missing, .. } = &saved.summary;
     if *stale {
         note!("warning: the snapshot is stale and may lack acknowledged writes");

@@ -12,7 +12,7 @@ use crate::url::Segment;
 #[derive(Debug, clap::Args)]
 pub(crate) struct PutArgs {
     /// Method name.
-    pub(super) name: Segment,
+    name: Segment,
     /// Service that handles the calls. Required for a new method.
     #[arg(long)]
     service: Option<Name>,
@@ -48,7 +48,7 @@ const FLAGS: Flags = &[
     ("idempotent", "/idempotent"),
 ];
 
-pub(super) async fn put(session: &Session, url: String, args: PutArgs) -> anyhow::Result<()> {
+pub(super) async fn put(session: &Session, args: PutArgs) -> anyhow::Result<()> {
     let mut patch = Patch::new(FLAGS);
     patch.set("service", args.service);
     patch.set("path", args.path);
@@ -57,12 +57,12 @@ pub(super) async fn put(session: &Session, url: String, args: PutArgs) -> anyhow
     patch.set("idempotent", args.idempotent);
     patch.unset(&args.unset)?;
     let resource = Resource {
-        url,
+        requests: session.gateway()?.method(&args.name),
         label: format!("method {}", args.name),
         settings: |view| except(view, &["name", "built_in", "summary"]),
         required: &[(&["/service"], "--service"), (&["/path"], "--path")],
     };
-    let response = resource.apply(session, &patch, args.spec.as_deref()).await?;
+    let response = resource.apply(&patch, args.spec.as_deref()).await?;
     session.confirm(&response, &format!("saved {}", resource.label))
 }
 

@@ -11,7 +11,7 @@ use crate::url::Segment;
 #[derive(Debug, clap::Args)]
 pub(crate) struct PutArgs {
     /// Route name.
-    pub(super) name: Segment,
+    name: Segment,
     /// Match requests for this host, such as shop.example.org or *.example.org.
     #[arg(long)]
     host: Option<String>,
@@ -53,7 +53,7 @@ const FLAGS: Flags = &[
     ("retries", "/policy/retries"),
 ];
 
-pub(super) async fn put(session: &Session, url: String, args: PutArgs) -> anyhow::Result<()> {
+pub(super) async fn put(session: &Session, args: PutArgs) -> anyhow::Result<()> {
     let mut patch = Patch::new(FLAGS);
     if args.service.is_some() || args.endpoint_urls.is_some() {
         // A route has exactly one kind of destination.
@@ -68,7 +68,7 @@ pub(super) async fn put(session: &Session, url: String, args: PutArgs) -> anyhow
     patch.set("retries", args.retries);
     patch.unset(&args.unset)?;
     let resource = Resource {
-        url,
+        requests: session.gateway()?.route(&args.name),
         label: format!("route {}", args.name),
         settings: |view| except(view, &["name", "source"]),
         required: &[
@@ -76,6 +76,6 @@ pub(super) async fn put(session: &Session, url: String, args: PutArgs) -> anyhow
             (&["/service", "/endpoints"], "--service or --to"),
         ],
     };
-    let response = resource.apply(session, &patch, args.spec.as_deref()).await?;
+    let response = resource.apply(&patch, args.spec.as_deref()).await?;
     session.confirm(&response, &format!("saved {}", resource.label))
 }

@@ -1,20 +1,17 @@
 //! `quartet queue request` and `reply`: request-reply over a queue.
 
-use std::time::Duration;
-
 use anyhow::{Context, bail};
-use api::broker::{AckOutcome, Replied, ReplyRequest, Requested};
+use api::broker::{AckOutcome, ReplyRequest};
 
-use crate::commands::input::seconds;
-use crate::commands::{Session, content_type, deliveries, payload};
-use crate::http::Request;
+use crate::commands::input::{messages, seconds};
+use crate::commands::{Session, deliveries, long_poll_timeout, payload};
 use crate::output::{note, say};
-use crate::url::{Segment, query};
+use crate::url::Segment;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AskArgs {
     /// Queue name.
-    pub(super) queue: Segment,
+    queue: Segment,
     /// Request body, or - to read it from stdin.
     data: String,
     /// Seconds to wait for the reply.
@@ -28,22 +25,20 @@ pub(crate) struct AskArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReplyArgs {
     /// Name of the queue that the request was received from.
-    pub(super) queue: Segment,
+    queue: Segment,
     /// Ack ID of the request's delivery.
     ack_id: String,
     /// Reply body (JSON or text), or - to read it from stdin.
     data: String,
 }
 
-pub(super) async fn ask(session: &Session, url: &str, args: AskArgs) -> anyhow::Result<()> {
-    let body = payload(&args.data)?;
-    let wait = query(&[("wait_seconds", Some(args.wait.to_string()))]);
-    let patience = Duration::try_from_secs_f64(args.wait + 30.0).unwrap_or(Duration::MAX);
-    let request = Request::post(format!("{url}/requests{wait}"))
-        .header_if("idempotency-key", args.idempotency_key)
-        .body(content_type(&body), body)
-        .timeout(patience);
-    let Some(requested) = session.ask::<Requested>(request).await? else { return Ok(()) };
+pub(super) async fn ask(session: &Session, args: AskArgs) -> anyhow::Result<()> {
+    let request = session
+        .broker()?
+        .request(&args.queue, messages(&args.data, false)?, args.wait)
+        .idempotency_key(args.idempotency_key.as_deref())
+        .timeout(long_poll_timeout(args.wait));
+    let Some(requested) = session.ask(request).await? else { return Ok(()) };
     match requested.reply {
         Some(reply) => {
             say!("{}", deliveries::data(reply.data.as_deref(), reply.data_base64.as_deref()));
@@ -53,7 +48,7 @@ pub(super) async fn ask(session: &Session, url: &str, args: AskArgs) -> anyhow::
     Ok(())
 }
 
-pub(super) async fn reply(session: &Session, url: &str, args: ReplyArgs) -> anyhow::Result<()> {
+pub(super) async fn reply(session: &Session, args: ReplyArgs) -> anyhow::Result<()> {
     let body = payload(&args.data)?;
     let text = String::from_utf8(body).context("the reply must be JSON or UTF-8 text")?;
     let data = match serde_json::value::RawValue::from_string(
@@ -63,8 +58,8 @@ pub(super) async fn reply(session: &Session, url: &str, args: ReplyArgs) -> anyh
         Err(_) => serde_json::value::to_raw_value(&text)?,
     };
     let reply = ReplyRequest { ack_id: args.ack_id, data: Some(data), ..ReplyRequest::default() };
-    let request = Request::post(format!("{url}/replies")).json(&reply);
-    let Some(replied) = session.ask::<Replied>(request).await? else { return Ok(()) };
+    let request = session.broker()?.reply(&args.queue, &reply);
+    let Some(replied) = session.ask(request).await? else { return Ok(()) };
     if replied.result != AckOutcome::Ok {
         bail!("the reply was not accepted: the delivery has expired or the ack ID is unknown");
     }

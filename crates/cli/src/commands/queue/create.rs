@@ -1,18 +1,18 @@
 //! `quartet queue create`: the settings of a queue as flags.
 
-use api::broker::Overflow;
+use api::broker::{Overflow, QueueView};
+use client::broker::BrokerRequests;
+use client::request::Response;
 
-use crate::commands::Session;
 use crate::commands::input::seconds;
 use crate::commands::retry::RetryArgs;
 use crate::commands::settings::{Flags, Patch, Resource};
-use crate::http::Response;
 use crate::url::Segment;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CreateArgs {
     /// Queue name.
-    pub(super) queue: Segment,
+    queue: Segment,
     /// Maximum number of messages, including in-flight and delayed ones.
     #[arg(long, value_name = "MESSAGES")]
     capacity: Option<u64>,
@@ -82,14 +82,17 @@ const FLAGS: Flags = &[
 ];
 
 impl CreateArgs {
-    pub(super) async fn apply(&self, session: &Session, url: String) -> anyhow::Result<Response> {
+    pub(super) async fn apply(
+        &self,
+        broker: &BrokerRequests,
+    ) -> anyhow::Result<Response<QueueView>> {
         let resource = Resource {
-            url,
+            requests: broker.queue(&self.queue),
             label: format!("queue {}", self.queue),
             settings: |mut view| view["config"].take(),
             required: &[],
         };
-        resource.apply(session, &self.patch()?, None).await
+        resource.apply(&self.patch()?, None).await
     }
 
     fn patch(&self) -> anyhow::Result<Patch> {

@@ -1,10 +1,10 @@
 //! `quartet queue redrives`: dead letters on their way back.
 
-use api::broker::{BeginRedrive, RedriveList, RedriveState, RedriveView};
+use api::broker::{BeginRedrive, RedriveState, RedriveView};
 use clap::Subcommand;
+use client::request::Request;
 
 use crate::commands::{Session, or_dash};
-use crate::http::Request;
 use crate::output::{Table, note};
 use crate::url::Segment;
 
@@ -46,32 +46,27 @@ pub(crate) enum RedrivesCommand {
     },
 }
 
-pub(super) async fn run(
-    session: &Session,
-    of: impl Fn(&Segment) -> String,
-    command: RedrivesCommand,
-) -> anyhow::Result<()> {
-    let all = |queue: &Segment| of(queue) + "/redrives";
-    let one = |queue: &Segment, id: u64| format!("{}/{id}", all(queue));
+pub(super) async fn run(session: &Session, command: RedrivesCommand) -> anyhow::Result<()> {
+    let broker = session.broker()?;
     match command {
         RedrivesCommand::Ls { queue } => {
-            let list = session.ask::<RedriveList>(Request::get(all(&queue))).await?;
+            let list = session.ask(broker.redrive_tasks(&queue)).await?;
             list.inspect(|list| table(&list.redrives));
             Ok(())
         }
         RedrivesCommand::Begin { queue, to, rate, max } => {
             let begin = BeginRedrive { to, rate_per_second: rate, max };
-            show(session, Request::post(all(&queue)).json(&begin)).await
+            show(session, broker.start_redrive_task(&queue, &begin)).await
         }
-        RedrivesCommand::Show { queue, id } => show(session, Request::get(one(&queue, id))).await,
+        RedrivesCommand::Show { queue, id } => show(session, broker.redrive_task(&queue, id)).await,
         RedrivesCommand::Cancel { queue, id } => {
-            show(session, Request::delete(one(&queue, id))).await
+            show(session, broker.cancel_redrive_task(&queue, id)).await
         }
     }
 }
 
-async fn show(session: &Session, request: Request) -> anyhow::Result<()> {
-    let Some(view) = session.ask::<RedriveView>(request).await? else { return Ok(()) };
+async fn show(session: &Session, request: Request<RedriveView>) -> anyhow::Result<()> {
+    let Some(view) = session.ask(request).await? else { return Ok(()) };
     table(std::slice::from_ref(&view));
     if let Some(reason) = view.reason {
         note!("{reason}");

@@ -1,14 +1,12 @@
 //! `quartet replica batch`: changes that happen together, if all conditions hold.
 
 use anyhow::bail;
-use api::replica::{BATCH, BatchRequest, Compare, Condition, Operation, Position, Written};
+use api::replica::{BatchRequest, Compare, Condition, Operation, Position};
+use client::http::encode_key;
 use serde_json::Value;
 
-use super::super::kv::written;
+use super::super::kv::write_replica;
 use super::super::{Session, json_argument, pair};
-use crate::cluster::Service;
-use crate::http::Request;
-use crate::url::{encode_key, query};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BatchArgs {
@@ -46,14 +44,13 @@ fn version_of(text: &str) -> Result<(String, Position), String> {
 }
 
 pub(super) async fn run(session: &Session, mut args: BatchArgs) -> anyhow::Result<()> {
-    let query = query(&[("ack", args.ack.take())]);
-    let request = Request::post(session.url(Service::Replica, BATCH) + &query)
-        .header_if("idempotency-key", args.idempotency_key.take())
-        .json(&args.body()?);
-    if let Some(done) = session.ask::<Written>(request).await? {
-        written("applied the batch", &done);
-    }
-    Ok(())
+    let (ack, idempotency_key) = (args.ack.take(), args.idempotency_key.take());
+    let request = session
+        .replica()?
+        .batch_json(&args.body()?)
+        .ack_level(ack.as_deref())
+        .idempotency_key(idempotency_key.as_deref());
+    write_replica(session, request, "applied the batch").await
 }
 
 impl BatchArgs {
@@ -61,9 +58,9 @@ impl BatchArgs {
         if let Some(batch) = self.batch {
             return json_argument(&batch);
         }
-        let delete = |key: String| Operation::Delete { key: encode_key(&key) };
+        let delete = |key: String| Operation::Delete { key: encode_key(key.as_bytes()) };
         let put = |(key, value): (String, String)| Operation::Put {
-            key: encode_key(&key),
+            key: encode_key(key.as_bytes()),
             value: Some(value),
             value_base64: None,
             content_type: None,
@@ -74,13 +71,16 @@ impl BatchArgs {
         if operations.is_empty() {
             bail!("the batch is empty; pass --put, --delete or a JSON body");
         }
-        let exists =
-            |key: String, exists| Compare { key: encode_key(&key), is: Condition::Exists(exists) };
+        let exists = |key: String, exists| Compare {
+            key: encode_key(key.as_bytes()),
+            is: Condition::Exists(exists),
+        };
         let present = self.present.into_iter().map(|key| exists(key, true));
         let absent = self.absent.into_iter().map(|key| exists(key, false));
         let mut compares: Vec<_> = present.chain(absent).collect();
         for (key, version) in self.versions {
-            compares.push(Compare { key: encode_key(&key), is: Condition::Version(version) });
+            compares
+                .push(Compare { key: encode_key(key.as_bytes()), is: Condition::Version(version) });
         }
         Ok(serde_json::to_value(BatchRequest { compares, operations })?)
     }

@@ -1,15 +1,13 @@
 //! `quartet replica status`: what a node says of itself, and of those that follow it.
 
-use api::replica::{PrimaryStatus, REPLICATION, ReplicaStatus, ReplicationStatus, Role};
+use api::replica::{PrimaryStatus, ReplicaStatus, ReplicationStatus, Role};
 
 use super::super::{Session, or_dash};
-use crate::cluster::Service;
-use crate::http::Request;
 use crate::output::{Table, say};
 
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
-    let request = Request::get(session.url(Service::Replica, REPLICATION));
-    let Some(status) = session.ask::<ReplicationStatus>(request).await? else { return Ok(()) };
+    let request = session.replica()?.replication();
+    let Some(status) = session.ask(request).await? else { return Ok(()) };
     let ReplicationStatus { node, epoch, last, commit_index, applied_index, .. } = &status;
     say!(
         "{node} is {} in epoch {epoch}; last position {last}, commit index {commit_index}, applied index {applied_index}",

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail, ensure};
 use api::replica::Item;
 use base64::Engine as _;
-use percent_encoding::percent_decode_str;
+use client::replica::decode_key;
 use replication::command::{Record, Space};
 use replication::digest::{Sum, of_record};
 use replication::slots::Mark;
@@ -104,7 +104,7 @@ fn digest(item: Item, group: Mark) -> Option<Sum> {
         content_type: item.content_type,
         value: value.into(),
     };
-    let key: Vec<u8> = percent_decode_str(&item.key).collect();
+    let key = decode_key(&item.key);
     Some(of_record(&Space::User.key(&key), &record))
 }
 

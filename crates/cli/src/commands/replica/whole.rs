@@ -3,14 +3,12 @@
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use api::replica::SNAPSHOT;
 use serde_json::json;
 
 use super::super::{Session, download};
 use super::verifier::SnapshotVerifier;
 use crate::cluster::Service;
 use crate::output;
-use crate::url::query;
 
 /// Saves a snapshot of `group`, which is required if the store is sharded.
 pub(super) async fn snapshot(
@@ -19,9 +17,8 @@ pub(super) async fn snapshot(
     group: Option<String>,
     stale: bool,
 ) -> anyhow::Result<()> {
-    let query = query(&[("group", group), download::stale_parameter(stale)]);
-    let url = session.url(Service::Replica, SNAPSHOT) + &query;
-    let saved = download::save(session, &url, file, SnapshotVerifier::default()).await?;
+    let request = session.replica()?.snapshot(group.as_deref(), stale);
+    let saved = download::save(request, file, SnapshotVerifier::default()).await?;
     let count = saved.summary;
     let text = format!("saved {} to {}", output::count(count, "key"), file.display());
     saved.report(session, &text, &json!({ "file": file.to_string_lossy(), "count": count }))

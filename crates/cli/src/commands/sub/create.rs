@@ -2,19 +2,22 @@
 
 use std::path::PathBuf;
 
+use api::broker::SubscriptionView;
+use client::broker::BrokerRequests;
+use client::request::Response;
+
 use crate::commands::input::seconds;
+use crate::commands::pair;
 use crate::commands::retry::RetryArgs;
 use crate::commands::settings::{Flags, Patch, Resource};
-use crate::commands::{Session, pair};
-use crate::http::Response;
 use crate::url::Segment;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CreateArgs {
     /// Topic name.
-    pub(super) topic: Segment,
+    topic: Segment,
     /// Subscription name.
-    pub(super) name: Segment,
+    name: Segment,
     /// Start position of a new subscription: earliest, latest (default), an offset or an RFC 3339
     /// time. To move an existing one, use `quartet sub seek`.
     #[arg(long, value_name = "POSITION")]
@@ -73,7 +76,10 @@ const FLAGS: Flags = &[
 ];
 
 impl CreateArgs {
-    pub(super) async fn apply(self, session: &Session, url: String) -> anyhow::Result<Response> {
+    pub(super) async fn apply(
+        self,
+        broker: &BrokerRequests,
+    ) -> anyhow::Result<Response<SubscriptionView>> {
         let mut patch = Patch::new(FLAGS);
         patch.set("start", self.start);
         patch.set("ack-deadline-seconds", self.ack_deadline_seconds);
@@ -86,11 +92,11 @@ impl CreateArgs {
         patch.set("push-secret", self.push_secret);
         patch.unset(&self.unset)?;
         let resource = Resource {
-            url,
+            requests: broker.subscription(&self.topic, &self.name),
             label: format!("subscription {} of topic {}", self.name, self.topic),
             settings: |mut view| view["config"].take(),
             required: &[],
         };
-        resource.apply(session, &patch, self.spec.as_deref()).await
+        resource.apply(&patch, self.spec.as_deref()).await
     }
 }
