@@ -67,7 +67,7 @@ impl Operations {
 async fn metrics(State(operations): State<Operations>, headers: HeaderMap) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let format = Format::for_accept(accept.unwrap_or_default());
-    let text = operations.metrics.encode(format);
+    let text = operations.metrics.scrape(format).await;
     ([(header::CONTENT_TYPE, format.content_type())], text).into_response()
 }
 

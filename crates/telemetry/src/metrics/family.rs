@@ -1,14 +1,16 @@
 //! Metrics that differ in labels, bounded in number.
 
+use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::family::{self, MetricConstructor};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
 use super::handle::{Counter, Gauge, Histogram};
+use super::lock;
 
 /// Series a family may have. A scrape of a family at this bound is about 100 KiB.
 pub const MAX_SERIES: usize = 1000;
@@ -16,7 +18,7 @@ pub const MAX_SERIES: usize = 1000;
 /// What the labels of a series beyond the bound are set to.
 const OTHER: &str = "__other__";
 
-type LabelSet = Vec<(&'static str, String)>;
+pub(super) type LabelSet = Vec<(&'static str, String)>;
 
 /// Makes the metric of a new label set.
 #[derive(Clone)]
@@ -35,12 +37,105 @@ impl<M> fmt::Debug for Make<M> {
 }
 
 /// Metrics of one name that differ in the values of fixed labels.
+///
+/// Use each family in one way: [`Self::with`] for label values from a closed set, a
+/// [`super::Owner`] for objects that can be deleted, or [`Self::set_all`] for sampled gauges.
 #[derive(Clone, Debug)]
-pub struct Family<M> {
+pub struct Family<M>(Arc<Shared<M>>);
+
+struct Shared<M> {
     labels: &'static [&'static str],
+    make: Make<M>,
     series: family::Family<LabelSet, M, Make<M>>,
-    /// Series ever made. Two threads may pass the bound together by one each: harmless.
-    made: Arc<AtomicUsize>,
+    /// Every series with the number of its owners. Adding or removing a series takes this lock.
+    owners: Mutex<HashMap<LabelSet, usize>>,
+    /// The number of series other than `__other__`.
+    len: AtomicUsize,
+}
+
+impl<M> fmt::Debug for Shared<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Family").field("labels", &self.labels).finish_non_exhaustive()
+    }
+}
+
+/// A family of any metric type, as an owner refers to it.
+pub(super) trait Release: fmt::Debug + Send + Sync {
+    /// Removes one owner from a series, and the series with its last owner.
+    fn release(&self, labels: &LabelSet);
+}
+
+impl<M: Send + Sync> Release for Shared<M> {
+    fn release(&self, labels: &LabelSet) {
+        let mut owners = lock(&self.owners);
+        match owners.get_mut(labels) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => self.remove(&mut owners, labels),
+        }
+    }
+}
+
+impl<M> Shared<M> {
+    fn remove(&self, owners: &mut HashMap<LabelSet, usize>, labels: &LabelSet) {
+        self.series.remove(labels);
+        if owners.remove(labels).is_some() && !is_overflow(labels) {
+            self.len.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+fn is_overflow(labels: &LabelSet) -> bool {
+    labels.iter().all(|(_, value)| value == OTHER)
+}
+
+/// How [`Family::set_all`] combines the samples beyond [`MAX_SERIES`] into `__other__`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overflow {
+    /// Their sum, for counts.
+    Sum,
+    /// Their maximum, for ages.
+    Max,
+}
+
+impl Family<Gauge> {
+    /// Replaces all series with `samples`, each of which has its label values and its value. Beyond
+    /// [`MAX_SERIES`], the largest samples keep their labels, so that an alert names the worst objects.
+    pub fn set_all<'a, const N: usize>(
+        &self,
+        samples: impl IntoIterator<Item = ([&'a str; N], f64)>,
+        overflow: Overflow,
+    ) {
+        let mut samples: Vec<_> = samples.into_iter().collect();
+        if samples.len() > MAX_SERIES {
+            samples.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+            let rest = samples.drain(MAX_SERIES..).map(|(_, value)| value);
+            let combined = match overflow {
+                Overflow::Sum => rest.sum(),
+                Overflow::Max => rest.fold(f64::NEG_INFINITY, f64::max),
+            };
+            samples.push(([OTHER; N], combined));
+        }
+        let current: HashSet<&[&str]> = samples.iter().map(|(values, _)| &values[..]).collect();
+        let mut owners = lock(&self.0.owners);
+        let is_stale = |labels: &&LabelSet| {
+            let values: [&str; N] = std::array::from_fn(|at| labels[at].1.as_str());
+            !current.contains(&values[..])
+        };
+        let stale: Vec<_> = owners.keys().filter(is_stale).cloned().collect();
+        for labels in stale {
+            self.0.remove(&mut owners, &labels);
+        }
+        drop(owners);
+        for (values, value) in &samples {
+            self.with(values).set(*value);
+        }
+    }
+}
+
+impl<M: Clone + Send + Sync + 'static> Family<M> {
+    pub(super) fn releaser(&self) -> Arc<dyn Release> {
+        self.0.clone()
+    }
 }
 
 impl<M: Clone> Family<M> {
@@ -48,40 +143,66 @@ impl<M: Clone> Family<M> {
         labels: &'static [&'static str],
         make: impl Fn() -> M + Send + Sync + 'static,
     ) -> Self {
-        let series = family::Family::new_with_constructor(Make(Arc::new(make)));
-        Self { labels, series, made: Arc::default() }
+        let make = Make(Arc::new(make));
+        let series = family::Family::new_with_constructor(make.clone());
+        let (owners, len) = (Mutex::default(), AtomicUsize::new(0));
+        Self(Arc::new(Shared { labels, make, series, owners, len }))
     }
 
     /// The metric for these label values, in the order of the labels. It allocates and takes a
     /// lock: keep the handle where a path is hot.
     #[must_use]
     pub fn with(&self, values: &[&str]) -> M {
-        debug_assert_eq!(values.len(), self.labels.len(), "one value per label");
-        let labels = self.labels.iter().copied();
-        let wanted: LabelSet = labels.clone().zip(values.iter().map(|v| (*v).to_owned())).collect();
-        if let Some(metric) = self.series.get(&wanted) {
-            return metric.clone();
-        }
-        if self.made.load(Ordering::Relaxed) < MAX_SERIES {
-            self.made.fetch_add(1, Ordering::Relaxed);
-            return self.series.get_or_create_owned(&wanted);
-        }
-        let other: LabelSet = labels.map(|label| (label, OTHER.to_owned())).collect();
-        self.series.get_or_create_owned(&other)
+        let find = |labels: LabelSet| self.get(&labels).or_else(|| self.acquire(&labels));
+        find(self.label_set(values))
+            .or_else(|| find(self.overflow_labels()))
+            .unwrap_or_else(|| self.detached())
     }
 
-    /// Forgets a series whose subject is gone.
+    /// Removes a series.
     pub fn remove(&self, values: &[&str]) {
-        let values = values.iter().map(|value| (*value).to_owned());
-        if self.series.remove(&self.labels.iter().copied().zip(values).collect()) {
-            self.made.fetch_sub(1, Ordering::Relaxed);
+        self.0.remove(&mut lock(&self.0.owners), &self.label_set(values));
+    }
+
+    pub(super) fn label_set(&self, values: &[&str]) -> LabelSet {
+        debug_assert_eq!(values.len(), self.0.labels.len(), "one value per label");
+        self.0.labels.iter().copied().zip(values.iter().map(|value| (*value).to_owned())).collect()
+    }
+
+    pub(super) fn overflow_labels(&self) -> LabelSet {
+        self.0.labels.iter().map(|label| (*label, OTHER.to_owned())).collect()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.0.len.load(Ordering::Relaxed) >= MAX_SERIES
+    }
+
+    pub(super) fn get(&self, labels: &LabelSet) -> Option<M> {
+        self.0.series.get(labels).map(|metric| M::clone(&metric))
+    }
+
+    /// A metric that is not exported.
+    pub(super) fn detached(&self) -> M {
+        self.0.make.new_metric()
+    }
+
+    /// Adds an owner to a series. Returns `None` if the series does not exist and the family is full.
+    pub(super) fn acquire(&self, labels: &LabelSet) -> Option<M> {
+        let mut owners = lock(&self.0.owners);
+        if !owners.contains_key(labels) && !is_overflow(labels) {
+            if self.is_full() {
+                return None;
+            }
+            self.0.len.fetch_add(1, Ordering::Relaxed);
         }
+        *owners.entry(labels.clone()).or_default() += 1;
+        Some(self.0.series.get_or_create_owned(labels))
     }
 
     pub(super) fn encoded(
         &self,
     ) -> family::Family<LabelSet, M, impl MetricConstructor<M> + use<M>> {
-        self.series.clone()
+        self.0.series.clone()
     }
 }
 

@@ -4,20 +4,24 @@
 //! A counter is registered without its `_total`: the encoder adds it.
 //!
 //! **Invariant:** a family never grows past [`MAX_SERIES`]: what comes later counts as `__other__`.
-//! Labels come from closed sets; ids, keys and raw paths are none.
+//! Labels come from closed sets; ids, keys and raw paths are none. A series that is labelled with the
+//! name of an object has an [`Owner`], which removes it when the object is deleted.
 
 mod encode;
 mod family;
 mod handle;
+mod owner;
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prometheus_client::registry;
 
 pub use encode::Format;
-pub use family::{Family, MAX_SERIES};
+pub use family::{Family, MAX_SERIES, Overflow};
 pub use handle::{Counter, Exemplars, Gauge, Histogram};
+pub use owner::{Owner, SeriesCache};
 
 /// Bucket bounds, in seconds, for anything a request waits for: 100 µs to 10 s. The convention's
 /// list starts at 5 ms, which is where our requests end.
@@ -36,7 +40,10 @@ pub struct Registry {
 struct Shared {
     metrics: Mutex<registry::Registry>,
     refreshers: Mutex<Vec<Box<dyn Fn() + Send + Sync>>>,
+    samplers: Mutex<Vec<Sampler>>,
 }
+
+type Sampler = Box<dyn Fn() -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
 impl fmt::Debug for Registry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -109,6 +116,24 @@ impl Registry {
         lock(&self.shared.refreshers).push(Box::new(refresh));
     }
 
+    /// Awaits `sample` before every [`Self::scrape`]: for gauges whose source is asynchronous. It must
+    /// limit its own duration.
+    pub fn before_scrape<F>(&self, sample: impl Fn() -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        lock(&self.shared.samplers).push(Box::new(move || Box::pin(sample())));
+    }
+
+    /// Runs the samplers of [`Self::before_scrape`], then encodes all metrics.
+    pub async fn scrape(&self, format: Format) -> String {
+        let samples: Vec<_> = lock(&self.shared.samplers).iter().map(|sample| sample()).collect();
+        for sample in samples {
+            sample.await;
+        }
+        self.encode(format)
+    }
+
     /// Everything, as text.
     #[must_use]
     pub fn encode(&self, format: Format) -> String {
@@ -179,6 +204,24 @@ mod tests {
         let text = registry.encode(Format::OpenMetrics);
         assert!(text.lines().count() < MAX_SERIES + 10);
         assert!(text.contains("lag{topic=\"__other__\"} 1.0\n"), "{text}");
+    }
+
+    #[test]
+    fn set_all_keeps_largest_samples_and_removes_absent_ones() {
+        let registry = Registry::default();
+        let family = registry.gauges("lag", "Lag.", &["topic"]);
+        let names: Vec<_> = (1..=MAX_SERIES + 3).map(|number| number.to_string()).collect();
+        for (overflow, other) in [(Overflow::Sum, "6.0"), (Overflow::Max, "3.0")] {
+            let samples = names.iter().map(|name| ([name.as_str()], name.parse().unwrap()));
+            family.set_all(samples, overflow);
+            let text = registry.encode(Format::OpenMetrics);
+            assert!(text.contains(&format!("lag{{topic=\"__other__\"}} {other}\n")), "{text}");
+            assert!(text.contains("lag{topic=\"4\"} 4.0\n") && !text.contains("\"3\""), "{text}");
+        }
+        family.set_all([(["new"], 1.0)], Overflow::Sum);
+        let text = registry.encode(Format::OpenMetrics);
+        let samples: Vec<_> = text.lines().filter(|line| line.starts_with("lag")).collect();
+        assert_eq!(samples, ["lag{topic=\"new\"} 1.0"]);
     }
 
     #[test]
