@@ -7,6 +7,7 @@
 mod any;
 mod context;
 mod current;
+mod enclosing;
 mod ids;
 mod propagate;
 mod recording;
@@ -17,8 +18,10 @@ mod value;
 
 pub use context::{InvalidTraceparent, SpanId, TraceContext, TraceId};
 pub use current::{InContext, WithContext, annotate, annotate_request, current, is_recorded};
+pub use enclosing::{add_event, fail_request, rename_request};
 pub use propagate::{
-    Propagators, inject, inject_untraced, insert_traceparent, traceparent, tracestate,
+    Propagators, inject, inject_traceparent, inject_untraced, insert_traceparent, traceparent,
+    tracestate,
 };
 pub use sampler::Sampler;
 pub use span::{ActiveSpan, InSpan, MAX_LINKS, PROBLEM_CODE, Span};

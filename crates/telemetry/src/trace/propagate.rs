@@ -179,6 +179,21 @@ pub fn inject(headers: &mut HeaderMap) {
     write(&scope(), headers);
 }
 
+/// Writes only the `traceparent` of the current span, with all trace flags. A proxy uses it, because
+/// the request already has its `tracestate` and `baggage`.
+pub fn inject_traceparent(headers: &mut HeaderMap) {
+    let scope = scope();
+    let Some(context) = scope.context.filter(|_| Propagators::installed().trace_context) else {
+        return;
+    };
+    if scope.carried.is_none() {
+        // Most requests have no other flags, and this costs less than the SDK's propagator.
+        insert_traceparent(headers, context);
+    } else if let Some(Fields { traceparent, .. }) = format(&scope) {
+        headers.insert(TRACEPARENT, traceparent.try_into().expect("hex and dashes are valid"));
+    }
+}
+
 /// Marks an outgoing request as background work; see [`super::WithContext::untraced`].
 pub fn inject_untraced(headers: &mut HeaderMap) {
     write(&Scope::untraced(), headers);

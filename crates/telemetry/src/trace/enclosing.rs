@@ -1,0 +1,34 @@
+//! Changes to a span that encloses the running code but is owned elsewhere.
+
+use std::fmt;
+
+use opentelemetry::KeyValue;
+use opentelemetry::trace::Status;
+
+use super::{Value, recording};
+
+/// Adds an event to the current span without logging it. `attributes` is called only for a recorded span.
+pub fn add_event<const N: usize>(
+    name: &'static str,
+    attributes: impl FnOnce() -> [(&'static str, Value); N],
+) {
+    if let Some(recording) = recording() {
+        let attributes = attributes().map(|(key, value)| KeyValue::new(key, value.0));
+        recording.otel().add_event(name, attributes.into());
+    }
+}
+
+/// Renames the server span of the current request. `name` must come from a closed set.
+pub fn rename_request(name: &str) {
+    if let Some(recording) = recording() {
+        recording.request().rename(name.to_owned());
+    }
+}
+
+/// Fails the server span of the current request, for a protocol that reports errors with HTTP 200.
+pub fn fail_request(error_type: &str, message: impl fmt::Display) {
+    if let Some(recording) = recording() {
+        recording.request().set("error.type", error_type.into());
+        recording.request().otel().set_status(Status::error(message.to_string()));
+    }
+}
