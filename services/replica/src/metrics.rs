@@ -1,7 +1,7 @@
 //! What this service measures about itself.
 
 use api::replica::{AckLevel, Consistency};
-use telemetry::metrics::{Counter, Family, Gauge, Histogram, Registry, SECONDS};
+use telemetry::metrics::{Counter, Family, Gauge, Histogram, Overflow, Registry, SECONDS};
 use telemetry::trace::TraceContext;
 
 use crate::replica::ReplicaHandle;
@@ -180,12 +180,12 @@ impl Metrics {
         // Unknown is not a number, least of all 0: a dashboard would show all is well.
         let known = |value: Option<u64>| value.map_or(f64::NAN, |value| value as f64);
         let now_ms = replica.local_ms();
-        if let Side::Replica { .. } = view.side {
-            self.lag_ms.with(&[&replica.shared.node]).set(known(view.lag_ms(now_ms)));
-        }
-        for status in replica.replicas(&view, now_ms) {
-            self.lag_ms.with(&[&status.node]).set(known(status.lag_ms));
-            self.lag_entries.with(&[&status.node]).set(known(status.lag_entries));
-        }
+        let is_replica = matches!(view.side, Side::Replica { .. });
+        let own = is_replica.then(|| ([&*replica.shared.node], known(view.lag_ms(now_ms))));
+        let followers = replica.replicas(&view, now_ms);
+        let lag_ms = followers.iter().map(|it| ([it.node.as_str()], known(it.lag_ms)));
+        self.lag_ms.set_all(lag_ms.chain(own), Overflow::Max);
+        let lag_entries = followers.iter().map(|it| ([it.node.as_str()], known(it.lag_entries)));
+        self.lag_entries.set_all(lag_entries, Overflow::Max);
     }
 }

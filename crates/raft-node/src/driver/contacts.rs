@@ -146,6 +146,7 @@ impl Driver {
                 all.entry(*node).or_insert_with(|| url.clone());
             }
         }
+        self.observed.set_peers(all.keys().copied());
         self.transport.set_peers(all);
     }
 }

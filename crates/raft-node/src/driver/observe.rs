@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use consensus::{AppendOutcome, GroupId, Index, Message, NodeId, Term};
+use telemetry::metrics::Owner;
 use telemetry::trace::{ActiveSpan, Span, TraceContext};
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
@@ -36,6 +37,8 @@ pub(super) struct Observed {
     term: Term,
     /// The one append to each peer whose answer is timed.
     samples: BTreeMap<NodeId, Sample>,
+    /// The owners of the current peers' series.
+    peers: BTreeMap<NodeId, Owner>,
     /// Traced entries that are not durable here yet.
     marks: VecDeque<(GroupId, Index, ActiveSpan)>,
     lag_at: Option<Instant>,
@@ -55,11 +58,19 @@ impl Observed {
             metrics,
             term: Term::default(),
             samples: BTreeMap::new(),
+            peers: BTreeMap::new(),
             marks: VecDeque::new(),
             lag_at: None,
             stall_warned_at: None,
             lags,
         }
+    }
+
+    /// Sets the nodes that are measured, and removes the series of all others.
+    pub(super) fn set_peers(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        let mut before = std::mem::take(&mut self.peers);
+        self.peers = nodes.map(|node| (node, before.remove(&node).unwrap_or_default())).collect();
+        self.samples.retain(|node, _| self.peers.contains_key(node));
     }
 
     pub(super) fn note_leader(&mut self, term: Term, is_new: bool) {
@@ -106,8 +117,9 @@ impl Observed {
         let answers = |sample: &Sample| sample.group == group && sample.index <= matched;
         if self.samples.get(&from).is_some_and(answers)
             && let Some(sample) = self.samples.remove(&from)
+            && let Some(owner) = self.peers.get(&from)
         {
-            let histogram = self.metrics.append_seconds.with(&[&from.to_string()]);
+            let histogram = owner.series(&self.metrics.append_seconds, &[&from.to_string()]);
             histogram.observe(sample.since.elapsed().as_secs_f64());
         }
     }
@@ -189,6 +201,20 @@ mod tests {
     use telemetry::metrics::{Format, Registry};
 
     use super::*;
+
+    #[test]
+    fn append_series_of_removed_peer_is_dropped() {
+        let registry = Registry::default();
+        let mut observed = Observed::new(Metrics::new(&registry), watch::Sender::default());
+        observed.set_peers([NodeId(2), NodeId(3)].into_iter());
+        for (node, owner) in &observed.peers {
+            owner.series(&observed.metrics.append_seconds, &[&node.to_string()]).observe(0.1);
+        }
+        observed.set_peers([NodeId(2)].into_iter());
+        let metrics = registry.encode(Format::Prometheus);
+        let has = |node| metrics.contains(&format!("peer=\"{}\"", NodeId(node)));
+        assert_eq!((has(2), has(3)), (true, false), "{metrics}");
+    }
 
     #[test]
     fn who_comes_late_is_counted() {

@@ -1,7 +1,9 @@
 //! What the transport counts, per peer. The label is the node's id: a cluster has few.
 
+use std::sync::Arc;
+
 use consensus::NodeId;
-use telemetry::metrics::{Counter, Family, Gauge, Registry};
+use telemetry::metrics::{Counter, Family, Gauge, Owner, Registry};
 
 const LABELS: &[&str] = &["peer"];
 
@@ -21,9 +23,10 @@ pub(super) struct Metrics {
     snapshot_received_bytes: Family<Counter>,
 }
 
-/// The handles of one peer.
+/// The handles of one peer. Its series exist while the sender or an inbound stream holds them.
 #[derive(Clone, Debug)]
 pub(super) struct PeerMetrics {
+    owner: Arc<Owner>,
     pub(super) connected: Gauge,
     pub(super) connects: Counter,
     pub(super) sent_bytes: Counter,
@@ -82,41 +85,28 @@ impl Metrics {
     pub(super) fn peer(&self, node: NodeId) -> PeerMetrics {
         let id = node.to_string();
         let label = [id.as_str()];
+        let owner = Arc::new(Owner::default());
         PeerMetrics {
-            connected: self.connected.with(&label),
-            connects: self.connects.with(&label),
-            sent_bytes: self.sent_bytes.with(&label),
-            sent_frames: self.sent_frames.with(&label),
-            sent_messages: self.sent_messages.with(&label),
-            received_bytes: self.received_bytes.with(&label),
-            received_frames: self.received_frames.with(&label),
-            received_messages: self.received_messages.with(&label),
-            dropped_messages: self.dropped_messages.with(&label),
-            unknown_messages: self.unknown_messages.with(&label),
-            snapshot_sent_bytes: self.snapshot_sent_bytes.with(&label),
-            snapshot_received_bytes: self.snapshot_received_bytes.with(&label),
+            connected: owner.series(&self.connected, &label),
+            connects: owner.series(&self.connects, &label),
+            sent_bytes: owner.series(&self.sent_bytes, &label),
+            sent_frames: owner.series(&self.sent_frames, &label),
+            sent_messages: owner.series(&self.sent_messages, &label),
+            received_bytes: owner.series(&self.received_bytes, &label),
+            received_frames: owner.series(&self.received_frames, &label),
+            received_messages: owner.series(&self.received_messages, &label),
+            dropped_messages: owner.series(&self.dropped_messages, &label),
+            unknown_messages: owner.series(&self.unknown_messages, &label),
+            snapshot_sent_bytes: owner.series(&self.snapshot_sent_bytes, &label),
+            snapshot_received_bytes: owner.series(&self.snapshot_received_bytes, &label),
+            owner,
         }
     }
+}
 
-    /// Forgets a peer that has left.
-    pub(super) fn remove(&self, node: NodeId) {
-        let id = node.to_string();
-        let label = [id.as_str()];
-        self.connected.remove(&label);
-        for family in [
-            &self.connects,
-            &self.sent_bytes,
-            &self.sent_frames,
-            &self.sent_messages,
-            &self.received_bytes,
-            &self.received_frames,
-            &self.received_messages,
-            &self.dropped_messages,
-            &self.unknown_messages,
-            &self.snapshot_sent_bytes,
-            &self.snapshot_received_bytes,
-        ] {
-            family.remove(&label);
-        }
+impl PeerMetrics {
+    /// Removes the series of a peer that has left, unless it still has a stream open to this node.
+    pub(super) fn retire(&self) {
+        self.owner.retire();
     }
 }

@@ -188,7 +188,7 @@ impl Transport {
         self.shared.peers.store(Arc::new(new));
         for peer in gone {
             peer.stop.cancel();
-            self.shared.metrics.remove(peer.node);
+            peer.metrics.retire();
         }
         for peer in added {
             self.shared.tasks.spawn(connect::run(self.shared.clone(), peer));

@@ -231,3 +231,20 @@ async fn who_is_to_take_over_has_to_be_another_member() {
     assert_eq!((same.status, same.code().as_str()), (StatusCode::CONFLICT, "conflict"));
     assert!(same.text().contains("is already the primary"), "{same:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_primary_drops_lag_series_of_its_followers() {
+    let cluster = start(3).await;
+    let old = primary(&cluster).await;
+    let count = async |prefix: &str| {
+        let metrics = send(http().get(cluster.url(old, "/metrics"))).await;
+        metrics.text().lines().filter(|line| line.starts_with(prefix)).count()
+    };
+    until("the primary reports its followers", async || count("replica_lag_entries{").await == 2)
+        .await;
+    crate::sessions::promote(&cluster, (old + 1) % 3).await;
+    until("the former primary reports only itself", async || {
+        count("replica_lag_entries{").await == 0 && count("replica_lag_milliseconds{").await == 1
+    })
+    .await;
+}
