@@ -103,6 +103,10 @@ impl Messages<'_> {
             let settle = Settle { generation, why, items };
             let settle = broker.payload(&PartitionCommand::Settle { id, settle });
             propose_leading(group, term, (settle, true)).await?;
+            let topic = partition.topic_in(&broker.directory()).filter(|_| target.is_some());
+            if let Some(subscription) = topic.and_then(|topic| topic.subscription(name).ok()) {
+                subscription.metrics.dead_lettered(doomed.len() as u64);
+            }
         }
         full.map_or(Ok(()), |full| Err(full.error))
     }

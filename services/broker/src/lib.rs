@@ -28,6 +28,7 @@ mod state_machine;
 mod time;
 
 mod admin;
+mod backlog;
 mod broker;
 mod stats;
 
@@ -134,6 +135,7 @@ async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError>
     cluster::watch_leader(broker.clone(), &context.health);
     watch_logs(&context, &broker);
     notice(&context, &broker);
+    backlog::register(&context.metrics, &broker);
     let service = Service {
         peer: None,
         front: Some(handlers::front(&broker)),

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use messaging::ids::Name;
-use telemetry::metrics::{Counter, Family, Histogram, Registry, SECONDS};
+use telemetry::metrics::{Counter, Family, Histogram, Owner, Registry, SECONDS, SeriesCache};
 
-/// The metric families. Handles of a destination are taken once and kept with it.
+/// The metric families of topics, subscriptions and queues.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
     sent: Family<Counter>,
@@ -18,19 +17,29 @@ pub(crate) struct Metrics {
     push_duration: Family<Histogram>,
 }
 
-/// The handles of one topic, subscription or queue.
+/// The series of one topic, subscription or queue. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Destination(Arc<Handles>);
 
 #[derive(Debug)]
 struct Handles {
-    sent: Counter,
-    consumed: Counter,
-    settled: Counter,
-    dead_lettered: Counter,
-    send: Histogram,
-    receive: Histogram,
-    settle: Histogram,
+    families: Metrics,
+    name: String,
+    /// Empty for a topic or queue.
+    subscription: String,
+    owner: Owner,
+    caches: Caches,
+}
+
+#[derive(Debug, Default)]
+struct Caches {
+    sent: SeriesCache<Counter>,
+    consumed: SeriesCache<Counter>,
+    settled: SeriesCache<Counter>,
+    dead_lettered: SeriesCache<Counter>,
+    publish: SeriesCache<Histogram>,
+    receive: SeriesCache<Histogram>,
+    ack: SeriesCache<Histogram>,
 }
 
 const DESTINATION: &[&str] =
@@ -78,55 +87,82 @@ impl Metrics {
         }
     }
 
-    /// A webhook was called.
-    pub(crate) fn pushed(
+    /// Creates the series of a topic or queue, or of a subscription of a topic.
+    pub(crate) fn destination(&self, name: &str, subscription: &str) -> Destination {
+        let handles = Handles {
+            families: self.clone(),
+            name: name.to_owned(),
+            subscription: subscription.to_owned(),
+            owner: Owner::default(),
+            caches: Caches::default(),
+        };
+        // The series start at 0, so that `increase` sees the first message.
+        let Handles { caches, .. } = &handles;
+        handles.counter(&caches.sent, &self.sent);
+        handles.counter(&caches.consumed, &self.consumed);
+        handles.counter(&caches.settled, &self.settled);
+        handles.counter(&caches.dead_lettered, &self.dead_lettered);
+        handles.duration(&caches.publish, "publish");
+        handles.duration(&caches.receive, "receive");
+        handles.duration(&caches.ack, "ack");
+        Destination(Arc::new(handles))
+    }
+}
+
+impl Handles {
+    fn counter<'a>(
         &self,
-        (topic, subscription): (&Name, &Name),
-        outcome: &str,
-        took: Duration,
-    ) {
-        let (topic, subscription) = (topic.as_str(), subscription.as_str());
-        self.pushed.with(&[topic, subscription, outcome]).add(1);
-        self.push_duration.with(&[topic, subscription]).observe(took.as_secs_f64());
+        cache: &'a SeriesCache<Counter>,
+        family: &Family<Counter>,
+    ) -> &'a Counter {
+        self.owner.cached(cache, family, &[&self.name, &self.subscription])
     }
 
-    /// The handles of a topic or queue, or of a subscription of a topic.
-    pub(crate) fn destination(&self, name: &str, subscription: &str) -> Destination {
-        let labels = [name, subscription];
-        let duration = |operation: &str| self.duration.with(&[operation, name]);
-        Destination(Arc::new(Handles {
-            sent: self.sent.with(&labels),
-            consumed: self.consumed.with(&labels),
-            settled: self.settled.with(&labels),
-            dead_lettered: self.dead_lettered.with(&labels),
-            send: duration("publish"),
-            receive: duration("receive"),
-            settle: duration("ack"),
-        }))
+    fn duration<'a>(&self, cache: &'a SeriesCache<Histogram>, operation: &str) -> &'a Histogram {
+        self.owner.cached(cache, &self.families.duration, &[operation, &self.name])
     }
 }
 
 impl Destination {
-    /// Messages are stored.
+    /// Counts stored messages.
     pub(crate) fn sent(&self, count: u64, took: Duration) {
-        self.0.sent.add(count);
-        self.0.send.observe(took.as_secs_f64());
+        let Handles { families, caches, .. } = &*self.0;
+        self.0.counter(&caches.sent, &families.sent).add(count);
+        self.0.duration(&caches.publish, "publish").observe(took.as_secs_f64());
     }
 
-    /// Messages are handed to a consumer.
+    /// Counts messages that were delivered to a consumer.
     pub(crate) fn consumed(&self, count: u64, took: Duration) {
-        self.0.consumed.add(count);
-        self.0.receive.observe(took.as_secs_f64());
+        let Handles { families, caches, .. } = &*self.0;
+        self.0.counter(&caches.consumed, &families.consumed).add(count);
+        self.0.duration(&caches.receive, "receive").observe(took.as_secs_f64());
     }
 
-    /// Messages are acknowledged.
+    /// Counts acknowledged messages.
     pub(crate) fn settled(&self, count: u64, took: Duration) {
-        self.0.settled.add(count);
-        self.0.settle.observe(took.as_secs_f64());
+        let Handles { families, caches, .. } = &*self.0;
+        self.0.counter(&caches.settled, &families.settled).add(count);
+        self.0.duration(&caches.ack, "ack").observe(took.as_secs_f64());
     }
 
-    /// Messages are moved to the dead-letter queue.
+    /// Counts messages that were moved to the dead-letter queue.
     pub(crate) fn dead_lettered(&self, count: u64) {
-        self.0.dead_lettered.add(count);
+        let Handles { families, caches, .. } = &*self.0;
+        self.0.counter(&caches.dead_lettered, &families.dead_lettered).add(count);
+    }
+
+    /// Counts a webhook request.
+    pub(crate) fn pushed(&self, outcome: &str, took: Duration) {
+        let Handles { families, name, subscription, owner, .. } = &*self.0;
+        owner.series(&families.pushed, &[name, subscription, outcome]).inc();
+        owner.series(&families.push_duration, &[name, subscription]).observe(took.as_secs_f64());
+    }
+
+    /// Removes the series unless `successor`, the destination that now has this name, shares them.
+    /// Requests that still hold this handle cannot bring them back.
+    pub(crate) fn retire_unless(&self, successor: Option<&Self>) {
+        if successor.is_none_or(|successor| !Arc::ptr_eq(&self.0, &successor.0)) {
+            self.0.owner.retire();
+        }
     }
 }

@@ -118,6 +118,7 @@ impl Reconcile {
         self.groups(&catalog, &before, &directory, groups.collect()).await?;
         directory.revision = catalog.revision();
         directory.next_subscription = catalog.next_subscription();
+        retire_metrics(&before, &directory, &touched);
         broker.shared.directory.send_replace(Arc::new(directory));
         self.end(&before, &touched);
         self.wake(&touched);
@@ -216,7 +217,10 @@ impl Reconcile {
             let handle = match known.filter(|known| known.entry == *entry) {
                 Some(known) => known.clone(),
                 None => {
-                    let metrics = shared.metrics.destination(name.as_str(), subscription.as_str());
+                    let metrics = known.map_or_else(
+                        || shared.metrics.destination(name.as_str(), subscription.as_str()),
+                        |known| known.metrics.clone(),
+                    );
                     let max = shared.limits.max_waiters;
                     let (name, entry) = (subscription.clone(), entry.clone());
                     Arc::new(SubscriptionHandle::new(name, entry, max, metrics))
@@ -225,7 +229,10 @@ impl Reconcile {
             (subscription.clone(), handle)
         });
         let subscriptions: BTreeMap<_, _> = subscriptions.collect();
-        let metrics = shared.metrics.destination(name.as_str(), "");
+        let metrics = before.map_or_else(
+            || shared.metrics.destination(name.as_str(), ""),
+            |before| before.metrics.clone(),
+        );
         let known = (subscriptions, self.broker.directory().whole.clone());
         TopicHandle::new(name.clone(), entry.clone(), partitions, known, metrics)
     }
@@ -245,6 +252,10 @@ impl Reconcile {
             return;
         }
         let shared = &self.broker.shared;
+        let metrics = before.as_ref().map_or_else(
+            || shared.metrics.destination(name.as_str(), ""),
+            |before| before.metrics.clone(),
+        );
         let (port, returned, line) = match before {
             Some(before) => (before.port.clone(), before.returned.clone(), before.line.clone()),
             None => {
@@ -254,7 +265,6 @@ impl Reconcile {
                 (port, Arc::default(), Arc::new(Line::new(shared.limits.max_waiters)))
             }
         };
-        let metrics = shared.metrics.destination(name.as_str(), "");
         let (name, group) = (name.clone(), entry.group);
         let queue = Arc::new(QueueHandle { name, entry, port, returned, line, metrics });
         directory.groups.insert(group, Home::Queue(queue.clone()));
@@ -401,6 +411,28 @@ impl Reconcile {
         let command = self.broker.payload(&CatalogCommand::Announce { node, announced });
         self.broker.shared.catalog.propose(command).await?.reply?;
         Ok(())
+    }
+}
+
+/// Removes the series of the topics, subscriptions and queues that were deleted.
+fn retire_metrics(before: &Directory, after: &Directory, touched: &[Touched]) {
+    for touched in touched {
+        match touched {
+            Touched::Topic(name) => {
+                let Some(old) = before.topics.get(name) else { continue };
+                let new = after.topics.get(name);
+                for (name, subscription) in &old.subscriptions {
+                    let new = new.and_then(|topic| topic.subscriptions.get(name));
+                    subscription.metrics.retire_unless(new.map(|new| &new.metrics));
+                }
+                old.metrics.retire_unless(new.map(|new| &new.metrics));
+            }
+            Touched::Queue(name) => {
+                let Some(old) = before.queues.get(name) else { continue };
+                old.metrics.retire_unless(after.queues.get(name).map(|new| &new.metrics));
+            }
+            Touched::Broker(_) | Touched::Streams | Touched::Group(_) => (),
+        }
     }
 }
 

@@ -183,7 +183,7 @@ impl Pusher {
         }
         let metrics = &self.subscription.metrics;
         metrics.consumed(1, now - begun);
-        broker.shared.metrics.pushed((topic, subscription), judgement.name(), now - begun);
+        metrics.pushed(judgement.name(), now - begun);
         if judgement != Judgement::Delivered {
             span.fail(judgement.name());
         }

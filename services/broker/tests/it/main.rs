@@ -15,6 +15,7 @@ mod growth;
 mod json_input;
 mod keyed;
 mod live;
+mod metrics;
 mod openapi;
 mod patch;
 mod push;

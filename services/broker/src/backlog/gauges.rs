@@ -1,0 +1,144 @@
+//! The backlog gauges.
+
+use telemetry::metrics::{Family, Gauge, Overflow, Registry};
+
+use super::sampler::{Backlog, Sample};
+
+const QUEUE: &[&str] = &["messaging_destination_name"];
+const SUBSCRIPTION: &[&str] =
+    &["messaging_destination_name", "messaging_destination_subscription_name"];
+
+/// The gauges of queues and of subscriptions.
+pub(super) struct Gauges {
+    queues: BacklogGauges,
+    subscriptions: BacklogGauges,
+    queue_ready: Family<Gauge>,
+    dead_letters: Family<Gauge>,
+}
+
+/// The gauges that both queues and subscriptions have.
+struct BacklogGauges {
+    messages: Family<Gauge>,
+    in_flight: Family<Gauge>,
+    delayed: Family<Gauge>,
+    pending_dead_letters: Family<Gauge>,
+    age: Family<Gauge>,
+}
+
+impl Gauges {
+    pub(super) fn new(registry: &Registry) -> Self {
+        Self {
+            queues: BacklogGauges::of_queues(registry),
+            subscriptions: BacklogGauges::of_subscriptions(registry),
+            queue_ready: registry.gauges(
+                "messaging_quartet_queue_ready_messages",
+                "Messages in a queue that wait for a consumer",
+                QUEUE,
+            ),
+            dead_letters: registry.gauges(
+                "messaging_quartet_queue_dead_letters",
+                "Messages in a queue that is the dead-letter queue of a queue or subscription",
+                QUEUE,
+            ),
+        }
+    }
+
+    /// Replaces all series with those of `sample`.
+    pub(super) fn set(&self, sample: &Sample) {
+        let queues = sample.queues.iter().map(|(name, backlog)| ([name.as_str()], backlog));
+        let queues: Vec<_> = queues.collect();
+        self.queues.set(&queues);
+        set_counts(&self.queue_ready, &queues, |backlog| backlog.depth.ready);
+
+        let targets = sample.dead_letter_queues.iter();
+        let targets = targets.filter_map(|name| Some(([name.as_str()], sample.queues.get(name)?)));
+        set_counts(&self.dead_letters, &targets.collect::<Vec<_>>(), |backlog| backlog.messages);
+
+        let subscriptions = sample.subscriptions.iter();
+        let subscriptions =
+            subscriptions.map(|((topic, name), it)| ([topic.as_str(), name.as_str()], it));
+        self.subscriptions.set(&subscriptions.collect::<Vec<_>>());
+    }
+}
+
+impl BacklogGauges {
+    fn of_queues(registry: &Registry) -> Self {
+        Self {
+            messages: registry.gauges(
+                "messaging_quartet_queue_messages",
+                "Messages in a queue in any state, reported by its leader",
+                QUEUE,
+            ),
+            in_flight: registry.gauges(
+                "messaging_quartet_queue_in_flight_messages",
+                "Messages in a queue that are delivered but not yet settled",
+                QUEUE,
+            ),
+            delayed: registry.gauges(
+                "messaging_quartet_queue_delayed_messages",
+                "Messages in a queue that wait for their delay or retry backoff to end",
+                QUEUE,
+            ),
+            pending_dead_letters: registry.gauges(
+                "messaging_quartet_queue_pending_dead_letters",
+                "Messages in a queue that wait to be moved to the dead-letter queue or discarded",
+                QUEUE,
+            ),
+            age: registry.gauges(
+                "messaging_quartet_queue_oldest_message_age_seconds",
+                "Time since the oldest message in a queue was sent, or 0 if the queue is empty",
+                QUEUE,
+            ),
+        }
+    }
+
+    fn of_subscriptions(registry: &Registry) -> Self {
+        Self {
+            messages: registry.gauges(
+                "messaging_quartet_subscription_lag_messages",
+                "Unsettled messages of a subscription, in the partitions that this broker leads",
+                SUBSCRIPTION,
+            ),
+            in_flight: registry.gauges(
+                "messaging_quartet_subscription_in_flight_messages",
+                "Messages of a subscription that are delivered but not yet settled",
+                SUBSCRIPTION,
+            ),
+            delayed: registry.gauges(
+                "messaging_quartet_subscription_delayed_messages",
+                "Messages of a subscription that wait for their retry backoff to end",
+                SUBSCRIPTION,
+            ),
+            pending_dead_letters: registry.gauges(
+                "messaging_quartet_subscription_pending_dead_letters",
+                "Messages of a subscription that wait to be moved to the dead-letter queue or \
+                 discarded",
+                SUBSCRIPTION,
+            ),
+            age: registry.gauges(
+                "messaging_quartet_subscription_oldest_message_age_seconds",
+                "Time since the oldest unsettled message of a subscription was published, or 0 \
+                 without lag",
+                SUBSCRIPTION,
+            ),
+        }
+    }
+
+    fn set<const N: usize>(&self, backlogs: &[([&str; N], &Backlog)]) {
+        set_counts(&self.messages, backlogs, |backlog| backlog.messages);
+        set_counts(&self.in_flight, backlogs, |backlog| backlog.depth.in_flight);
+        set_counts(&self.delayed, backlogs, |backlog| backlog.depth.delayed);
+        set_counts(&self.pending_dead_letters, backlogs, |backlog| backlog.depth.doomed);
+        let ages = backlogs.iter().map(|(labels, it)| (*labels, it.age_ms as f64 / 1_000.0));
+        self.age.set_all(ages, Overflow::Max);
+    }
+}
+
+fn set_counts<const N: usize>(
+    family: &Family<Gauge>,
+    backlogs: &[([&str; N], &Backlog)],
+    count: fn(&Backlog) -> u64,
+) {
+    let counts = backlogs.iter().map(|(labels, backlog)| (*labels, count(backlog) as f64));
+    family.set_all(counts, Overflow::Sum);
+}

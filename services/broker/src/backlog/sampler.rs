@@ -1,0 +1,209 @@
+//! Reads the backlog of the queues and partitions that this broker leads.
+//!
+//! The counts come from the local state machines, without a message to another broker. Only the publish
+//! time of a subscription's oldest message needs the log, and it is cached until that message is settled.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::GroupId;
+use futures_util::{StreamExt as _, stream};
+use messaging::dispatch::Depth;
+use messaging::ids::{Millis, Name, Offset, SubscriptionId};
+use raft_node::{Group, StateMachine};
+use tokio::time::{Instant, timeout_at};
+
+use crate::broker::Broker;
+use crate::directory::{Directory, Home, PartitionHandle, QueueHandle};
+use crate::log::{self, Places};
+use crate::route::{Port, Route};
+use crate::state_machine::{PartitionMachine, QueueMachine};
+
+/// How long a scrape waits for busy groups. It omits a group that has not responded by then.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Groups that are read concurrently.
+const CONCURRENCY: usize = 64;
+
+/// The unsettled messages of a queue or subscription.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Backlog {
+    pub(super) messages: u64,
+    pub(super) depth: Depth,
+    /// Age of the oldest message, or 0 without messages.
+    pub(super) age_ms: u64,
+}
+
+/// This broker's part of the backlog.
+#[derive(Debug, Default)]
+pub(super) struct Sample {
+    pub(super) queues: BTreeMap<Name, Backlog>,
+    /// The queues that a queue or subscription names as its dead-letter queue.
+    pub(super) dead_letter_queues: BTreeSet<Name>,
+    /// By topic and subscription, over the partitions that this broker leads.
+    pub(super) subscriptions: BTreeMap<(Name, Name), Backlog>,
+}
+
+/// Takes samples.
+#[derive(Debug, Default)]
+pub(super) struct Sampler {
+    /// Publish times of the messages that were a subscription's oldest in the last sample.
+    publish_times: PublishTimes,
+}
+
+type PublishTimes = BTreeMap<(GroupId, Offset), Millis>;
+
+/// One subscription in one partition.
+struct Position {
+    id: SubscriptionId,
+    backlog: Backlog,
+    /// The oldest unsettled message.
+    floor: Offset,
+    /// When that message was published at the latest.
+    published_by: Option<Millis>,
+}
+
+/// The subscriptions of one partition.
+#[derive(Default)]
+struct PartitionSample {
+    backlogs: BTreeMap<SubscriptionId, Backlog>,
+    publish_times: PublishTimes,
+}
+
+impl Sampler {
+    pub(super) async fn sample(&mut self, broker: &Broker) -> Sample {
+        let (directory, deadline) = (broker.directory(), Instant::now() + TIMEOUT);
+        let (mut queues, mut partitions) = (Vec::new(), Vec::new());
+        for home in directory.groups.values() {
+            match home {
+                Home::Queue(queue) if queue.port.is_here() => {
+                    queues.push(read_queue(broker, Arc::clone(queue), deadline));
+                }
+                Home::Partition(partition) if partition.port.is_here() => {
+                    partitions.push(self.read_partition(broker, Arc::clone(partition), deadline));
+                }
+                Home::Queue(_) | Home::Partition(_) | Home::Streams(_) => (),
+            }
+        }
+        let queues = stream::iter(queues).buffer_unordered(CONCURRENCY).collect::<Vec<_>>();
+        let partitions = stream::iter(partitions).buffer_unordered(CONCURRENCY).collect::<Vec<_>>();
+        let (queues, partitions) = tokio::join!(queues, partitions);
+
+        let mut sample = Sample {
+            queues: queues.into_iter().flatten().collect(),
+            dead_letter_queues: dead_letter_queues(&directory),
+            subscriptions: BTreeMap::new(),
+        };
+        self.publish_times.clear();
+        for (topic, partition) in partitions.into_iter().flatten() {
+            self.publish_times.extend(partition.publish_times);
+            let Some(topic) = directory.topics.get(&topic) else { continue };
+            for (name, subscription) in &topic.subscriptions {
+                let key = (topic.name.clone(), name.clone());
+                let backlog = partition.backlogs.get(&subscription.entry.id).copied();
+                sample.subscriptions.entry(key).or_default().add(backlog.unwrap_or_default());
+            }
+        }
+        sample
+    }
+
+    /// Returns the partition's topic and its sample, if this broker leads it.
+    async fn read_partition(
+        &self,
+        broker: &Broker,
+        partition: Arc<PartitionHandle>,
+        deadline: Instant,
+    ) -> Option<(Name, PartitionSample)> {
+        let group = timeout_at(deadline, led_group(broker, &partition.port)).await.ok()??;
+        let now = broker.now_ms();
+        let read = group.local(move |machine| positions(machine, now));
+        let positions = timeout_at(deadline, read).await.ok()?.ok()?;
+        let mut sample = PartitionSample::default();
+        for Position { id, mut backlog, floor, published_by } in positions {
+            if backlog.messages > 0 {
+                let key = (group.id(), floor);
+                let cached = self.publish_times.get(&key).or(sample.publish_times.get(&key));
+                let exact = match cached.copied() {
+                    Some(cached) => Some(cached),
+                    None => timeout_at(deadline, publish_time(&group, floor)).await.ok().flatten(),
+                };
+                sample.publish_times.extend(exact.map(|exact| (key, exact)));
+                backlog.age_ms = age_ms(now, exact.or(published_by));
+            }
+            sample.backlogs.insert(id, backlog);
+        }
+        Some((partition.topic.clone(), sample))
+    }
+}
+
+/// Returns the queue's name and its backlog, if this broker leads it.
+async fn read_queue(
+    broker: &Broker,
+    queue: Arc<QueueHandle>,
+    deadline: Instant,
+) -> Option<(Name, Backlog)> {
+    let group = timeout_at(deadline, led_group(broker, &queue.port)).await.ok()??;
+    let now = broker.now_ms();
+    let read = group.local(move |machine: &mut QueueMachine| {
+        let queue = &mut machine.0;
+        queue.advance(now);
+        let (messages, depth) = (queue.len(), queue.dispatcher().depth());
+        Backlog { messages, depth, age_ms: age_ms(now, queue.oldest_ms()) }
+    });
+    Some((queue.name.clone(), timeout_at(deadline, read).await.ok()?.ok()?))
+}
+
+/// The group, if this broker leads it. Waits while this broker is about to, as it is just after a
+/// restart or an election, because no other broker reports the group then.
+async fn led_group<M: StateMachine>(broker: &Broker, port: &Port<M>) -> Option<Group<M>> {
+    loop {
+        match port.route().ok()? {
+            Route::Leading { group, .. } => return Some(group),
+            Route::Member { leader, .. }
+                if leader == Some(broker.node()) || port.placement().replicas.len() == 1 => {}
+            Route::Member { .. } | Route::Elsewhere => return None,
+        }
+        port.settle().await;
+    }
+}
+
+fn positions(machine: &mut PartitionMachine, now: Millis) -> Vec<Position> {
+    let partition = &mut machine.0;
+    let ids: Vec<_> = partition.subscriptions().map(|(id, _)| id).collect();
+    let position = |id| {
+        partition.subscription_mut(id)?.advance(now);
+        let subscription = partition.subscription(id)?;
+        let (depth, floor) = (subscription.dispatcher().depth(), Offset(subscription.floor()));
+        let backlog = Backlog { messages: partition.lag(id)?, depth, age_ms: 0 };
+        Some(Position { id, backlog, floor, published_by: partition.published_by(floor) })
+    };
+    ids.into_iter().filter_map(position).collect()
+}
+
+async fn publish_time(group: &Group<PartitionMachine>, offset: Offset) -> Option<Millis> {
+    let places = group.local(move |machine| Places::page(machine, offset.0, 1)).await.ok()?;
+    log::published_at(group, &places, offset.0).await.ok()?
+}
+
+fn age_ms(now: Millis, since: Option<Millis>) -> u64 {
+    since.map_or(0, |since| now.saturating_sub(since))
+}
+
+fn dead_letter_queues(directory: &Directory) -> BTreeSet<Name> {
+    let of_queues = directory.queues.values().map(|queue| &queue.entry.config.dead_letter);
+    let subscriptions = directory.topics.values().flat_map(|topic| topic.subscriptions.values());
+    let of_subscriptions = subscriptions.map(|it| &it.entry.config.dead_letter);
+    of_queues.chain(of_subscriptions).flatten().cloned().collect()
+}
+
+impl Backlog {
+    /// Adds the backlog in another partition.
+    fn add(&mut self, other: Self) {
+        self.messages += other.messages;
+        self.depth.ready += other.depth.ready;
+        self.depth.in_flight += other.depth.in_flight;
+        self.depth.delayed += other.depth.delayed;
+        self.depth.doomed += other.depth.doomed;
+        self.age_ms = self.age_ms.max(other.age_ms);
+    }
+}
