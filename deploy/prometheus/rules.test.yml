@@ -236,3 +236,111 @@ tests:
       - expr: quartet:latency:p99_5m
         eval_time: 10m
         exp_samples: [{ labels: 'quartet:latency:p99_5m{service="gateway"}', value: 0.198 }]
+
+  - name: queue backlog alerts across a leader change, except for dead letters and RPC results
+    interval: 1m
+    input_series:
+      - series: messaging_quartet_queue_ready_messages{node="broker-1",messaging_destination_name="jobs"}
+        values: 20000x5 stale
+      - series: messaging_quartet_queue_ready_messages{node="broker-2",messaging_destination_name="jobs"}
+        values: _x6 20000x10 0x5
+      - series: messaging_quartet_queue_ready_messages{node="broker-1",messaging_destination_name="dead"}
+        values: 20000x20
+      - series: messaging_quartet_queue_dead_letters{node="broker-1",messaging_destination_name="dead"}
+        values: 20000x20
+      - series: messaging_quartet_queue_ready_messages{node="broker-1",messaging_destination_name="quartet.rpc.results"}
+        values: 20000x20
+    alert_rule_test:
+      - { eval_time: 9m, alertname: QuartetQueueBacklog }
+      - eval_time: 11m
+        alertname: QuartetQueueBacklog
+        exp_alerts:
+          - exp_labels: { severity: ticket, messaging_destination_name: jobs }
+            exp_annotations:
+              summary: Queue jobs has 20000 messages that wait for a consumer
+              description: Producers are faster than consumers. Check the consumers for errors, or add more of them.
+      - { eval_time: 19m, alertname: QuartetQueueBacklog }
+      - { eval_time: 4m, alertname: QuartetDeadLetters }
+      - eval_time: 6m
+        alertname: QuartetDeadLetters
+        exp_alerts:
+          - exp_labels: { severity: ticket, messaging_destination_name: dead }
+            exp_annotations:
+              summary: Dead-letter queue dead holds 20000 messages
+              description: "Read the failure reasons with GET /v1/queues/QUEUE/peek, fix the cause, then redrive the messages."
+
+  - name: old message alerts only in a queue with ready messages
+    interval: 1m
+    input_series:
+      - series: messaging_quartet_queue_oldest_message_age_seconds{node="broker-1",messaging_destination_name="jobs"}
+        values: 0+60x30
+      - series: messaging_quartet_queue_ready_messages{node="broker-1",messaging_destination_name="jobs"}
+        values: 1x30
+      - series: messaging_quartet_queue_oldest_message_age_seconds{node="broker-1",messaging_destination_name="delayed"}
+        values: 0+60x30
+      - series: messaging_quartet_queue_ready_messages{node="broker-1",messaging_destination_name="delayed"}
+        values: 0x30
+      - series: messaging_quartet_queue_oldest_message_age_seconds{node="broker-1",messaging_destination_name="dead"}
+        values: 0+60x30
+      - series: messaging_quartet_queue_ready_messages{node="broker-1",messaging_destination_name="dead"}
+        values: 1x30
+      - series: messaging_quartet_queue_dead_letters{node="broker-1",messaging_destination_name="dead"}
+        values: 1x30
+    alert_rule_test:
+      - { eval_time: 19m, alertname: QuartetQueueMessageOld }
+      - eval_time: 22m
+        alertname: QuartetQueueMessageOld
+        exp_alerts:
+          - exp_labels: { severity: ticket, messaging_destination_name: jobs }
+            exp_annotations:
+              summary: The oldest message in queue jobs is 22m 0s old
+              description: Check that the queue has a consumer, and that no message fails on every delivery.
+
+  - name: subscription lag is summed over brokers and its age is their maximum
+    interval: 1m
+    input_series:
+      - series: messaging_quartet_subscription_lag_messages{node="broker-1",messaging_destination_name="news",messaging_destination_subscription_name="mail"}
+        values: 6000x15
+      - series: messaging_quartet_subscription_lag_messages{node="broker-2",messaging_destination_name="news",messaging_destination_subscription_name="mail"}
+        values: 6000x15
+      - series: messaging_quartet_subscription_lag_messages{node="broker-1",messaging_destination_name="news",messaging_destination_subscription_name="audit"}
+        values: 6000x15
+      - series: messaging_quartet_subscription_oldest_message_age_seconds{node="broker-1",messaging_destination_name="news",messaging_destination_subscription_name="mail"}
+        values: 1200x15
+      - series: messaging_quartet_subscription_oldest_message_age_seconds{node="broker-2",messaging_destination_name="news",messaging_destination_subscription_name="mail"}
+        values: 600x15
+      - series: messaging_quartet_subscription_oldest_message_age_seconds{node="broker-1",messaging_destination_name="news",messaging_destination_subscription_name="audit"}
+        values: 600x15
+      - series: messaging_quartet_subscription_oldest_message_age_seconds{node="broker-2",messaging_destination_name="news",messaging_destination_subscription_name="audit"}
+        values: 600x15
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: QuartetSubscriptionLag
+        exp_alerts:
+          - exp_labels: { severity: ticket, messaging_destination_name: news, messaging_destination_subscription_name: mail }
+            exp_annotations:
+              summary: Subscription mail of topic news is 12000 messages behind
+              description: Check its consumers or its webhook. The topic's retention also deletes messages that are not yet acknowledged.
+      - eval_time: 6m
+        alertname: QuartetSubscriptionMessageOld
+        exp_alerts:
+          - exp_labels: { severity: ticket, messaging_destination_name: news, messaging_destination_subscription_name: mail }
+            exp_annotations:
+              summary: Subscription mail of topic news is 20m 0s behind
+              description: Check that the subscription has a consumer, that its webhook is not paused, and that no message fails on every delivery.
+
+  - name: dead letters alert as blocked only if they stay pending
+    interval: 1m
+    input_series:
+      - series: messaging_quartet_queue_pending_dead_letters{node="broker-1",messaging_destination_name="jobs"}
+        values: 3 0x10
+      - series: messaging_quartet_subscription_pending_dead_letters{node="broker-1",messaging_destination_name="news",messaging_destination_subscription_name="mail"}
+        values: 2x10
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: QuartetDeadLettersBlocked
+        exp_alerts:
+          - exp_labels: { severity: ticket, messaging_destination_name: news, messaging_destination_subscription_name: mail }
+            exp_annotations:
+              summary: 2 messages of news cannot be moved to the dead-letter queue
+              description: The dead-letter queue is full or unavailable. Raise its capacity or redrive its messages.

@@ -97,3 +97,65 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} holds {{ $value }} writes that were discarded in a failover"
           description: "These writes had not reached a quorum, as can happen with ack=async or semi. List them with GET /v1/replication/discarded."
+
+  # Only the leader of a queue or partition reports its backlog. The rules aggregate over the brokers, so that an alert
+  # continues when the leader changes.
+  - name: quartet-backlog
+    rules:
+      - alert: QuartetQueueBacklog
+        # Dead-letter queues have their own alert. quartet.rpc.results holds results for an hour and has no consumer.
+        expr: >
+          sum by (messaging_destination_name) (messaging_quartet_queue_ready_messages{messaging_destination_name!="quartet.rpc.results"}) > 10000
+          unless on (messaging_destination_name) messaging_quartet_queue_dead_letters
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Queue {{ $labels.messaging_destination_name }} has {{ $value }} messages that wait for a consumer"
+          description: Producers are faster than consumers. Check the consumers for errors, or add more of them.
+
+      - alert: QuartetQueueMessageOld
+        # The age includes the delay of a message, so a queue without ready messages does not alert.
+        expr: >
+          max by (messaging_destination_name) (messaging_quartet_queue_oldest_message_age_seconds{messaging_destination_name!="quartet.rpc.results"}) > 900
+          and on (messaging_destination_name) messaging_quartet_queue_ready_messages > 0
+          unless on (messaging_destination_name) messaging_quartet_queue_dead_letters
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The oldest message in queue {{ $labels.messaging_destination_name }} is {{ $value | humanizeDuration }} old"
+          description: Check that the queue has a consumer, and that no message fails on every delivery.
+
+      - alert: QuartetSubscriptionLag
+        expr: sum by (messaging_destination_name, messaging_destination_subscription_name) (messaging_quartet_subscription_lag_messages) > 10000
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Subscription {{ $labels.messaging_destination_subscription_name }} of topic {{ $labels.messaging_destination_name }} is {{ $value }} messages behind"
+          description: Check its consumers or its webhook. The topic's retention also deletes messages that are not yet acknowledged.
+
+      - alert: QuartetSubscriptionMessageOld
+        expr: max by (messaging_destination_name, messaging_destination_subscription_name) (messaging_quartet_subscription_oldest_message_age_seconds) > 900
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Subscription {{ $labels.messaging_destination_subscription_name }} of topic {{ $labels.messaging_destination_name }} is {{ $value | humanizeDuration }} behind"
+          description: Check that the subscription has a consumer, that its webhook is not paused, and that no message fails on every delivery.
+
+      - alert: QuartetDeadLetters
+        expr: sum by (messaging_destination_name) (messaging_quartet_queue_dead_letters) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Dead-letter queue {{ $labels.messaging_destination_name }} holds {{ $value }} messages"
+          description: "Read the failure reasons with GET /v1/queues/QUEUE/peek, fix the cause, then redrive the messages."
+
+      - alert: QuartetDeadLettersBlocked
+        expr: >
+          sum by (messaging_destination_name, messaging_destination_subscription_name) (
+            messaging_quartet_queue_pending_dead_letters or messaging_quartet_subscription_pending_dead_letters
+          ) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $value }} messages of {{ $labels.messaging_destination_name }} cannot be moved to the dead-letter queue"
+          description: The dead-letter queue is full or unavailable. Raise its capacity or redrive its messages.
