@@ -18,18 +18,19 @@ use hyper::body::Incoming;
 use resilience::balance::{PickError, Report};
 use resilience::retry::{self, BodyState, Failure, Repeat};
 use resilience::{Clock, SystemClock};
-use telemetry::known_method;
-use telemetry::trace::{ActiveSpan, InSpan as _, Span, insert_traceparent};
+use telemetry::trace::inject_traceparent;
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::Served;
-use crate::address::{Address, host_and_port};
+use crate::address::Address;
 use crate::call::{Attempted, Call};
 use crate::content::{InboundError, OutboundBody};
 use crate::grpc;
 use crate::headers::{text, to_client};
 use crate::pool::{CheckoutError, Connection, Want};
 use crate::relay::{Exchange, Relay};
+use crate::spans::events::{Skipped, not_attempted};
+use crate::spans::{self, AttemptKind, AttemptSpan, Peeked};
 use crate::streams;
 use crate::upgrade;
 use crate::upstream::Pick;
@@ -128,7 +129,7 @@ impl AttemptError {
     }
 
     /// `error.type` of the span: a closed set.
-    fn kind(&self) -> &'static str {
+    pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Pick(_) => "no_endpoint",
             Self::Client(_) => "request_cut_off",
@@ -143,19 +144,20 @@ impl AttemptError {
     }
 }
 
-/// Makes the attempt after `number` others. The pick is given back with what was learnt, unless
-/// the client leaves first: then it counts for nothing.
-pub(crate) async fn attempt(call: &Call, pick: Pick, number: u32) -> Attempted {
+/// Makes one attempt and reports its outcome to the balancer. A cancelled attempt is not reported.
+pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attempted {
     let Some(left) = call.plan.deadline.remaining(SystemClock.now()) else {
+        not_attempted(call.upstream.name(), Skipped::DeadlineExpired);
         return Err(AttemptError::TooLate);
     };
+    let number = kind.number();
     let limit = call.plan.per_try.map_or(left, |per_try| per_try.min(left));
     let in_flight = pick.endpoint.value.begin();
-    let mut span = start_span(call, &pick.endpoint.key.address, number);
+    let span = AttemptSpan::start(call, &pick.endpoint.key.address, kind);
     let measured = pick.endpoint.value.peer.begin(&call.head.method);
     let sent = AtomicBool::new(false);
     let outcome = {
-        let sending = pin!(send(call, &pick, &span, (number, &sent)).in_span(&span));
+        let sending = pin!(span.enter(send(call, &pick, number, &sent)));
         let mut timer = pin!(tokio::time::sleep(limit));
         tokio::select! {
             biased;
@@ -167,17 +169,23 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, number: u32) -> Attempted {
         }
     };
     match outcome {
-        Ok((response, connection)) => {
-            measured.answered(response.status().as_u16());
+        Ok((mut response, connection)) => {
+            let (status, span) = (response.status(), span.responded());
+            measured.answered(status.as_u16());
             let endpoint = Arc::clone(&pick.endpoint);
             let reusable = !has_two_lengths(&response);
-            let exchange = Exchange { connection, reusable, endpoint, in_flight, span };
-            conclude(call, (pick, number), response, exchange)
+            let mut exchange = Exchange { connection, reusable, endpoint, in_flight, span };
+            let mut peeked = None;
+            if exchange.span.is_recorded() && status.as_u16() >= 400 {
+                let upstream = call.upstream.name();
+                let record = spans::record_error_response(upstream, &mut response, &mut exchange);
+                peeked = Box::pin(record).await;
+            }
+            conclude(call, (pick, number), response, peeked, exchange)
         }
         Err(error) => {
             measured.failed(error.kind());
-            span.fail(error.kind());
-            span.end();
+            span.fail(call.upstream.name(), &error);
             if error.blames_endpoint() {
                 tracing::debug!(endpoint = %pick.endpoint.key.address.authority, %error, "attempt failed");
                 pick.endpoint.value.failed(chain(&error));
@@ -195,8 +203,8 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, number: u32) -> Attempted {
 async fn send(
     call: &Call,
     pick: &Pick,
-    span: &ActiveSpan,
-    (number, sent): (u32, &AtomicBool),
+    number: u32,
+    sent: &AtomicBool,
 ) -> Result<(Response<Incoming>, Connection), AttemptError> {
     let address = &pick.endpoint.key.address;
     let endpoint = &address.authority;
@@ -207,7 +215,7 @@ async fn send(
             .map_err(|source| AttemptError::Checkout { endpoint: endpoint.clone(), source })?;
         let body = call.body.attempt().ok_or(AttemptError::BodyGone)?;
         let is_http2 = connection.is_http2();
-        let request = request(call, (address, is_http2), (number, span), body);
+        let request = request(call, (address, is_http2), number, body);
         sent.store(true, Relaxed);
         let mut failed = match connection.send(request).await {
             Ok(response) => return Ok((response, connection)),
@@ -264,7 +272,7 @@ fn may_replay(call: &Call) -> bool {
 fn request(
     call: &Call,
     (address, is_http2): (&Address, bool),
-    (number, span): (u32, &ActiveSpan),
+    number: u32,
     body: OutboundBody,
 ) -> Request<OutboundBody> {
     let mut request = Request::new(body);
@@ -288,7 +296,7 @@ fn request(
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, upgrade.protocol.clone());
     }
-    insert_traceparent(&mut headers, span.context());
+    inject_traceparent(&mut headers);
     *request.headers_mut() = headers;
     if is_http2 { streams::addressed(request, address) } else { request }
 }
@@ -317,6 +325,7 @@ fn conclude(
     call: &Call,
     (pick, number): (Pick, u32),
     response: Response<Incoming>,
+    peeked: Option<Peeked>,
     mut exchange: Exchange,
 ) -> Attempted {
     let status = response.status();
@@ -331,7 +340,8 @@ fn conclude(
         });
         return switched.ok_or(AttemptError::WrongSwitch { endpoint });
     }
-    report(pick, call.plan.waits, &response, &mut exchange);
+    exchange.record_grpc_status(response.headers());
+    report(pick, call.plan.waits, &response, &exchange);
     let (mut head, body) = response.into_parts();
     to_client(&mut head.headers);
     head.version = Version::HTTP_11;
@@ -347,18 +357,15 @@ fn conclude(
             retries: number,
         });
     }
-    let relay = Relay::new(body, call.plan.idle, exchange);
+    let relay = Relay::new(body, peeked, call.plan.idle, exchange);
     Ok(Response::from_parts(head, relay.until(draining)))
 }
 
 /// 502, 503 and 504 say that the endpoint cannot serve, other errors that it did not serve this. With 429
 /// it is well: a full queue is the queue's matter, and must not close the way to every other queue of that
 /// node.
-fn report(pick: Pick, waits: bool, response: &Response<Incoming>, exchange: &mut Exchange) {
+fn report(pick: Pick, waits: bool, response: &Response<Incoming>, exchange: &Exchange) {
     let status = response.status();
-    if status.is_server_error() || status.is_client_error() {
-        exchange.span.fail(status.as_str());
-    }
     let report = match status {
         StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
             Report::Failed { retry_after: retry::retry_after(response.headers()) }
@@ -376,26 +383,6 @@ fn report(pick: Pick, waits: bool, response: &Response<Incoming>, exchange: &mut
         exchange.endpoint.value.failed(format!("the endpoint returned {said}"));
     }
     pick.report(report);
-}
-
-fn start_span(call: &Call, endpoint: &Address, number: u32) -> ActiveSpan {
-    let mut span = Span::client(known_method(&call.head.method));
-    if span.is_recorded() {
-        let method = call.head.method.as_str();
-        let (host, port) = host_and_port(&endpoint.authority);
-        // The query may hold anything, so it stays out.
-        let url = format!("{endpoint}{}", call.head.uri.path());
-        span = span
-            .attr("http.request.method", method)
-            .attr("server.address", host)
-            .attr("server.port", port)
-            .attr("url.full", url)
-            .attr("quartet.upstream", call.upstream.name());
-        if number > 0 {
-            span = span.attr("http.request.resend_count", number);
-        }
-    }
-    span.start()
 }
 
 fn is_event_stream(content_type: &HeaderValue) -> bool {

@@ -24,6 +24,8 @@ use crate::body::BoxBody;
 use crate::content::{Content, InboundError};
 use crate::grpc;
 use crate::metrics::Metrics;
+use crate::spans::AttemptKind;
+use crate::spans::events::{Skipped, not_attempted, not_retried};
 use crate::upstream::{EndpointKey, Pick, Upstream};
 
 /// A request as it will be sent, apart from what differs between attempts.
@@ -162,46 +164,56 @@ pub(crate) async fn call(
     let _place = match call.plan.waits {
         true => None,
         false => Some(call.upstream.enter().ok_or_else(|| {
+            not_attempted(call.upstream.name(), Skipped::ConcurrencyLimit);
             let service = call.upstream.name().to_owned();
             CallError::Full { service }
         })?),
     };
     call.upstream.budget().record_request();
     let tried = Tried::default();
-    let mut retries = 0;
+    let mut kind = AttemptKind::First;
     let mut last: Option<Attempted> = None;
     // Whether some attempt may have been carried out.
     let mut unknown = false;
     loop {
         let pick = match call.upstream.pick(&tried, call.plan.strategy) {
             Ok(pick) => pick,
-            Err(error) => return finish(&call, last.unwrap_or(Err(error.into())), unknown),
+            Err(error) => {
+                not_attempted(call.upstream.name(), Skipped::from(&error));
+                return finish(&call, last.unwrap_or(Err(error.into())), unknown);
+            }
         };
         let endpoint = Arc::clone(&pick.endpoint);
         drop(last.take());
+        let retries = kind.number();
         let attempted = match retries {
             0 if may_hedge(&call) => hedged(&call, pick, &tried, metrics).await,
-            _ => attempt(&call, pick, retries).await,
+            _ => attempt(&call, pick, kind).await,
         };
         let Some(failure) = failure_of(&attempted) else {
             return finish(&call, attempted, unknown);
         };
         unknown |= may_be_done(failure);
-        metrics.attempt_failed(call.upstream.name());
+        metrics.attempt_failed(&call.upstream);
         let latency = endpoint.latency(SystemClock.now());
         // What reached nobody is no extra load for who gets it next.
         let is_free = failure == Failure::NotSent && call.upstream.has_other_than(&endpoint.key);
         match decide(&call, failure, retries, (&endpoint.key, latency)) {
             Decision::RetryAfter(wait) if is_free || call.upstream.budget().try_take() => {
-                metrics.retried(call.upstream.name());
+                metrics.retried(&call.upstream);
                 last = Some(attempted);
                 tokio::time::sleep(wait).await;
             }
-            Decision::RetryAfter(_) | Decision::Stop(_) => {
+            Decision::RetryAfter(_) => {
+                not_retried(call.upstream.name(), Stop::Budget);
+                return finish(&call, attempted, unknown);
+            }
+            Decision::Stop(reason) => {
+                not_retried(call.upstream.name(), reason);
                 return finish(&call, attempted, unknown);
             }
         }
-        retries += 1;
+        kind = AttemptKind::Retry { number: retries + 1, cause: failure };
     }
 }
 
@@ -217,17 +229,20 @@ async fn hedged(call: &Call, pick: Pick, tried: &Tried, metrics: &Metrics) -> At
         Some(_) => Err(Box::new(attempted)),
     };
     // In boxes: they are large, and would be moved from hand to hand.
-    let first = Box::pin(async { judged(attempt(call, pick, 0).await) });
+    let first = Box::pin(async { judged(attempt(call, pick, AttemptKind::First).await) });
     let second = || {
         Box::pin(async {
             // What is still being sent cannot be sent twice at a time.
             if call.body.state() != BodyState::Complete {
                 return Err(Box::new(Err(AttemptError::BodyGone)));
             }
-            metrics.hedged(call.upstream.name());
+            metrics.hedged(&call.upstream);
             match call.upstream.pick(tried, call.plan.strategy) {
-                Ok(pick) => judged(attempt(call, pick, 1).await),
-                Err(error) => Err(Box::new(Err(error.into()))),
+                Ok(pick) => judged(attempt(call, pick, AttemptKind::Hedge).await),
+                Err(error) => {
+                    not_attempted(call.upstream.name(), Skipped::from(&error));
+                    Err(Box::new(Err(error.into())))
+                }
             }
         })
     };

@@ -161,6 +161,7 @@ impl Sources {
         let mut table = Table::new(&gateway.shared.table.load(), &routes);
         table.is_partial = !services.as_ref().is_none_or(has_answered);
         self.shares.apply(&table, &gateways(services.as_deref()), false);
+        gateway.shared.table.load().retire_deleted(&table);
         gateway.shared.table.store(Arc::new(table));
     }
 

@@ -34,6 +34,7 @@ use crate::headers::{Client, text, to_upstream, upgrade_of};
 use crate::proxies::peer;
 use crate::refusals::{nothing_at, problem, refuse, refuse_loop};
 use crate::rewrite::{Changes, is_there, locate};
+use crate::spans;
 use crate::table::{Asked, Destination, Policy, SERVICE_POLICY};
 use crate::target::{self, Target};
 use crate::visit::visit;
@@ -67,10 +68,16 @@ impl Edge {
         let (parts, body) = (Box::new(parts), Content::new(body));
         let speaks_grpc = is_grpc(&parts.headers);
         let answering = async move {
+            if speaks_grpc {
+                spans::grpc::record_request(&parts);
+            }
             let Shared { access_log, proxies, .. } = &*gateway.shared;
             let log = access_log.as_ref();
             let mut entry = log.map(|log| log.begin(&parts, proxies.client(&parts)));
             let mut answer = pass(&gateway, parts, body, entry.as_deref_mut()).await;
+            if speaks_grpc {
+                spans::grpc::record_response(&answer);
+            }
             match (entry, &mut answer) {
                 (Some(entry), Ok(response)) => entry.answered(response, boxed),
                 (Some(entry), Err(problem)) => entry.refused(problem.code()),
@@ -125,6 +132,7 @@ async fn pass(
             if let Some(redirect) = index_redirect(service, &head) {
                 return Ok(redirect);
             }
+            spans::name_request(service, asked.path(), &head);
             let waits = is_long_poll(&head.method, &asked);
             let way = Way::to(service, asked, SERVICE_POLICY);
             let answer = send(gateway, (head, body), target, Way { waits, ..way }).await;
@@ -138,6 +146,7 @@ async fn pass(
                 entry.route = Some(Arc::clone(&route));
             }
             telemetry::found_route(&head.method, || format!("{}/{{*path}}", route.prefix()));
+            telemetry::trace::annotate_request("quartet.route", route.name());
             target::unambiguous(head.uri.path()).map_err(refuse)?;
             visit(gateway, &route, (head, body), (target, asked)).await
         }
@@ -207,6 +216,10 @@ pub(crate) fn send<'a>(
     let repeat = Repeat::of(&head.method, &head.headers);
     let is_open = head.version == Version::HTTP_2 && !way.is_timed && is_grpc(&head.headers);
     to_upstream(&mut head.headers, &client, &gateway.shared.us, head.version);
+    if chassis::field(&head.headers, api::headers::TRACESTATE).is_some() {
+        // Drops a `tracestate` that is invalid or belongs to an invalid `traceparent`.
+        telemetry::trace::inject(&mut head.headers);
+    }
     // Whoever routed by this host and whoever is served by it must mean the same (T2), unless the route
     // says otherwise.
     match way.host.or(target.authority) {

@@ -24,6 +24,7 @@ use crate::headers::Pseudonym;
 use crate::metrics::Metrics;
 use crate::mirror::{Copied, Mirrors};
 use crate::proxies::Proxies;
+use crate::spans::events::{Skipped, not_attempted};
 use crate::table::{Policy, SERVICE_POLICY, Table};
 use crate::upstream::Upstreams;
 
@@ -72,7 +73,8 @@ pub(crate) struct Outbound {
 impl Outbound {
     /// A request that the gateway makes itself, whole as it is.
     pub(crate) fn own(service: &str, request: Request<Bytes>) -> Self {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        telemetry::trace::inject(&mut head.headers);
         Self {
             upstream: service.to_owned(),
             repeat: Repeat::of(&head.method, &head.headers),
@@ -156,6 +158,7 @@ impl Gateway {
         now: std::time::Instant,
     ) -> Result<(Box<Call>, Option<Box<Copied>>), CallError> {
         let Some(upstream) = self.shared.upstreams.get(&outbound.upstream) else {
+            not_attempted(&outbound.upstream, Skipped::NoEndpoint);
             return Err(CallError::NoEndpoint { service: outbound.upstream });
         };
         let plan = self.plan(&outbound, now);

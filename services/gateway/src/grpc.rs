@@ -67,7 +67,8 @@ pub(crate) fn refusal(problem: &Problem) -> Response<BoxBody> {
     response
 }
 
-fn status(code: Code) -> &'static str {
+/// The gRPC status code of a problem.
+pub(crate) fn status(code: Code) -> &'static str {
     match code {
         Code::DeadlineExceeded | Code::UpstreamTimeout | Code::RequestTimeout => "4",
         Code::Forbidden => "7",

@@ -87,7 +87,8 @@ async fn ask(endpoint: &Endpoint, path: &str) -> Result<(), String> {
     }
 }
 
-/// Sends a `GET` request past the balancer and the breaker, and discards the response body.
+/// Sends a `GET` request past the balancer and the breaker, and discards the response body. It is
+/// background work, which no Quartet service traces.
 pub(crate) async fn get(
     pool: &Pool,
     address: &Address,
@@ -104,6 +105,7 @@ pub(crate) async fn get(
         request = streams::addressed(request, address);
     }
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(user_agent));
+    telemetry::trace::inject_untraced(request.headers_mut());
     let answer = connection.send(request).await;
     let mut answer = answer.map_err(|error| chain(&error.into_error()))?;
     while let Some(frame) = poll_fn(|cx| connection.poll_frame(answer.body_mut(), cx)).await {

@@ -66,6 +66,7 @@ mod staleness;
 mod upstream;
 
 mod metrics;
+mod spans;
 
 pub use config::{AccessLog, Breaker, Callbacks, Config, Endpoints, Pool, RetryBudget};
 pub use start::{run, start};

@@ -13,6 +13,7 @@ use http_body_util::BodyExt as _;
 use resilience::deadline::Deadline;
 use resilience::retry::{self, BodyState};
 use resilience::{Clock, SystemClock};
+use telemetry::trace::{InSpan as _, Span};
 use tokio::sync::Semaphore;
 
 use crate::call::{Call, Plan, call};
@@ -67,12 +68,14 @@ impl Mirrors {
         let copy = Box::new(Call::new(upstream, copy.head, copy.body, plan));
         let (metrics, tasks) = (gateway.shared.metrics.clone(), gateway.upstreams().tasks());
         let stop = tasks.stop.clone();
+        let span = Span::internal("mirror").subject(copy.upstream.name()).start();
         tasks.tracker.spawn(async move {
             let answered = async {
                 let Ok(mut response) = Box::pin(call(copy, &metrics)).await else { return };
                 // Read to its end, so that the connection can be used again.
                 while let Some(Ok(_)) = response.body_mut().frame().await {}
             };
+            let answered = answered.in_span(&span);
             let _ = stop.run_until_cancelled(tokio::time::timeout(TIMEOUT, answered)).await;
             drop(permit);
         });

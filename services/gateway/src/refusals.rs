@@ -5,6 +5,7 @@ use std::error::Error;
 use api::problem::Code;
 use chassis::problem::Problem;
 use http::request::Parts;
+use telemetry::trace::redact_path;
 
 use crate::attempt::AttemptError;
 use crate::call::CallError;
@@ -20,7 +21,8 @@ pub(crate) fn refuse(error: TargetError) -> Problem {
 pub(crate) fn nothing_at(gateway: &Gateway, path: &str) -> Problem {
     let path: String = path.chars().take(200).collect();
     if gateway.shared.table.load().is_partial {
-        return not_yet_known(&format!("a route for {path}"));
+        // The detail of a 5xx is also the span's status message.
+        return not_yet_known(&format!("a route for {}", redact_path(&path)));
     }
     let detail = format!(
         "no route matches {path}; use /coordinator/…, /broker/… or /replica/…, or add a \

@@ -10,22 +10,26 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use api::problem::Code;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use resilience::{Clock, SystemClock};
-use telemetry::trace::ActiveSpan;
+use telemetry::trace::{ActiveSpan, PROBLEM_CODE};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::body::{BoxBody, BoxError, Pause, boxed};
 use crate::headers::strip_hop_by_hop;
 use crate::pool::Connection;
+use crate::spans::{self, Peeked};
 use crate::upstream::{Endpoint, InFlight};
 
 /// The body of an upstream's response.
 pub(crate) struct Relay {
     body: Incoming,
+    /// A frame that was already read from `body`.
+    peeked: Option<Peeked>,
     pause: Pause,
     /// Until the body has ended.
     exchange: Option<Exchange>,
@@ -44,12 +48,31 @@ pub(crate) struct Exchange {
     pub span: ActiveSpan,
 }
 
+impl Exchange {
+    /// Records the gRPC status in response headers or trailers, if there is one.
+    pub(crate) fn record_grpc_status(&mut self, headers: &HeaderMap) {
+        spans::grpc::record_status(&mut self.span, &self.endpoint.key.address.authority, headers);
+    }
+
+    /// Fails the span of a response that the gateway cannot relay to its end.
+    pub(crate) fn fail_span(&mut self, error_type: &str, reason: &str) {
+        let (code, endpoint) = (Code::BadGateway, &self.endpoint.key.address.authority);
+        self.span.set(PROBLEM_CODE, code.as_str());
+        self.span.fail_with(error_type, format_args!("{code}: {endpoint}: {reason}"));
+    }
+}
+
 impl Relay {
     /// Passes `body` on; `idle` bounds each pause in it.
-    pub(crate) fn new(body: Incoming, idle: Duration, exchange: Exchange) -> Self {
+    pub(crate) fn new(
+        body: Incoming,
+        peeked: Option<Peeked>,
+        idle: Duration,
+        exchange: Exchange,
+    ) -> Self {
         let pause = Pause::new(idle);
-        let mut relay = Self { body, pause, exchange: Some(exchange), cut_off: None };
-        if relay.body.is_end_stream() {
+        let mut relay = Self { body, peeked, pause, exchange: Some(exchange), cut_off: None };
+        if relay.is_end_stream() {
             relay.finish();
         }
         relay
@@ -76,8 +99,8 @@ impl Relay {
         let Some(mut exchange) = self.exchange.take() else { return };
         let reason = format!("the response was truncated: {error}");
         tracing::warn!(endpoint = %exchange.endpoint.key.address.authority, %error, "upstream response was truncated");
+        exchange.fail_span("response_cut_off", &reason);
         exchange.endpoint.value.failed(reason);
-        exchange.span.fail("response_cut_off");
         exchange.span.end();
     }
 }
@@ -93,15 +116,21 @@ impl Body for Relay {
         if let Some(error) = self.cut_off.take() {
             return Poll::Ready(Some(Err(error)));
         }
-        let Self { body, pause, exchange, .. } = &mut *self;
+        let Self { body, peeked, pause, exchange, .. } = &mut *self;
         let Some(exchange) = exchange else { return Poll::Ready(None) };
-        let frame = exchange.connection.poll_frame(body, cx);
+        let frame = match peeked.take() {
+            Some(frame) => Poll::Ready(Some(*frame)),
+            None => exchange.connection.poll_frame(body, cx),
+        };
         let frame = match ready!(pause.bound(frame, cx)) {
             Ok(frame) => frame.map(|frame| frame.map_err(Into::into)),
             Err(stalled) => Some(Err(stalled.into())),
         };
         match frame {
             Some(Ok(frame)) => {
+                if let Some(trailers) = frame.trailers_ref() {
+                    exchange.record_grpc_status(trailers);
+                }
                 if self.body.is_end_stream() {
                     self.finish();
                 }
@@ -123,11 +152,15 @@ impl Body for Relay {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.peeked.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        let rest = self.body.size_hint();
+        let Some(frame) = self.peeked.as_deref() else { return rest };
+        let data = frame.as_ref().ok().and_then(Frame::data_ref);
+        let length = data.zip(rest.exact()).map(|(data, rest)| data.len() as u64 + rest);
+        length.map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }
 

@@ -13,6 +13,7 @@ use chassis::{Context, Service, StartError};
 use client::Trust;
 use client::etcd::{CLUSTER_PREFIX, Discovery, Etcd, Mirror, Services};
 use client::webhook::{Caller, Reach};
+use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
 use utoipa::OpenApi as _;
 
@@ -202,7 +203,7 @@ fn share(gateway: &Gateway, etcd: Option<Etcd>, context: &Context<Config>) -> Sh
         let telling =
             share::tell(gateway.clone(), etcd, health, (context.node.clone(), said.clone()));
         tasks.spawn(async move {
-            stop.run_until_cancelled(telling).await;
+            stop.run_until_cancelled(telling.untraced()).await;
         });
         said
     });
@@ -229,14 +230,7 @@ fn gateway(context: &Context<Config>) -> Result<Gateway, StartError> {
     let log = AccessLog::open(&config.access_log, context.clock.clone())?;
     let pauses = (idle, Duration::from_secs(config.base.limits.request_timeout_seconds));
     let upstreams = Upstreams::new(parts);
-    let gateway = Gateway::new(upstreams, metrics, pauses, (us, proxies, draining), log);
-    let shared = Arc::downgrade(&gateway.shared);
-    context.metrics.before_encoding(move || {
-        if let Some(shared) = shared.upgrade() {
-            shared.metrics.keep_routes(shared.table.load().names());
-        }
-    });
-    Ok(gateway)
+    Ok(Gateway::new(upstreams, metrics, pauses, (us, proxies, draining), log))
 }
 
 /// Sends answers where the settings let it. Whoever serves this machine only may call it, too.

@@ -89,7 +89,7 @@ pub(crate) struct Route {
     headers: Vec<(HeaderName, Option<HeaderValue>)>,
     upstream: String,
     pub(crate) guard: Guard,
-    pub(crate) calls: Calls,
+    pub(crate) calls: Arc<Calls>,
     pub(crate) requests: Changes,
     pub(crate) responses: Changes,
 }
@@ -129,7 +129,7 @@ impl Route {
             headers: spec.matches.headers.iter().filter_map(field).collect(),
             upstream,
             guard: Guard::new(&spec.policy),
-            calls: Calls::default(),
+            calls: Arc::default(),
             requests: Changes::new(&rewrite.request_headers),
             responses: Changes::new(&rewrite.response_headers),
             spec: spec.clone(),
@@ -306,7 +306,10 @@ impl Table {
             known.routes.iter().map(|route| (route.name.as_str(), route)).collect();
         let route = |(name, spec): (&String, &RouteSpec)| match known.get(name.as_str()) {
             Some(route) if route.spec == *spec => Arc::clone(route),
-            _ => Arc::new(Route::new(name, spec)),
+            Some(route) => {
+                Arc::new(Route { calls: Arc::clone(&route.calls), ..Route::new(name, spec) })
+            }
+            None => Arc::new(Route::new(name, spec)),
         };
         let mut routes: Vec<_> = specs.iter().map(route).collect();
         routes.sort_by_cached_key(|route| route.rank());
@@ -331,9 +334,12 @@ impl Table {
         is_reserved(path) && !taken().is_some_and(is_taken)
     }
 
-    /// The names of all routes.
-    pub(crate) fn names(&self) -> BTreeSet<String> {
-        self.routes.iter().map(|route| route.name.clone()).collect()
+    /// Removes the metric series of the routes that `next`, which replaces this table, does not have.
+    pub(crate) fn retire_deleted(&self, next: &Self) {
+        let kept: BTreeSet<_> = next.routes.iter().map(|route| route.name()).collect();
+        for route in self.routes.iter().filter(|route| !kept.contains(route.name())) {
+            route.calls.retire();
+        }
     }
 
     /// Our parts of the limits that all gateways have together, by route.

@@ -30,10 +30,10 @@ pub(crate) fn switch(
     mut exchange: Exchange,
     idle: Duration,
 ) -> Option<Response<BoxBody>> {
-    let Upgrade { protocol, client } = upgrade?;
-    let client = client.lock().unwrap_or_else(PoisonError::into_inner).take()?;
-    let agreed = response.headers().get(UPGRADE).filter(|agreed| same_protocol(agreed, protocol));
-    let agreed = agreed?.clone();
+    let Some((client, agreed)) = agree(upgrade, &response) else {
+        exchange.fail_span("wrong_protocol", "switched to a protocol that was not requested");
+        return None;
+    };
     let upstream = hyper::upgrade::on(&mut response);
     let (mut head, _) = response.into_parts();
     to_client(&mut head.headers);
@@ -52,6 +52,17 @@ pub(crate) fn switch(
         drop(exchange.connection);
     });
     Some(Response::from_parts(head, full("")))
+}
+
+/// The client's connection and the new protocol, if the client requested that protocol.
+fn agree(
+    upgrade: Option<&Upgrade>,
+    response: &Response<Incoming>,
+) -> Option<(OnUpgrade, HeaderValue)> {
+    let Upgrade { protocol, client } = upgrade?;
+    let client = client.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+    let agreed = response.headers().get(UPGRADE).filter(|agreed| same_protocol(agreed, protocol));
+    Some((client, agreed?.clone()))
 }
 
 /// RFC 9110 §7.8: protocol names compare without case.

@@ -166,7 +166,7 @@ pub(crate) struct Upstream {
     hedges: HedgeHandle,
     /// For requests that have no answer yet.
     places: Places,
-    pub(crate) calls: Calls,
+    pub(crate) calls: Arc<Calls>,
 }
 
 /// What every upstream is made with.
@@ -194,7 +194,7 @@ impl Parts {
 }
 
 impl Upstream {
-    fn new(name: String, breaker: BreakerSpec, parts: &Parts) -> Self {
+    fn new(name: String, breaker: BreakerSpec, calls: Arc<Calls>, parts: &Parts) -> Self {
         let budget = BudgetHandle::new(parts.budget, SystemClock);
         Self {
             name,
@@ -207,7 +207,7 @@ impl Upstream {
             excluded: ArcSwap::default(),
             hedges: HedgeHandle::new(hedge::Config::default(), budget.clone(), SystemClock),
             places: Places::new(parts.max_in_flight),
-            calls: Calls::default(),
+            calls,
             budget,
         }
     }
@@ -397,14 +397,20 @@ impl Upstreams {
         let known = self.by_name.load_full();
         let mut next = BTreeMap::new();
         for (name, Members { endpoints, excluded, breaker }) in wanted {
-            // With other breakers it begins anew.
-            let known = known.get(name).filter(|known| known.breaker == *breaker);
-            let upstream = known
-                .cloned()
-                .unwrap_or_else(|| Arc::new(Upstream::new(name.clone(), *breaker, &self.parts)));
+            let upstream = match known.get(name) {
+                Some(known) if known.breaker == *breaker => Arc::clone(known),
+                // New breaker settings reset everything but the metrics.
+                known => {
+                    let calls = known.map(|known| Arc::clone(&known.calls)).unwrap_or_default();
+                    Arc::new(Upstream::new(name.clone(), *breaker, calls, &self.parts))
+                }
+            };
             upstream.replace(endpoints, &self.parts);
             upstream.excluded.store(Arc::new(excluded.clone()));
             next.insert(name.clone(), upstream);
+        }
+        for deleted in known.values().filter(|known| !next.contains_key(known.name())) {
+            deleted.calls.retire();
         }
         self.by_name.store(Arc::new(next));
     }

@@ -15,6 +15,7 @@ use crate::cors;
 use crate::edge::{Answer, Way, send};
 use crate::gateway::Gateway;
 use crate::rewrite::redirect;
+use crate::spans::events;
 use crate::table::Route;
 use crate::target::Target;
 
@@ -31,7 +32,7 @@ pub(crate) async fn visit(
     let answer = answer(gateway, route, (head, body), (target, asked)).await;
     measured.ended(answer.as_ref().ok().map(Response::status));
     if let Err(problem) = &answer {
-        metrics.refused(route.name(), problem.code());
+        metrics.refused(route, problem.code());
     }
     let Some(cors) = &route.spec().cors else { return answer };
     match answer {
@@ -63,7 +64,9 @@ async fn answer(
         return Ok(redirect(elsewhere, asked, was));
     }
     let address = gateway.shared.proxies.client(&head);
-    let admission = route.guard.admit(&head.headers, address).await?;
+    let admission = route.guard.admit(&head.headers, address).await;
+    let admission =
+        admission.inspect_err(|problem| events::not_admitted(route.name(), problem.code()))?;
     let accepted = spec.compress.then(|| head.headers.get(ACCEPT_ENCODING).cloned()).flatten();
     let field = spec.policy.hash_header.as_deref().and_then(|name| head.headers.get(name));
     let client = || match field {

@@ -30,6 +30,8 @@ mod drain;
 #[cfg(test)]
 mod failover;
 #[cfg(test)]
+mod gateway_spans;
+#[cfg(test)]
 mod members;
 #[cfg(test)]
 mod rebuilt;

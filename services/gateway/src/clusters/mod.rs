@@ -81,7 +81,10 @@ impl ClusterFilter {
         let mut targets = Targets::new();
         let mut conflicts = BTreeSet::new();
         for service in SERVICES.into_iter().chain([Config::SERVICE]) {
-            let Some(members) = wanted.get_mut(service) else { continue };
+            let Some(members) = wanted.get_mut(service) else {
+                self.gauges.remove(&[service]);
+                continue;
+            };
             let keys = ClusterKeys::read(service, snapshot.entries.values());
             let recorded = keys.record.identities().count();
             if service != Config::SERVICE && members.endpoints.len() + recorded > 1 {

@@ -19,6 +19,7 @@ use http::{HeaderMap, HeaderName, StatusCode};
 use crate::access_log::Called;
 use crate::later::{Known, Later, Receipt};
 use crate::rpc::{Caller, Reply, Rpc};
+use crate::spans;
 
 pub(super) fn router() -> Router<super::State> {
     Router::new().route(api::gateway::RPC, post(call)).route(api::gateway::RPC_CALL, get(answer))
@@ -75,7 +76,10 @@ pub(super) async fn call(
     };
     named.iter().try_for_each(|call| who.may(Role::Write, &call.method))?;
     let called = match named {
-        [call] => Some(Extension(Called(call.method.clone()))),
+        [call] => {
+            spans::rpc::record_request(&call.method);
+            Some(Extension(Called(call.method.clone())))
+        }
         _ => None,
     };
     let is_async = wants_async(&headers);
@@ -224,6 +228,9 @@ fn respond(reply: Reply) -> Response {
     *response.status_mut() = reply.status;
     if let Some(retry_after) = reply.retry_after {
         response.headers_mut().insert(RETRY_AFTER, retry_after);
+    }
+    if let Some(failure) = reply.failure {
+        response.extensions_mut().insert(failure);
     }
     response
 }

@@ -77,7 +77,8 @@ impl Later {
     /// Whether it was taken.
     async fn post(&self, parcel: Parcel, unix_seconds: u64) -> bool {
         let Ok(url) = url(&parcel.url) else { return true };
-        let (headers, id) = (headers(&parcel, unix_seconds), parcel.id);
+        let (mut headers, id) = (headers(&parcel, unix_seconds), parcel.id);
+        telemetry::trace::inject_traceparent(&mut headers);
         let body = parcel.answer.get().to_owned().into();
         let posted = self.poster.post(Letter { url, headers, body, timeout: TIMEOUT }).await;
         let reason = match posted {

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::broker::Delivery;
-use api::headers::{IDEMPOTENCY_KEY, TRACEPARENT};
+use api::headers::{IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
 use chassis::clock::Clock;
 use chassis::problem::Problem;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use telemetry::trace::{ActiveSpan, InSpan as _, Span, TraceContext};
+use telemetry::trace::{ActiveSpan, InSpan as _, Span, TraceContext, WithContext as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -37,10 +37,10 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Until the gateway drains.
+    /// Runs until the gateway drains. The polls are untraced; each delivery continues its call's trace.
     pub(crate) async fn run(self) {
         let work = async { tokio::join!(self.work(CALLS), self.work(CALLBACKS)) };
-        self.draining.run_until_cancelled(work).await;
+        self.draining.run_until_cancelled(work.untraced()).await;
     }
 
     /// Takes from a queue as much as it can carry out.
@@ -92,9 +92,8 @@ impl Worker {
             };
             let done = done.in_span(&span).await;
             if let Err(problem) = done {
-                span.fail(problem.code().to_string());
-                // It comes again after its deadline.
                 let detail = problem.details().detail.clone();
+                span.fail_with_problem(problem.code().as_str(), &detail);
                 tracing::warn!(
                     id = delivery.id,
                     detail,
@@ -156,18 +155,21 @@ impl Later {
     }
 }
 
+/// Starts the span of a delivery, in the trace of the request that stored the message.
 fn process(queue: &'static str, delivery: &Delivery) -> ActiveSpan {
-    let span = Span::consumer(format!("process {queue}"))
+    let attribute = |name: &str| delivery.attributes.get(name).map(String::as_str);
+    let mut span = Span::consumer("process");
+    if let Some(traceparent) = attribute(TRACEPARENT) {
+        span = span.remote_parent(traceparent, attribute(TRACESTATE));
+        if let Ok(creator) = TraceContext::parse(traceparent.as_bytes()) {
+            span = span.link(creator);
+        }
+    }
+    span.subject(queue)
         .attr("messaging.system", "quartet")
         .attr("messaging.operation.name", "process")
         .attr("messaging.operation.type", "process")
         .attr("messaging.destination.name", queue)
-        .attr("messaging.message.id", delivery.id.clone());
-    let maker = delivery.attributes.get(TRACEPARENT);
-    let maker = maker.and_then(|text| TraceContext::parse(text.as_bytes()).ok());
-    match maker {
-        // One call is one trace.
-        Some(maker) => span.parent(maker).link(maker).start(),
-        None => span.start(),
-    }
+        .attr("messaging.message.id", &delivery.id)
+        .start()
 }

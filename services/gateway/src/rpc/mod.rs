@@ -19,12 +19,14 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use resilience::retry::Repeat;
 use serde_json::value::{RawValue, to_raw_value};
+use telemetry::trace::{self, InSpan as _};
 
 use crate::body::BoxBody;
 use crate::cause;
 use crate::gateway::{Gateway, Outbound};
 use crate::refusals;
 use crate::registry::Registry;
+use crate::spans::{self, UrlTemplate};
 use crate::table::{Policy, SERVICE_POLICY};
 
 use self::builtin::Builtin;
@@ -61,6 +63,8 @@ struct Outcome {
 struct Failed {
     error: String,
     code: String,
+    /// The span's status message. Unlike `error`, it never quotes the call's `data` or a response body.
+    cause: String,
     data: Option<Box<RawValue>>,
 }
 
@@ -69,6 +73,8 @@ pub(crate) struct Reply {
     pub status: StatusCode,
     pub retry_after: Option<HeaderValue>,
     pub envelope: RpcResponse,
+    /// Why the call failed, for the server span.
+    pub failure: Option<telemetry::Failure>,
 }
 
 /// A call that is ready to be sent.
@@ -90,7 +96,20 @@ enum Shape {
 
 impl Rpc {
     /// Makes one call. Whatever happens is in the envelope.
-    pub(crate) async fn call(&self, call: RpcRequest, caller: Caller, clock: &Clock) -> Reply {
+    pub(crate) async fn call(&self, mut call: RpcRequest, caller: Caller, clock: &Clock) -> Reply {
+        let mut span = spans::rpc::start(&call.method, || self.has_method(&call.method));
+        let id = call.id.take();
+        let outcome = self.execute(call, caller).in_span(&span).await;
+        let failed = outcome.result.as_ref().err();
+        let failure = failed.and_then(|it| spans::rpc::fail(&mut span, &it.code, &it.cause));
+        Reply { failure, ..wrap(id, outcome, clock.unix_ms()) }
+    }
+
+    fn has_method(&self, name: &str) -> bool {
+        Builtin::find(name).is_some() || self.methods.now().entries.contains_key(name)
+    }
+
+    async fn execute(&self, call: RpcRequest, caller: Caller) -> Outcome {
         let prepared = match Builtin::find(&call.method) {
             Some(builtin) => built_in(builtin, call.data, &caller),
             None => match self.methods.known().await {
@@ -103,7 +122,7 @@ impl Rpc {
                 Err(error) => Prepared::Done(Outcome::problem(&error.into())),
             },
         };
-        let outcome = match prepared {
+        match prepared {
             Prepared::Done(outcome) => outcome,
             Prepared::Send { outbound, shape } => {
                 let service = outbound.upstream.clone();
@@ -112,8 +131,7 @@ impl Rpc {
                     Err(problem) => Outcome::problem(&problem),
                 }
             }
-        };
-        wrap(call.id, outcome, clock.unix_ms())
+        }
     }
 
     /// A call of a method that somebody has registered.
@@ -202,7 +220,10 @@ fn registered(spec: &MethodSpec, data: Option<&RawValue>, caller: &Caller) -> Pr
     };
     let timeout = std::time::Duration::from_millis(spec.timeout_ms);
     let policy = Policy { timeout, ..SERVICE_POLICY };
-    let outbound = outbound((spec.service.as_str(), policy, repeat), built, caller);
+    let mut outbound = outbound((spec.service.as_str(), policy, repeat), built, caller);
+    if trace::is_recorded() {
+        outbound.head.extensions.insert(UrlTemplate(spec.path.clone()));
+    }
     Prepared::Send { outbound: Box::new(outbound), shape: Shape::AsIs }
 }
 
@@ -262,10 +283,11 @@ fn answer(service: &str, head: &http::response::Parts, body: &Bytes, shape: &Sha
     let ProblemDetails { detail: error, code, .. } = cause::of_response(service, head.status, body);
     // A redirect or an informational answer is nothing that a caller of a method could use.
     let is_error = head.status.is_client_error() || head.status.is_server_error();
+    let cause = format!("`{service}` returned {}", head.status);
     Outcome {
         status: if is_error { head.status } else { StatusCode::BAD_GATEWAY },
         retry_after: head.headers.get(RETRY_AFTER).cloned(),
-        result: Err(Failed { error, code, data }),
+        result: Err(Failed { error, code, cause, data }),
     }
 }
 
@@ -297,7 +319,11 @@ impl Outcome {
     }
 
     fn failed(code: Code, error: String) -> Self {
-        let failed = Failed { error, code: code.to_string(), data: None };
+        Self::failed_because(code, error, code.title().to_owned())
+    }
+
+    fn failed_because(code: Code, error: String, cause: String) -> Self {
+        let failed = Failed { error, code: code.to_string(), cause, data: None };
         let status =
             StatusCode::from_u16(code.status()).expect("problem codes have valid HTTP statuses");
         Self { status, retry_after: None, result: Err(failed) }
@@ -310,7 +336,8 @@ impl Outcome {
     }
 
     fn problem(problem: &Problem) -> Self {
-        Self::failed(problem.code(), problem.details().detail.clone())
+        let detail = &problem.details().detail;
+        Self::failed_because(problem.code(), detail.clone(), detail.clone())
     }
 }
 
@@ -327,6 +354,7 @@ fn wrap(id: Option<RpcId>, outcome: Outcome, unix_ms: u64) -> Reply {
         status: outcome.status,
         retry_after: outcome.retry_after.or(default),
         envelope: RpcResponse { id, status, data, error, code, timestamp },
+        failure: None,
     }
 }
 

@@ -7,6 +7,7 @@ use client::webhook::sign;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::span_details::Traced;
 use crate::support::backend::Seen;
 use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http, problem};
 
@@ -99,7 +100,8 @@ impl Queues {
 fn attributes(seen: &Seen) -> Value {
     let fields =
         seen.head.lines().filter_map(|line| line.strip_prefix("x-attr-")?.split_once(": "));
-    fields.map(|(name, value)| (name.to_owned(), Value::from(value))).collect()
+    let context = seen.header("traceparent").into_iter().map(|value| ("traceparent", value));
+    fields.chain(context).map(|(name, value)| (name.to_owned(), Value::from(value))).collect()
 }
 
 #[tokio::test]
@@ -270,4 +272,27 @@ async fn answers_are_not_sent_into_the_site() {
     let refused = request.json(&call).send().await.unwrap();
     assert_eq!(refused.status(), 400);
     assert!(problem(refused).await.detail.contains("reserved address"));
+}
+
+#[tokio::test]
+async fn asynchronous_call_continues_its_trace_and_polls_are_untraced() {
+    let queues = Mutex::new(Queues::default());
+    let broker = Backend::start(move |seen| queues.lock().unwrap().answer(seen)).await;
+    let gateway = gateway(&[&broker]).await;
+    let call = http().post(format!("{}/v1/rpc", gateway.url)).header("prefer", "respond-async");
+    let traced = Traced::send(call.json(&json!({ "method": "echo" })), 1).await;
+    let trace_id = traced.spans[0].context.trace_id;
+    let spans = eventually("the call is processed", async || {
+        let spans = telemetry::testing::record().trace(trace_id);
+        spans.iter().any(|span| span.kind == "consumer").then_some(spans)
+    })
+    .await;
+    let span = |name: &str| spans.iter().find(|span| span.name == name).unwrap();
+    assert_eq!(span("echo").parent, Some(span("process quartet.rpc").context.span_id));
+
+    let seen = broker.seen();
+    let request = |path: &str| seen.iter().find(|it| it.request_line().contains(path)).unwrap();
+    assert_eq!(request("/receive").header("tracestate"), ["quartet=untraced"]);
+    let ack = span("POST /v1/queues/{queue}/ack").context.span_id;
+    assert_eq!(request("/ack").header("traceparent"), [format!("00-{trace_id}-{ack}-03")]);
 }

@@ -26,6 +26,7 @@ mod patch;
 mod replaced;
 mod retries;
 mod routes;
+mod span_details;
 mod stored;
 mod target;
 mod tls;

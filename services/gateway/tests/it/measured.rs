@@ -201,3 +201,36 @@ async fn an_answer_is_written_down_when_it_has_ended() {
         "{lines:?}"
     );
 }
+
+#[tokio::test]
+async fn request_in_flight_does_not_restore_series_of_deleted_route() {
+    let release = Arc::new(Notify::new());
+    let held = Arc::clone(&release);
+    let backend = Backend::start(move |seen| {
+        if seen.request_line().contains("/slow") {
+            let failure = response("503 Service Unavailable", "");
+            return Reply::Pieces(vec![(failure, Arc::clone(&held))]);
+        }
+        Reply::ok("ok")
+    })
+    .await;
+    let (_etcd, gateway) = crate::routes::shop(&backend, json!({})).await;
+    crate::routes::get(&gateway, "/shop").send().await.unwrap();
+    let changed = json!({"policy": {"retries": 0}});
+    crate::routes::put(&gateway, "shop", &backend, changed).await;
+    let kept = r#"gateway_route_duration_seconds_count{route="shop",outcome="2xx"} 1"#;
+    assert!(metrics(&gateway).await.contains(kept));
+
+    let slow = http().post(format!("{}/shop/slow", gateway.url)).send();
+    let delete = async {
+        eventually("it has arrived", async || (backend.seen().len() == 2).then_some(())).await;
+        http().delete(format!("{}/v1/routes/shop", gateway.url)).send().await.unwrap();
+        let is_gone = async || (!metrics(&gateway).await.contains("shop\"")).then_some(());
+        eventually("the series are removed", is_gone).await;
+        release.notify_one();
+    };
+    let (slow, ()) = tokio::join!(slow, delete);
+    assert_eq!(slow.unwrap().status(), 503);
+    let metrics = metrics(&gateway).await;
+    assert!(!metrics.contains("shop\""), "{metrics}");
+}

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use crate::discovery;
+use crate::span_details::Traced;
 use crate::support::etcd::Etcd;
 use crate::support::raw::{self, exchange};
 use crate::support::{Backend, Reply, eventually, gateway_with, http, problem, upstream};
@@ -243,9 +244,15 @@ async fn a_request_that_takes_long_is_overtaken() {
     let spec = json!({"endpoints": [one.url, two.url], "policy": policy});
     put(&gateway, "shop", &one, spec).await;
     is_stuck.store(true, SeqCst);
+    let mut attempts = Vec::new();
     for _ in 0..4 {
-        ask().await;
+        let traced = Traced::send(get(&gateway, "/shop"), 2).await;
+        assert_eq!(traced.body, "quick");
+        attempts.extend(traced.of_kind("client").into_iter().cloned());
     }
+    let has = |key: &str| attempts.iter().any(|span| span.attributes.contains_key(key));
+    assert!(has("quartet.attempt.cancelled") && has("quartet.attempt.reason"), "{attempts:?}");
+    assert!(attempts.iter().all(|span| !span.failed), "{attempts:?}");
     let stuck = upstream(&gateway, "route:shop").await.endpoints;
     assert!(stuck.iter().all(|endpoint| endpoint.failures == 0), "nobody failed: {stuck:?}");
 }

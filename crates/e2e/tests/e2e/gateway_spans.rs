@@ -1,0 +1,41 @@
+//! The gateway's span names follow the services' OpenAPI documents.
+
+use std::collections::BTreeMap;
+
+use reqwest::Method;
+use serde_json::Value;
+
+use crate::node::{Node, ok};
+use crate::otlp_sink::Sink;
+
+/// The gateway has no endpoints, so it names each request but executes none.
+#[tokio::test(flavor = "multi_thread")]
+async fn gateway_spans_name_every_documented_operation() {
+    let sink = Sink::start().await;
+    let telemetry = format!("[telemetry]\notlp_endpoint = {:?}\n", sink.endpoint());
+    let mut gateway = Node::start_with("gateway", &telemetry).await;
+    let mut expected = BTreeMap::new();
+    for service in ["coordinator", "broker", "replica"] {
+        let node = Node::start(service).await;
+        let document: Value = ok(node.get("/openapi.json")).await.json().await.unwrap();
+        for (route, operations) in document["paths"].as_object().unwrap() {
+            let url = gateway.url(&format!("/{service}{}", route.replace(['{', '}'], "_")));
+            let keys = operations.as_object().unwrap().keys();
+            for method in keys.filter(|key| *key != "parameters").map(|key| key.to_uppercase()) {
+                let request = gateway.client().request(method.parse::<Method>().unwrap(), &url);
+                let response = request.send().await.unwrap();
+                let trace_id = response.headers()["x-trace-id"].to_str().unwrap().to_owned();
+                expected.insert(trace_id, format!("{method} /{service}{route}"));
+            }
+        }
+    }
+    gateway.terminate().await;
+
+    let spans = sink.spans();
+    for (trace_id, name) in expected {
+        let span = spans.iter().find(|seen| seen.trace_id() == trace_id);
+        // OpenAPI has no notation for a parameter that spans several segments.
+        let found = span.map(|seen| seen.span.name.replace("{*", "{"));
+        assert_eq!(found, Some(name), "add it to services/gateway/src/spans/operations.rs");
+    }
+}
