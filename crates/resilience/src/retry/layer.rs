@@ -142,8 +142,8 @@ impl<S, C: Clock> Layer<S> for RetryLayer<C> {
 /// be judged: once it is returned, its body belongs to the caller and nothing is repeated.
 #[derive(Clone, Debug)]
 pub struct Retry<S, C = SystemClock> {
-    inner: S,
-    retrier: Retrier<C>,
+    pub(super) inner: S,
+    pub(super) retrier: Retrier<C>,
     timeout: Duration,
 }
 

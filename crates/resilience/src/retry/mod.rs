@@ -16,6 +16,7 @@
 //! Backoff has full jitter, a uniform draw from zero to the exponential limit: callers that failed
 //! together do not come back together.
 
+mod buffered;
 mod layer;
 mod replay;
 
@@ -24,6 +25,7 @@ use std::time::Duration;
 use http::header::{DATE, IF_MATCH, IF_NONE_MATCH, RETRY_AFTER};
 use http::{HeaderMap, Method, StatusCode};
 
+pub use buffered::{Buffered, BufferedAttempt};
 pub use layer::{AttemptNumber, Failed, Plan, Retrier, Retry, RetryError, RetryLayer};
 pub use replay::{REPLAY_BYTES_MAX, ReplayBody, ReplayError, ReplayHandle};
 
