@@ -1,8 +1,8 @@
 //! Typed client of the four services: how the command line, the demo and the services themselves
 //! call a service.
 //!
-//! One call goes through [`http::Client`]: it chooses an endpoint, asks its breaker, carries the
-//! deadline and the trace context, and repeats what is safe to repeat. [`broker`], [`replica`],
+//! Every call goes through [`http::Client`], which sends it with reqwest under the concurrency
+//! limit, retry policy, load balancer and circuit breakers of `resilience`. [`broker`], [`replica`],
 //! [`coordinator`] and [`gateway`] put the wire types of `api` around it; they work directly and
 //! through the gateway's prefix (`http://host:8080/broker`). Their operations are also available
 //! as [prepared requests](request), which the command line and the demo use. [`etcd`] is what
@@ -18,8 +18,10 @@
 //! **Invariant:** no service is named in any other crate's code but by its URL.
 //! **Invariant:** nothing is sent over `https` before the other side has proved who it is.
 
-mod connect;
 mod error;
+mod span;
+mod ssrf;
+mod transport;
 mod trust;
 
 pub mod http;

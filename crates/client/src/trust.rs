@@ -4,11 +4,11 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rustls::client::ResolvesClientCert;
+use rustls::client::{ResolvesClientCert, Resumption, WantsClientCert};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
@@ -111,16 +111,26 @@ impl Trust {
             roots.add_parsable_certificates(system.certs);
         }
         roots.add_parsable_certificates(self.more.iter().cloned());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("the crypto provider supports TLS 1.2 and 1.3")
-            .with_root_certificates(roots);
+        let config = builder(roots);
         Arc::new(match &self.own {
             None => config.with_no_client_auth(),
             Some(own) => config.with_client_cert_resolver(own.clone()),
         })
     }
+}
+
+fn builder(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("the crypto provider supports TLS 1.2 and 1.3")
+        .with_root_certificates(roots)
+}
+
+/// A configuration that trusts no server, for a client that only sends plain HTTP.
+pub(crate) fn without_roots() -> ClientConfig {
+    let mut config = builder(RootCertStore::empty()).with_no_client_auth();
+    config.resumption = Resumption::disabled();
+    config
 }
 
 /// Who we are, as of now.

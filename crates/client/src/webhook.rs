@@ -8,24 +8,21 @@
 
 pub mod sign;
 
-use std::error::Error;
-use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, header};
-use http_body_util::{BodyExt as _, Full};
-use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use http::{HeaderMap, HeaderValue, Method, header};
 use resilience::retry::retry_after;
+use telemetry::trace::{ActiveSpan, Span, records_keys};
 use url::{Host, Url};
 
-pub use crate::connect::{Forbidden, Reach};
+pub use crate::ssrf::{Forbidden, Reach};
 
 use crate::Trust;
-use crate::connect::Connector;
+use crate::span::client_span;
+use crate::transport::{Transport, TransportConfig, find_cause, root_cause};
 
 /// Who calls.
 const AGENT: &str = concat!("quartet-webhooks/", env!("CARGO_PKG_VERSION"));
@@ -41,7 +38,7 @@ const MAX_IDLE: usize = 32;
 /// Calls endpoints. Clones share their connections.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    http: legacy::Client<Connector, Full<Bytes>>,
+    transport: Arc<Transport>,
     reach: Reach,
 }
 
@@ -89,12 +86,14 @@ impl Caller {
     /// Calls these addresses, and on `https` whom these authorities know.
     #[must_use]
     pub fn new(reach: Reach, trust: Trust) -> Self {
-        let http = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_max_idle_per_host(MAX_IDLE)
-            .build(Connector::new(reach, Arc::new(trust), CONNECT_TIMEOUT));
-        Self { http, reach }
+        let transport = Transport::new(TransportConfig {
+            reach,
+            trust: Arc::new(trust),
+            connect_timeout: CONNECT_TIMEOUT,
+            idle_timeout: IDLE_TIMEOUT,
+            max_idle_connections: MAX_IDLE,
+        });
+        Self { transport: Arc::new(transport), reach }
     }
 
     /// Whether an address that a URL spells out may be called. Names are only known when called.
@@ -114,58 +113,83 @@ impl Caller {
         }
     }
 
-    /// Sends it once.
+    /// Sends the request once. Within a trace, the call is a client span. The request carries a trace
+    /// context only if its headers contain one.
     ///
     /// # Errors
     ///
-    /// When there is no answer.
+    /// When no response arrives.
     pub async fn post(&self, letter: Letter) -> Result<Answered, CallError> {
-        self.check(&letter.url)?;
-        let Letter { url, headers, body, timeout } = letter;
-        let host = url.host_str().unwrap_or_default().to_owned();
-        let call = async {
-            let mut request =
-                Request::post(url.as_str()).body(Full::new(body)).map_err(|error| {
-                    CallError::NotReached { host: host.clone(), reason: error.to_string() }
-                })?;
-            *request.headers_mut() = headers;
-            request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(AGENT));
-            request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static("*/*"));
-            let answer = self.http.request(request).await.map_err(|error| failed(&error, host))?;
-            let status = answer.status().as_u16();
-            let retry_after = retry_after(answer.headers());
-            let (mut rest, mut body) = (answer.into_body(), Vec::new());
-            // Whoever answers a status has answered, however much of the rest comes.
-            while body.len() < MAX_ANSWER
-                && let Some(Ok(frame)) = rest.frame().await
-            {
-                let chunk = frame.into_data().unwrap_or_default();
-                body.extend_from_slice(&chunk[..chunk.len().min(MAX_ANSWER - body.len())]);
-            }
-            Ok(Answered { status, retry_after, body: body.into() })
+        // The path of a webhook URL is often its credential.
+        let shown_path = || match letter.url.path() {
+            path if path == "/" || records_keys() => path.to_owned(),
+            _ => "/REDACTED".to_owned(),
         };
-        tokio::time::timeout(timeout, call).await.unwrap_or(Err(CallError::TimedOut(timeout)))
+        let span = client_span(&Method::POST, &letter.url, shown_path).map(Span::start);
+        let timeout = letter.timeout;
+        let result = tokio::time::timeout(timeout, self.exchange(letter)).await;
+        let result = result.unwrap_or(Err(CallError::TimedOut(timeout)));
+        if let Some(span) = span.filter(ActiveSpan::is_recorded) {
+            finish_span(span, &result);
+        }
+        result
+    }
+
+    async fn exchange(&self, letter: Letter) -> Result<Answered, CallError> {
+        let Letter { url, mut headers, body, .. } = letter;
+        self.check(&url)?;
+        let host = url.host_str().unwrap_or_default().to_owned();
+        headers.insert(header::USER_AGENT, HeaderValue::from_static(AGENT));
+        headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
+        let response = self.transport.send(Method::POST, url, headers, body).await;
+        let mut response = response.map_err(|error| call_error(&error, host))?;
+        let (status, retry_after) = (response.status().as_u16(), retry_after(response.headers()));
+        let mut body = Vec::new();
+        // The status counts even if the body is incomplete.
+        while body.len() < MAX_ANSWER
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            body.extend_from_slice(&chunk[..chunk.len().min(MAX_ANSWER - body.len())]);
+        }
+        Ok(Answered { status, retry_after, body: body.into() })
     }
 }
 
-fn failed(error: &legacy::Error, host: String) -> CallError {
-    let mut reason = String::new();
-    let mut next: Option<&(dyn Error + 'static)> = error.source();
-    while let Some(cause) = next {
-        if let Some(forbidden) = cause.downcast_ref::<Forbidden>() {
-            return forbidden.clone().into();
-        }
-        reason = cause.to_string();
-        if let Some(rustls::Error::InvalidCertificate(_)) = cause.downcast_ref() {
-            return CallError::Untrusted { host, reason };
-        }
-        // What such an error was made of is not its source.
-        let made_of = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        next = made_of.map(|error| error as &(dyn Error + 'static)).or_else(|| cause.source());
+fn call_error(error: &reqwest::Error, host: String) -> CallError {
+    if let Some(forbidden) = find_cause::<Forbidden>(error) {
+        return forbidden.clone().into();
     }
-    match error.is_connect() {
-        true => CallError::NotReached { host, reason },
-        false => CallError::HungUp,
+    match find_cause::<rustls::Error>(error) {
+        Some(invalid @ rustls::Error::InvalidCertificate(_)) => {
+            CallError::Untrusted { host, reason: invalid.to_string() }
+        }
+        _ if error.is_connect() || error.is_builder() => {
+            CallError::NotReached { host, reason: root_cause(error) }
+        }
+        _ => CallError::HungUp,
+    }
+}
+
+/// Records the result of a call. Redirects are not followed, so every status but a 2xx is a failure.
+fn finish_span(mut span: ActiveSpan, result: &Result<Answered, CallError>) {
+    match result {
+        Ok(Answered { status, .. }) => {
+            span.set("http.response.status_code", *status);
+            if !(200..300).contains(status) {
+                let message = format!("the endpoint responded with {status}");
+                span.fail_with(status.to_string(), message);
+            }
+        }
+        Err(error) => {
+            let error_type = match error {
+                CallError::Forbidden(_) => "address_forbidden",
+                CallError::NotReached { .. } => "connect_failed",
+                CallError::Untrusted { .. } => "certificate_invalid",
+                CallError::HungUp => "connection_lost",
+                CallError::TimedOut(_) => "timeout",
+            };
+            span.fail_with(error_type, error);
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use telemetry::trace::WithContext as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -133,7 +134,8 @@ impl WatchStream {
             body: body.idle_timeout(IDLE_TIMEOUT),
             documents: Documents::default(),
             progress: Arc::clone(&watchdog.progress),
-            watchdog: Mutex::new(Some(Box::pin(watchdog.run()))),
+            // The reader polls the watchdog, but its probes are not part of the reader's trace.
+            watchdog: Mutex::new(Some(Box::pin(watchdog.run().untraced()))),
         }
     }
 

@@ -1,20 +1,22 @@
 //! A call in the making.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::headers;
+use api::problem::Code;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use resilience::balance::Tried;
 use resilience::deadline::{Deadline, of_caller};
-use resilience::retry::{BodyState, Plan, Repeat};
+use resilience::limit::LimitError;
+use resilience::retry::{Buffered, Plan, Repeat};
 use resilience::{Clock, SystemClock};
 use serde::Serialize;
+use tower::ServiceExt as _;
 
-use super::attempt::{Answer, Attempt, AttemptError, Body, Reading};
+use super::attempt::{ActiveCall, Answer, Body, Reading};
 use super::{Client, Path, Query, Reply, Streaming};
 use crate::{Error, Outcome};
 
@@ -175,45 +177,28 @@ impl Call {
 
     /// Boxed, so that policies and transport are compiled into this crate, and not again into
     /// every one that awaits a call.
-    fn run(&self, reading: Reading) -> BoxFuture<'_, Result<Answer, Error>> {
-        Box::pin(self.repeatedly(reading))
+    fn run(self, reading: Reading) -> BoxFuture<'static, Result<Answer, Error>> {
+        Box::pin(self.dispatch(reading))
     }
 
-    async fn repeatedly(&self, reading: Reading) -> Result<Answer, Error> {
-        if let Some(mistake) = &self.mistake {
-            return Err(Error::invalid(mistake.clone()));
+    async fn dispatch(mut self, reading: Reading) -> Result<Answer, Error> {
+        if let Some(mistake) = self.mistake.take() {
+            return Err(Error::invalid(mistake));
         }
-        let shared = &self.client.shared;
         self.client.refresh();
-        let timeout = self.timeout.unwrap_or(shared.config.timeout);
+        let timeout = self.timeout.unwrap_or(self.client.shared.config.timeout);
         let own = Deadline::after(SystemClock.now(), timeout);
         let deadline = of_caller().map_or(own, |callers| callers.sooner(own));
-        let _slot = self.client.admit().await?;
         let repeat = self.repeat.unwrap_or_else(|| Repeat::of(&self.method, &self.headers));
         let plan = Plan { repeat, deadline, typical: Duration::ZERO };
-        let (tried, unknown) = (Tried::default(), AtomicBool::new(false));
-        let attempt = |retries| {
-            let attempt = Attempt { call: self, deadline, retries, tried: &tried };
-            let unknown = &unknown;
-            async move {
-                let result = attempt.run(reading).await;
-                if let Err(AttemptError { error, .. }) = &result {
-                    unknown.fetch_or(error.outcome == Outcome::Unknown, Relaxed);
-                }
-                result
+        let service = self.client.shared.service.clone();
+        let request = Arc::new(ActiveCall::new(self, reading, deadline));
+        service.oneshot(Buffered { request, plan }).await.map_err(|error| match error {
+            LimitError::Inner(last) => *last.error,
+            LimitError::Shed(shed) => {
+                let detail = "this client has too many requests in flight; retry shortly";
+                Error::local(Code::Overloaded, Outcome::NotDone, detail).because(shed)
             }
-        };
-        let result = shared.retrier.run(plan, || BodyState::Complete, attempt).await;
-        result.map_err(|failed| {
-            let mut error = *failed.error.error;
-            // An earlier attempt may have had its effect, whatever the last one says. A read has
-            // none.
-            let read = matches!(self.method, Method::GET | Method::HEAD);
-            error.outcome = match unknown.into_inner() && !read {
-                true => Outcome::Unknown,
-                false => Outcome::NotDone,
-            };
-            error
         })
     }
 }

@@ -3,19 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::HeaderValue;
-use http_body_util::Full;
-use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use resilience::balance::Strategy;
 use resilience::{breaker, budget, limit, retry};
 
 use crate::Trust;
-use crate::connect::{Connector, Reach};
-
-/// Sends requests, each once.
-pub(super) type Http = legacy::Client<Connector, Full<Bytes>>;
+use crate::ssrf::Reach;
+use crate::transport::{Transport, TransportConfig};
 
 /// Settings of a [`super::Client`].
 #[derive(Clone, Debug)]
@@ -77,17 +71,14 @@ impl Default for Config {
 }
 
 impl Config {
-    pub(super) fn build(&self) -> Http {
-        let connector = Connector::new(
-            // Whom to call is the caller's own word.
-            Reach::Everything,
-            Arc::clone(&self.trust),
-            self.connect_timeout,
-        );
-        legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(self.idle_timeout)
-            .pool_max_idle_per_host(self.max_idle_connections)
-            .build(connector)
+    pub(super) fn transport(&self) -> Transport {
+        Transport::new(TransportConfig {
+            // The endpoints come from the operator, so they need no SSRF protection.
+            reach: Reach::Everything,
+            trust: Arc::clone(&self.trust),
+            connect_timeout: self.connect_timeout,
+            idle_timeout: self.idle_timeout,
+            max_idle_connections: self.max_idle_connections,
+        })
     }
 }

@@ -4,6 +4,11 @@
 //! [`Client::call`] begins one, [`Call::send`] reads the whole answer, [`Call::stream`] hands it
 //! over as it comes. An answer that is read whole can still be retried when its connection breaks
 //! in the middle, because nobody has seen a byte of it; a stream cannot.
+//!
+//! A call passes through a tower stack: `LimitLayer` bounds the calls in flight, `RetryLayer`
+//! retries within the deadline and the retry budget, and the innermost service sends one attempt
+//! with reqwest. The circuit breakers are part of the load balancer instead of a layer, because it
+//! must skip an endpoint whose breaker is open.
 
 #[cfg(test)]
 mod any;
@@ -11,6 +16,7 @@ mod attempt;
 mod call;
 mod config;
 mod events;
+mod failure;
 mod lines;
 mod path;
 mod reply;
@@ -22,13 +28,16 @@ use http::Method;
 use resilience::SystemClock;
 use resilience::balance::{self, EndpointSet};
 use resilience::budget::BudgetHandle;
-use resilience::limit::LimitHandle;
-use resilience::retry::Retrier;
+use resilience::limit::{Limit, LimitHandle, LimitLayer};
+use resilience::retry::{Retrier, Retry, RetryLayer};
 use telemetry::client::Peer;
 use tokio::sync::watch;
+use tower::ServiceBuilder;
 use url::Url;
 
 use crate::Error;
+use crate::transport::Transport;
+use attempt::AttemptService;
 
 pub use call::Call;
 pub use config::Config;
@@ -54,13 +63,12 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Shared {
-    http: config::Http,
+    service: Limit<Retry<AttemptService>>,
+    transport: Transport,
     config: Config,
     dialect: Dialect,
     endpoints: EndpointSet<Url, Peer>,
     source: watch::Receiver<Arc<Vec<Url>>>,
-    retrier: Retrier,
-    limit: LimitHandle,
     /// Detail of the latest endpoint failure, reported as the cause while all breakers are open.
     last_failure: watch::Sender<Box<str>>,
 }
@@ -102,17 +110,19 @@ impl Client {
         mut source: watch::Receiver<Arc<Vec<Url>>>,
         dialect: Dialect,
     ) -> Result<Self, Error> {
-        let http = config.build();
+        let transport = config.transport();
         let (strategy, breaker) = (config.strategy, config.breaker);
         let balance = balance::Config { strategy, breaker, ..balance::Config::default() };
         let endpoints = EndpointSet::new(balance);
         endpoints.replace(source.borrow_and_update().iter().cloned(), peer);
         let budget = BudgetHandle::new(config.budget, SystemClock);
-        let retrier = Retrier::new(config.retry, budget);
-        let limit = LimitHandle::new(config.limit);
+        let service = ServiceBuilder::new()
+            .layer(LimitLayer::new(LimitHandle::new(config.limit)))
+            .layer(RetryLayer::new(Retrier::new(config.retry, budget), config.timeout))
+            .service(AttemptService);
         let last_failure = watch::Sender::default();
         let shared =
-            Shared { http, config, dialect, endpoints, source, retrier, limit, last_failure };
+            Shared { service, transport, config, dialect, endpoints, source, last_failure };
         Ok(Self { shared: Arc::new(shared) })
     }
 

@@ -1,10 +1,41 @@
 //! Paths and queries out of names that may hold any byte.
 
+use std::borrow::Cow;
 use std::fmt::{Display, Write};
 
+use percent_encoding::{
+    AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode,
+};
 use url::{Position, Url};
 
 use crate::Error;
+
+/// Everything but the unreserved characters of RFC 3986.
+const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// Like [`SEGMENT`], but slashes stay readable.
+const KEY: &AsciiSet = &SEGMENT.remove(b'/');
+/// For a query value that is already encoded.
+const ENCODED_VALUE: &AsciiSet = &KEY.remove(b'%');
+/// For a path that is already encoded: the characters that RFC 3986 does not allow in one.
+const ENCODED_PATH: &AsciiSet = &ENCODED_VALUE
+    .remove(b':')
+    .remove(b'@')
+    .remove(b'!')
+    .remove(b'$')
+    .remove(b'&')
+    .remove(b'\'')
+    .remove(b'(')
+    .remove(b')')
+    .remove(b'*')
+    .remove(b'+')
+    .remove(b',')
+    .remove(b';')
+    .remove(b'=');
+/// For a query that is already encoded.
+const ENCODED_QUERY: &AsciiSet = &ENCODED_PATH.remove(b'?');
+
+/// In both key-value stores, the rest of a path after this prefix is one key.
+const KEY_PREFIX: &str = "/v1/kv/";
 
 /// A path below the base URL, percent-encoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,8 +54,10 @@ impl From<&'static str> for Path {
 }
 
 impl Path {
-    /// A path that is already percent-encoded and starts with a slash. It is sent as given: `.` and
-    /// `..` segments are not resolved.
+    /// A path that is already percent-encoded and starts with a slash.
+    ///
+    /// `.` and `..` segments are never resolved. Within a key under `/v1/kv/`, the client sends the
+    /// slashes as `%2F`, which names the same key. Anywhere else, the call fails before it is sent.
     #[must_use]
     pub fn encoded(path: impl Into<String>) -> Self {
         Self { path: path.into(), template: None }
@@ -51,7 +84,7 @@ impl Path {
             let (before, after) = rest.split_once('{').expect("a placeholder for each segment");
             let (_, after) = after.split_once('}').expect("a placeholder ends");
             path.push_str(before);
-            encode(segment.as_bytes(), Slash::Encoded, &mut path);
+            path.extend(utf8_percent_encode(segment, SEGMENT));
             rest = after;
         }
         assert!(!rest.contains('{'), "a segment for each placeholder of {pattern}");
@@ -76,7 +109,7 @@ impl Path {
         let dots = key.split(|byte| *byte == b'/').any(|part| matches!(part, b"." | b".."));
         let (before, _) = pattern.split_once('{').expect("a pattern with a placeholder");
         let mut path = before.to_owned();
-        encode(key, if dots { Slash::Encoded } else { Slash::Kept }, &mut path);
+        path.extend(percent_encode(key, if dots { SEGMENT } else { KEY }));
         Ok(Self { path, template: Some(pattern) })
     }
 
@@ -111,9 +144,9 @@ impl Query {
         if !self.0.is_empty() {
             self.0.push('&');
         }
-        encode(name.as_bytes(), Slash::Encoded, &mut self.0);
+        self.0.extend(utf8_percent_encode(name, SEGMENT));
         self.0.push('=');
-        encode(value, Slash::Kept, &mut self.0);
+        self.0.extend(percent_encode(value, KEY));
         self
     }
 
@@ -138,7 +171,7 @@ impl Query {
     pub fn encoded(mut self, name: &str, value: &str) -> Self {
         let separator = if self.0.is_empty() { "" } else { "&" };
         let _ = write!(self.0, "{separator}{name}=");
-        encode_except(value.as_bytes(), b"%/", &mut self.0);
+        self.0.extend(utf8_percent_encode(value, ENCODED_VALUE));
         self
     }
 
@@ -147,51 +180,43 @@ impl Query {
     }
 }
 
-/// The URL of a request. It is not built with [`Url::set_path`], which resolves `.` and `..`
-/// segments and would address a different key.
-pub(super) fn request_url(base: &Url, path: &Path, query: &Query) -> String {
-    let mut url = base[..Position::AfterPath].trim_end_matches('/').to_owned();
-    if !path.as_str().starts_with('/') {
-        url.push('/');
+/// The URL of a request. reqwest requires a [`Url`], whose parser resolves `.` and `..` segments, even
+/// percent-encoded ones. That would address a different resource, so such a path is escaped or rejected.
+pub(super) fn request_url(base: &Url, path: &Path, query: &Query) -> Result<Url, Error> {
+    let mut path = Cow::from(utf8_percent_encode(path.as_str(), ENCODED_PATH));
+    if has_dot_segment(&path) {
+        let escaped = path
+            .split_once(KEY_PREFIX)
+            .map(|(prefix, key)| [prefix, KEY_PREFIX, &key.replace('/', "%2F")].concat());
+        let Some(escaped) = escaped.filter(|escaped| !has_dot_segment(escaped)) else {
+            return Err(Error::invalid(format!(
+                "invalid path `{path}`: a URL cannot contain a `.` or `..` segment"
+            )));
+        };
+        path = escaped.into();
     }
-    // The reserved characters that RFC 3986 allows in each component, and existing escapes.
-    encode_except(path.as_str().as_bytes(), b"%/:@!$&'()*+,;=", &mut url);
+    let prefix = base[..Position::AfterPath].trim_end_matches('/');
+    let slash = if path.starts_with('/') { "" } else { "/" };
+    let mut url = [prefix, slash, &path].concat();
     if let Some(query) = query.as_str() {
         url.push('?');
-        encode_except(query.as_bytes(), b"%/:@!$&'()*+,;=?", &mut url);
+        url.extend(utf8_percent_encode(query, ENCODED_QUERY));
     }
-    url
+    Url::parse(&url).map_err(|error| {
+        Error::invalid(format!("cannot build a valid request URL for {base}")).because(error)
+    })
+}
+
+fn has_dot_segment(path: &str) -> bool {
+    path.split('/').any(|segment| {
+        percent_decode_str(segment).eq(*b".") || percent_decode_str(segment).eq(*b"..")
+    })
 }
 
 /// Percent-encodes a key as it stands in its URL, slashes readable.
 #[must_use]
 pub fn encode_key(key: &[u8]) -> String {
-    let mut encoded = String::new();
-    encode(key, Slash::Kept, &mut encoded);
-    encoded
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Slash {
-    Kept,
-    Encoded,
-}
-
-/// RFC 3986: what is not unreserved is encoded.
-fn encode(bytes: &[u8], slash: Slash, out: &mut String) {
-    encode_except(bytes, if slash == Slash::Kept { b"/" } else { b"" }, out);
-}
-
-/// Percent-encodes every byte that is neither unreserved nor in `kept`.
-fn encode_except(bytes: &[u8], kept: &[u8], out: &mut String) {
-    for byte in bytes {
-        let plain = byte.is_ascii_alphanumeric() || b"-._~".contains(byte);
-        if plain || kept.contains(byte) {
-            out.push(char::from(*byte));
-        } else {
-            let _ = write!(out, "%{byte:02X}");
-        }
-    }
+    percent_encode(key, KEY).to_string()
 }
 
 #[cfg(test)]
@@ -220,7 +245,7 @@ mod tests {
     #[test]
     fn request_url_with_special_characters_addresses_the_literal_key() {
         let base = "http://host:8080/replica/".parse().unwrap();
-        let url = |path: Path| request_url(&base, &path, &Query::new());
+        let url = |path: Path| request_url(&base, &path, &Query::new()).unwrap().to_string();
         for (key, sent) in [
             ("app/tmp/..", "app%2Ftmp%2F.."),
             ("./a", ".%2Fa"),
@@ -231,8 +256,25 @@ mod tests {
             let path = Path::key("/v1/kv/{*key}", key.as_bytes()).unwrap();
             assert_eq!(url(path), format!("http://host:8080/replica/v1/kv/{sent}"));
         }
-        let encoded = url(Path::encoded("/a/../%2e/b\\c d#"));
-        assert_eq!(encoded, "http://host:8080/replica/a/../%2e/b%5Cc%20d%23");
+        let encoded = url(Path::encoded("//a/.../b\\..\\c d\t#"));
+        assert_eq!(encoded, "http://host:8080/replica//a/.../b%5C..%5Cc%20d%09%23");
+    }
+
+    #[test]
+    fn encoded_path_with_dot_segment_keeps_its_key_or_is_rejected() {
+        let base = "http://host".parse().unwrap();
+        let url = |path: &str| request_url(&base, &Path::encoded(path), &Query::new());
+        for (path, sent) in [
+            ("/v1/kv/a/../b", "/v1/kv/a%2F..%2Fb"),
+            ("/v1/kv/./", "/v1/kv/.%2F"),
+            ("/replica/v1/kv/c/%2E%2e/.", "/replica/v1/kv/c%2F%2E%2e%2F."),
+        ] {
+            assert_eq!(url(path).unwrap().path(), sent);
+        }
+        for path in ["..", "/v1/kv/..", "/v1/kv/%2e", "/v1/topics/a/.%2E", "/a/../v1/kv/b"] {
+            let error = url(path).unwrap_err();
+            assert!(error.detail.contains(path), "{error}");
+        }
     }
 
     #[test]

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use api::headers;
+use api::problem::Code;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
-use hyper::body::Incoming;
+use reqwest::Response;
 use serde::de::DeserializeOwned;
 
-use super::{Lines, attempt};
-use crate::Error;
+use super::Lines;
+use crate::{Error, Outcome};
 
 /// A whole answer.
 #[derive(Clone, Debug)]
@@ -53,7 +54,7 @@ impl Reply {
 pub struct Streaming {
     pub status: StatusCode,
     pub headers: HeaderMap,
-    body: Incoming,
+    body: Box<Response>,
     idle: Duration,
 }
 
@@ -61,7 +62,7 @@ impl Streaming {
     pub(super) const fn new(
         status: StatusCode,
         headers: HeaderMap,
-        body: Incoming,
+        body: Box<Response>,
         idle: Duration,
     ) -> Self {
         Self { status, headers, body, idle }
@@ -85,7 +86,13 @@ impl Streaming {
     ///
     /// When the connection broke, or was silent for too long.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
-        attempt::chunk(&mut self.body, self.idle).await
+        let broken = |detail: &str| Error::local(Code::BadGateway, Outcome::Unknown, detail);
+        match tokio::time::timeout(self.idle, self.body.chunk()).await {
+            Ok(chunk) => chunk.map_err(|error| {
+                broken("the connection closed in the middle of the response stream").because(error)
+            }),
+            Err(_) => Err(broken("the response stream exceeded its idle timeout")),
+        }
     }
 
     /// Reads it as one JSON document a line.

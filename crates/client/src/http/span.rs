@@ -1,54 +1,69 @@
-//! The span of one attempt, and the context that travels with it.
+//! The span of one attempt, and trace context propagation.
 
 use http::HeaderMap;
-use telemetry::trace::{ActiveSpan, Span, TraceContext, current, inject, insert_traceparent};
-use url::Url;
+use http::header::CONTENT_TYPE;
+use telemetry::trace::{ActiveSpan, current, inject, inject_untraced, records_keys, redact_path};
+use url::{Position, Url};
 
-use super::attempt::{Answer, AttemptError};
+use super::attempt::Answer;
+use super::failure::AttemptError;
 use super::{Call, Dialect};
+use crate::Error;
+use crate::span::client_span;
 
-/// Begins the attempt's span, if it is made on behalf of a request that is traced. Work that
-/// nobody asked for, such as keeping a lease alive, does not begin traces of its own.
-pub(super) fn begin(call: &Call, endpoint: &Url, retries: u32) -> Option<ActiveSpan> {
-    current()?;
-    let method = call.method.as_str();
-    let template = call.path.template();
-    let span = Span::client(call.method.to_string());
-    let span = match template {
-        Some(template) => span.subject(template).attr("url.template", template),
-        None => span,
-    };
-    if !span.is_recorded() {
-        return Some(span.start());
+/// Starts the span of an attempt, if the call is part of a trace.
+pub(super) fn begin(call: &Call, url: &Url, retries: u32) -> Option<ActiveSpan> {
+    let mut span = client_span(&call.method, url, || redact_path(url.path()).into_owned())?;
+    if let Some(template) = call.path.template().filter(|_| span.is_recorded()) {
+        span = span.subject(template).attr("url.template", template);
     }
-    let span = span
-        .attr("http.request.method", method)
-        .attr("server.address", endpoint.host_str().unwrap_or_default())
-        .attr("server.port", endpoint.port_or_known_default().unwrap_or_default());
-    let span = if retries == 0 { span } else { span.attr("http.request.resend_count", retries) };
+    if retries > 0 {
+        span = span.attr("http.request.resend_count", retries);
+    }
     Some(span.start())
 }
 
-/// Notes how the attempt ended.
-pub(super) fn finish(span: Option<ActiveSpan>, result: &Result<Answer, AttemptError>) {
-    let Some(mut span) = span else { return };
+/// Records the result of an attempt on `endpoint` and ends its span.
+pub(super) fn finish(
+    span: Option<ActiveSpan>,
+    endpoint: &Url,
+    result: &Result<Answer, AttemptError>,
+) {
+    let Some(mut span) = span.filter(ActiveSpan::is_recorded) else { return };
     match result {
         Ok(answer) => span.set("http.response.status_code", answer.status.as_u16()),
         Err(AttemptError { error, .. }) => {
             if let Some(status) = error.status {
                 span.set("http.response.status_code", status.as_u16());
             }
-            span.fail(&*error.code);
+            span.fail_with_problem(&error.code, status_message(error, endpoint));
         }
     }
 }
 
-/// Writes the context of the request at hand. Background work at the coordinator is marked as not
-/// sampled: thousands of renewals are no traces worth keeping.
+/// Describes a failure without a credential or a user's data.
+fn status_message(error: &Error, endpoint: &Url) -> String {
+    let Some(status) = error.status else {
+        // The detail names the endpoint, and only `Client::new` rejects one with credentials.
+        return error.detail.replace(&endpoint[Position::BeforeUsername..Position::BeforeHost], "");
+    };
+    let content_type = error.headers().and_then(|headers| headers.get(CONTENT_TYPE));
+    let is_problem =
+        content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/problem+json"));
+    // The detail of a 4xx can quote a key, and the body from another server can contain anything.
+    if (is_problem || error.etcd_code().is_some()) && (status.is_server_error() || records_keys()) {
+        error.detail.to_string()
+    } else {
+        format!("the server responded with {status}")
+    }
+}
+
+/// Writes the current trace context. An etcd call without one is background work, such as a lease
+/// keepalive, and is marked as untraced. For any other call, the server starts a trace.
 pub(super) fn propagate(headers: &mut HeaderMap, dialect: Dialect) {
     if current().is_some() {
         inject(headers);
     } else if dialect == Dialect::Etcd {
-        insert_traceparent(headers, TraceContext { sampled: false, ..TraceContext::random() });
+        inject_untraced(headers);
     }
 }

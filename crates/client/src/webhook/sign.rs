@@ -6,13 +6,12 @@ use std::fmt::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use sha2::{Digest as _, Sha256};
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use sha2::Sha256;
 
 const PREFIX: &str = "whsec_";
 /// How long a secret may be, in bytes.
 const LENGTHS: std::ops::RangeInclusive<usize> = 24..=64;
-/// What is hashed at a time.
-const BLOCK: usize = 64;
 
 /// The text is no secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,24 +52,13 @@ pub fn signature<'a>(
     let head = format!("{id}.{unix_seconds}.");
     let mut text = String::new();
     for secret in secrets {
-        let signature = BASE64.encode(hmac(secret, [head.as_bytes(), body]));
+        let mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes a key of any length");
+        let digest = mac.chain_update(&head).chain_update(body).finalize();
+        let signature = BASE64.encode(digest.into_bytes());
         let space = if text.is_empty() { "" } else { " " };
         write!(text, "{space}v1,{signature}").expect("writing to a String cannot fail");
     }
     text
-}
-
-/// RFC 2104. A key is never longer than a block here.
-fn hmac<'a>(key: &[u8], message: impl IntoIterator<Item = &'a [u8]>) -> [u8; 32] {
-    let mut block = [0_u8; BLOCK];
-    block[..key.len()].copy_from_slice(key);
-    let mut inner = Sha256::new();
-    inner.update(block.map(|byte| byte ^ 0x36));
-    message.into_iter().for_each(|part| inner.update(part));
-    let mut outer = Sha256::new();
-    outer.update(block.map(|byte| byte ^ 0x5c));
-    outer.update(inner.finalize());
-    outer.finalize().into()
 }
 
 #[cfg(test)]
@@ -86,13 +74,6 @@ mod tests {
         let body = br#"{"test": 2432232314}"#;
         let signed = signature([&secret[..]].into_iter(), (id, 1_614_265_330), body);
         assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
-    }
-
-    #[test]
-    fn the_second_case_of_rfc_4231_holds() {
-        let code = hmac(b"Jefe", [&b"what do ya want "[..], b"for nothing?"]);
-        let hex: String = code.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843");
     }
 
     #[test]

@@ -65,11 +65,11 @@ async fn a_new_endpoint_gets_calls_at_once_and_a_removed_one_none() {
 }
 
 #[tokio::test]
-async fn path_with_dot_segments_is_sent_unchanged() {
+async fn key_with_dot_segments_reaches_same_key() {
     let peer = Peer::start([ok("")]).await;
     let path = client::http::Path::encoded("/v1/kv/app/tmp/..");
     client(&[&peer]).call(Method::DELETE, path).send().await.unwrap();
-    assert_eq!(peer.seen()[0].line, "DELETE /v1/kv/app/tmp/.. HTTP/1.1");
+    assert_eq!(peer.seen()[0].line, "DELETE /v1/kv/app%2Ftmp%2F.. HTTP/1.1");
 }
 
 #[tokio::test]

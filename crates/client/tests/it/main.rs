@@ -18,6 +18,10 @@ mod requests;
 #[cfg(test)]
 mod retry;
 #[cfg(test)]
+mod spans;
+#[cfg(test)]
 mod stream;
+#[cfg(test)]
+mod transport;
 #[cfg(test)]
 mod typed;

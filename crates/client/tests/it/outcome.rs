@@ -56,6 +56,20 @@ async fn nobody_there_is_certainly_not_done() {
 }
 
 #[tokio::test]
+async fn call_above_concurrency_limit_is_not_applied() {
+    let peer = Peer::start([Step::Hang]).await;
+    let mut config = Config::default();
+    (config.limit.max_in_flight, config.limit.max_waiting) = (1, 0);
+    let client = Client::new(config, [peer.url()]).unwrap();
+    let error = tokio::select! {
+        biased;
+        first = client.call(Method::POST, "/x").send() => panic!("{first:?}"),
+        second = client.call(Method::POST, "/x").send() => second.unwrap_err(),
+    };
+    assert_eq!((&*error.code, error.outcome), ("overloaded", Outcome::NotDone));
+}
+
+#[tokio::test]
 async fn an_answer_too_large_to_keep_is_refused() {
     let peer = Peer::start([ok(&"x".repeat(2000))]).await;
     let config = Config { max_reply_bytes: 1000, ..Config::default() };

@@ -1,9 +1,12 @@
 //! A server that answers from a script and remembers what it was asked.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use client::Url;
 use client::http::{Client, Config};
+use client::webhook::Letter;
+use http::HeaderMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -13,6 +16,8 @@ use tokio::task::JoinSet;
 pub(crate) enum Step {
     /// These bytes, then close.
     Send(String),
+    /// Send these bytes and keep the connection open.
+    SendAndHang(String),
     /// Close without a byte.
     HangUp,
     /// Never answer.
@@ -28,6 +33,14 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
+    /// The header names, sorted.
+    pub(crate) fn header_names(&self) -> Vec<&str> {
+        let lines = self.head.lines().skip(1);
+        let mut names: Vec<_> = lines.filter_map(|line| Some(line.split_once(':')?.0)).collect();
+        names.sort_unstable();
+        names
+    }
+
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let lines = self.head.lines().skip(1);
         lines
@@ -84,6 +97,10 @@ async fn answer(mut stream: TcpStream, script: Arc<Vec<Step>>, seen: Arc<Mutex<V
             let _ = stream.write_all(text.as_bytes()).await;
             let _ = stream.shutdown().await;
         }
+        Step::SendAndHang(text) => {
+            let _ = stream.write_all(text.as_bytes()).await;
+            std::future::pending().await
+        }
         Step::HangUp => (),
         Step::Hang => std::future::pending().await,
     }
@@ -132,6 +149,11 @@ pub(crate) fn problem(status: u16, code: &str) -> Step {
 
 pub(crate) fn client(peers: &[&Peer]) -> Client {
     Client::new(Config::default(), peers.iter().map(|peer| peer.url())).unwrap()
+}
+
+/// A webhook request without headers.
+pub(crate) fn webhook_request(url: Url) -> Letter {
+    Letter { url, headers: HeaderMap::new(), body: "x".into(), timeout: Duration::from_secs(20) }
 }
 
 /// An address where nobody listens.

@@ -87,6 +87,15 @@ async fn half_an_answer_is_no_answer() {
 }
 
 #[tokio::test]
+async fn body_above_stream_replay_limit_is_retried_in_full() {
+    let body = "x".repeat(2 * resilience::retry::REPLAY_BYTES_MAX);
+    let peer = Peer::start([Step::HangUp, ok("stored")]).await;
+    let call = client(&[&peer]).call(Method::PUT, "/x").body("text/plain", body.clone());
+    assert_eq!(call.send().await.unwrap().body, "stored");
+    assert!(peer.seen()[1].body == body);
+}
+
+#[tokio::test]
 async fn attempts_are_few() {
     let peer = Peer::start([Step::HangUp]).await;
     client(&[&peer]).call(Method::GET, "/x").send().await.unwrap_err();

@@ -1,14 +1,12 @@
-//! Which addresses may be called: what users configure must not reach into the site.
+//! SSRF protection: restricts the addresses that a user-supplied URL can reach.
 //!
-//! The check is on the address that is connected to, at the moment of connecting, and not on the
-//! name: a name may lead elsewhere at the next look.
+//! The resolver checks the addresses that a connection is about to use, because a name can resolve
+//! differently each time. reqwest does not resolve IP literals, so [`crate::webhook::Caller::check`]
+//! checks those.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
-use hyper_util::client::legacy::connect::dns::Name;
-use tower::{BoxError, Service};
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 /// Which addresses may be called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,20 +76,10 @@ fn is_public_v6(address: Ipv6Addr) -> bool {
 
 /// Resolves names, to allowed addresses only.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Resolver(pub(super) Reach);
+pub(crate) struct Resolver(pub(crate) Reach);
 
-type Addresses = std::vec::IntoIter<SocketAddr>;
-
-impl Service<Name> for Resolver {
-    type Response = Addresses;
-    type Error = BoxError;
-    type Future = Pin<Box<dyn Future<Output = Result<Addresses, BoxError>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, name: Name) -> Self::Future {
+impl Resolve for Resolver {
+    fn resolve(&self, name: Name) -> Resolving {
         let reach = self.0;
         Box::pin(async move {
             let host = name.as_str().to_owned();
@@ -100,7 +88,7 @@ impl Service<Name> for Resolver {
                 found.into_iter().partition(|found| reach.allows(found.ip()));
             match (allowed.is_empty(), refused.first()) {
                 (true, Some(refused)) => Err(Forbidden { host, address: refused.ip() }.into()),
-                _ => Ok(allowed.into_iter()),
+                _ => Ok(Box::new(allowed.into_iter()) as Addrs),
             }
         })
     }

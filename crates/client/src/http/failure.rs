@@ -1,0 +1,160 @@
+//! Classifies a failed attempt for the caller, the retry policy and the load balancer.
+
+use api::headers;
+use api::problem::Code;
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+use resilience::balance::{PickError, Report};
+use resilience::retry::{Failed, Failure, retry_after};
+use url::Url;
+
+use super::Dialect;
+use crate::transport::{find_cause, root_cause};
+use crate::{Error, Outcome};
+
+/// A failed attempt.
+#[derive(Debug)]
+pub(super) struct AttemptError {
+    /// Boxed to keep the `Result` of a successful attempt small.
+    pub(super) error: Box<Error>,
+    /// `None` if the failure says nothing about the endpoint.
+    pub(super) report: Option<Report>,
+    failure: Failure,
+}
+
+impl Failed for AttemptError {
+    fn failure(&self) -> Failure {
+        self.failure
+    }
+}
+
+impl AttemptError {
+    fn new(error: Error, failure: Failure, report: Option<Report>) -> Self {
+        Self { error: Box::new(error), report, failure }
+    }
+
+    fn endpoint_failed(error: Error, failure: Failure) -> Self {
+        Self::new(error, failure, Some(Report::Failed { retry_after: None }))
+    }
+
+    /// The request cannot be sent to any endpoint.
+    pub(super) fn not_retryable(error: Error) -> Self {
+        Self::new(error, Failure::Final, None)
+    }
+
+    pub(super) fn deadline_expired() -> Self {
+        let detail = "the deadline expired before the request was sent";
+        Self::not_retryable(Error::local(Code::DeadlineExceeded, Outcome::NotDone, detail))
+    }
+
+    /// The load balancer has no endpoint. `last_failure` explains why the breakers are open.
+    pub(super) fn no_endpoint(cause: PickError, last_failure: &str) -> Self {
+        let PickError::AllRejected { retry_after } = cause else {
+            let detail = "no endpoint is available; check that the service is running and \
+                          registered with the coordinator";
+            let error = Error::local(Code::NoEndpoint, Outcome::NotDone, detail).because(cause);
+            return Self::new(error, Failure::NotSent, None);
+        };
+        let detail = match last_failure {
+            "" => "the circuit breaker of every endpoint is open".to_owned(),
+            last => format!("the circuit breaker of every endpoint is open after: {last}"),
+        };
+        let mut error = Error::local(Code::BreakerOpen, Outcome::NotDone, detail).because(cause);
+        error.retry_after = Some(retry_after);
+        Self::new(error, Failure::Rejected { retry_after }, None)
+    }
+
+    /// reqwest returned no response, or an incomplete one.
+    pub(super) fn transport(base: &Url, cause: reqwest::Error) -> Self {
+        if cause.is_builder() {
+            let detail = format!("cannot build a valid request URL for {base}");
+            return Self::not_retryable(Error::invalid(detail).because(cause));
+        }
+        if cause.is_connect() {
+            let error =
+                Error::local(Code::Unavailable, Outcome::NotDone, not_connected(base, &cause));
+            return Self::endpoint_failed(error.because(cause), Failure::NotSent);
+        }
+        let detail = format!(
+            "the connection to {base} closed before the response was complete; the request may \
+             or may not have been executed"
+        );
+        let error = Error::local(Code::Indeterminate, Outcome::Unknown, detail).because(cause);
+        Self::endpoint_failed(error, Failure::NoResponse)
+    }
+
+    pub(super) fn timed_out(base: &Url) -> Self {
+        let detail = format!("the request to {base} timed out");
+        let error = Error::local(Code::Indeterminate, Outcome::Unknown, detail);
+        Self::endpoint_failed(error, Failure::NoResponse)
+    }
+
+    pub(super) fn too_large(base: &Url, max_bytes: usize) -> Self {
+        let detail = format!(
+            "the response from {base} exceeds the limit of {max_bytes} bytes; request a smaller page"
+        );
+        Self::new(Error::bad_answer(detail), Failure::Final, Some(Report::Answered))
+    }
+
+    /// The endpoint returned an error response.
+    pub(super) fn response(
+        dialect: Dialect,
+        status: StatusCode,
+        headers: HeaderMap,
+        body: Bytes,
+    ) -> Self {
+        let mut error = match dialect {
+            Dialect::Problem => Error::from_answer(status, &body),
+            Dialect::Etcd => crate::etcd::error_from_answer(status, &body),
+        };
+        error.retry_after = retry_after(&headers);
+        if error.trace_id.is_none() {
+            let trace_id = headers.get(headers::TRACE_ID).and_then(|id| id.to_str().ok());
+            error.trace_id = trace_id.map(Into::into);
+        }
+        let (failure, report) = (failure(status, &headers, &error), report(status, &error));
+        error.keep_answer(headers, body);
+        Self::new(error, failure, Some(report))
+    }
+}
+
+/// Classifies an error response for the retry policy. A 502 or 503 that guarantees that the request
+/// was not applied is retried for any method, like a refused HTTP/2 stream.
+fn failure(status: StatusCode, headers: &HeaderMap, error: &Error) -> Failure {
+    if matches!(status.as_u16(), 502 | 503) && error.outcome == Outcome::NotDone {
+        return Failure::Rejected { retry_after: error.retry_after.unwrap_or_default() };
+    }
+    Failure::from_response(status, headers).unwrap_or(Failure::Final)
+}
+
+/// Classifies an error response for the load balancer.
+fn report(status: StatusCode, error: &Error) -> Report {
+    match status.as_u16() {
+        502..=504 if is_endpoint_fault(error) => Report::Failed { retry_after: error.retry_after },
+        429 | 502..=504 => Report::Refused,
+        500.. => Report::Erred,
+        _ => Report::Answered,
+    }
+}
+
+/// Returns true if a 502, 503 or 504 describes the endpoint itself. A gateway without a healthy
+/// upstream for one service is healthy and still serves the others.
+fn is_endpoint_fault(error: &Error) -> bool {
+    matches!(error.known_code(), Some(Code::Overloaded | Code::Unavailable) | None)
+}
+
+/// Explains a failed connection attempt and its remedy.
+fn not_connected(base: &Url, error: &reqwest::Error) -> String {
+    use rustls::{CertificateError::UnknownIssuer, Error::InvalidCertificate};
+    match find_cause::<rustls::Error>(error) {
+        None => format!(
+            "cannot connect to {base}: {}; check that the service is running at this address",
+            root_cause(error)
+        ),
+        Some(InvalidCertificate(UnknownIssuer)) => format!(
+            "TLS certificate verification failed for {base}: the issuing CA is not trusted; pass \
+             its certificate with `--ca-file`, or set `ca_file` in the service's configuration"
+        ),
+        Some(error) => format!("the TLS handshake with {base} failed: {error}"),
+    }
+}
