@@ -5,12 +5,12 @@
 //! leaves in the mode that is asked for.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use messaging::frame::Envelope;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::handlers::{embed, is_json, rfc3339};
@@ -105,15 +105,8 @@ pub(crate) fn is_name(name: &str) -> bool {
 /// A value as a header carries it: what is not printable ASCII, and space, quote and percent, as
 /// percent-encoded UTF-8.
 pub(crate) fn encode(value: &str) -> String {
-    let mut encoded = String::with_capacity(value.len());
-    for byte in value.bytes() {
-        match byte {
-            b'"' | b'%' => write!(encoded, "%{byte:02X}").expect("writing to a String cannot fail"),
-            b'!'..=b'~' => encoded.push(char::from(byte)),
-            _ => write!(encoded, "%{byte:02X}").expect("writing to a String cannot fail"),
-        }
-    }
-    encoded
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+    utf8_percent_encode(value, ESCAPED).to_string()
 }
 
 /// The same back: quotes are taken off, then what is percent-encoded is decoded, once. `None` if
@@ -128,23 +121,7 @@ pub(crate) fn decode(value: &str) -> Option<String> {
         }
         text
     });
-    let bytes = unquoted.as_deref().unwrap_or(value).as_bytes();
-    let mut decoded = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let hex = |at: usize| char::from(*bytes.get(at)?).to_digit(16);
-        match (bytes[at], hex(at + 1), hex(at + 2)) {
-            (b'%', Some(high), Some(low)) => {
-                decoded.push((high * 16 + low) as u8);
-                at += 3;
-            }
-            (byte, ..) => {
-                decoded.push(byte);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8(decoded).ok()
+    String::from_utf8(percent_decode_str(unquoted.as_deref().unwrap_or(value)).collect()).ok()
 }
 
 #[cfg(test)]

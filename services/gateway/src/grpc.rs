@@ -8,6 +8,7 @@ use api::problem::Code;
 use chassis::problem::Problem;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use resilience::balance::Report;
 use resilience::retry::Failure;
 
@@ -83,14 +84,8 @@ pub(crate) fn status(code: Code) -> &'static str {
 
 /// Percent-encodes what may not stand in a header.
 fn encoded(message: &str) -> String {
-    let mut text = String::with_capacity(message.len());
-    for byte in message.bytes() {
-        match byte {
-            b' '..=b'~' if byte != b'%' => text.push(byte.into()),
-            _ => text.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    utf8_percent_encode(message, ESCAPED).to_string()
 }
 
 #[cfg(test)]

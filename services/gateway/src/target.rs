@@ -4,12 +4,12 @@
 //! checklist are here. What was judged is what is forwarded.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 
 use http::header::{HOST, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{Uri, Version};
+use percent_encoding::{percent_decode_str, percent_encode_byte};
 
 /// Why a request is refused before it is routed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -127,8 +127,7 @@ fn no_dot_segments(path: &str) -> Result<(), TargetError> {
         return Ok(());
     }
     let dots = |segment: &str| {
-        let plain = segment.replace("%2e", ".").replace("%2E", ".");
-        plain == "." || plain == ".."
+        percent_decode_str(segment).eq(*b".") || percent_decode_str(segment).eq(*b"..")
     };
     if path.split('/').any(dots) { Err(TargetError::DotSegment) } else { Ok(()) }
 }
@@ -145,7 +144,7 @@ pub(crate) fn normal(path: &str) -> Result<Cow<'_, str>, TargetError> {
             byte @ (b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~') => {
                 normal.push(char::from(byte));
             }
-            byte => write!(normal, "%{byte:02X}").expect("writing to a string cannot fail"),
+            byte => normal.push_str(percent_encode_byte(byte)),
         }
         normal.push_str(&part[2..]);
     }

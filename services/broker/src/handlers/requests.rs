@@ -16,6 +16,7 @@ use chassis::problem::Problem;
 use http::StatusCode;
 use http::header::LOCATION;
 use messaging::ids::Name;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use telemetry::trace::TraceContext;
 
@@ -172,14 +173,11 @@ async fn reply(
     Ok(Json(Replied { result, correlation_id: asked.correlation_id }))
 }
 
-/// A text within a query.
+/// Percent-encodes a query value.
 fn encoded(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    let encode = |byte: u8| match plain(byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[derive(utoipa::OpenApi)]

@@ -1,5 +1,6 @@
 //! Keys in paths and parameters in queries: percent-encoded bytes, which need not be UTF-8.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
@@ -8,6 +9,7 @@ use api::problem::Code;
 use axum::http::Uri;
 use bytes::Bytes;
 use chassis::problem::Problem;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 /// The key in `/v1/kv/{key}`: everything behind the prefix, slashes included.
 pub(super) fn key(uri: &Uri) -> Result<Bytes, Problem> {
@@ -95,45 +97,29 @@ pub(super) fn invalid(detail: impl std::fmt::Display) -> Problem {
 
 /// `form`: a plus is a blank, as in queries.
 fn decode(text: &str, form: bool) -> Result<Bytes, Problem> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, tail)) = rest.split_first() {
-        rest = tail;
-        match byte {
-            b'+' if form => bytes.push(b' '),
-            b'%' => {
-                let digits =
-                    tail.get(..2).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
-                let digits = digits.and_then(|digits| str::from_utf8(digits).ok());
-                let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-                let Some(byte) = byte else {
-                    return Err(invalid(
-                        "invalid percent-encoding: `%` must be followed by two hexadecimal digits; \
-                         write %25 for a literal `%`",
-                    ));
-                };
-                bytes.push(byte);
-                rest = &tail[2..];
-            }
-            _ => bytes.push(byte),
-        }
+    // `percent_decode_str` would keep a malformed escape as literal text.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(is_escape) {
+        return Err(invalid(
+            "invalid percent-encoding: `%` must be followed by two hexadecimal digits; \
+             write %25 for a literal `%`",
+        ));
     }
-    Ok(bytes.into())
+    let spaced = (form && text.contains('+')).then(|| text.replace('+', " "));
+    Ok(Cow::from(percent_decode_str(spaced.as_deref().unwrap_or(text))).into_owned().into())
 }
 
 /// The inverse, for `next`: safe in a query and in a path.
 pub(super) fn encode(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-
-    let mut text = String::with_capacity(bytes.len());
-    for byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"-._~/:@".contains(byte) {
-            text.push(char::from(*byte));
-        } else {
-            let _infallible = write!(text, "%{byte:02X}");
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~')
+        .remove(b'/')
+        .remove(b':')
+        .remove(b'@');
+    percent_encode(bytes, ESCAPED).to_string()
 }
 
 #[cfg(test)]

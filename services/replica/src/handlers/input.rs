@@ -1,5 +1,6 @@
 //! Parameters and headers of requests, checked once, where they enter.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::str::FromStr;
 
@@ -16,6 +17,7 @@ use chassis::field;
 use chassis::problem::Problem;
 use http::request::Parts;
 use http::{HeaderMap, header};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use replication::slots::Mark;
 use replication::{AckLevel, Position};
 use serde::Deserialize;
@@ -73,47 +75,38 @@ impl<S: Sync> FromRequestParts<S> for Head {
 
 /// Percent-decodes; nothing if a `%` is not followed by two hex digits.
 pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
-    unescape(text.as_bytes(), b'%')
+    // `percent_decode_str` would keep a malformed escape as literal text.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let is_valid = text.split('%').skip(1).all(is_escape);
+    is_valid.then(|| Cow::from(percent_decode_str(text)).into_owned())
 }
 
-fn unescape(escaped: &[u8], sign: u8) -> Option<Vec<u8>> {
-    if !escaped.contains(&sign) {
-        return Some(escaped.to_vec());
-    }
-    let mut bytes = escaped.iter().copied();
-    let mut unescaped = Vec::with_capacity(escaped.len());
-    while let Some(byte) = bytes.next() {
-        let byte = if byte == sign {
-            let mut digit = || char::from(bytes.next()?).to_digit(16);
-            let (high, low) = (digit()?, digit()?);
-            u8::try_from(high * 16 + low).expect("two hex digits make a byte")
-        } else {
-            byte
-        };
-        unescaped.push(byte);
-    }
-    Some(unescaped)
-}
+/// Everything but the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const ESCAPED_EXCEPT_SLASH: &AsciiSet = &ESCAPED.remove(b'/');
+const ESCAPED_IN_CURSOR: &AsciiSet = &ESCAPED_EXCEPT_SLASH.add(b'~');
 
 /// Percent-encodes what a path segment cannot hold; slashes stay, unless a URL would lose them with the
 /// `.` or `..` between them.
 pub(super) fn encode(key: &[u8]) -> String {
     let dots = key.split(|byte| *byte == b'/').any(|part| matches!(part, b"." | b".."));
-    escape(key, '%', if dots { b"-._~" } else { b"-._~/" })
+    percent_encode(key, if dots { ESCAPED } else { ESCAPED_EXCEPT_SLASH }).to_string()
 }
 
 /// The sign in front of two hex digits in a cursor. A URL holds it as it is: clients that encode what they
 /// put into a query and clients that do not mean the same.
-const CURSOR_ESCAPE: char = '~';
+const CURSOR_ESCAPE: &str = "~";
 
 /// Where a page ended, for `start`.
 pub(super) fn cursor(key: &[u8]) -> String {
-    escape(key, CURSOR_ESCAPE, b"-._/")
+    percent_encode(key, ESCAPED_IN_CURSOR).to_string().replace('%', CURSOR_ESCAPE)
 }
 
 /// The key that a `start` names.
 pub(super) fn from_cursor(cursor: &[u8]) -> Result<Vec<u8>, Problem> {
-    let key = unescape(cursor, CURSOR_ESCAPE as u8).ok_or_else(|| {
+    // Encoding first keeps a `%` in the cursor literal.
+    let encoded = percent_encode(cursor, ESCAPED).to_string().replace(CURSOR_ESCAPE, "%");
+    let key = decode(&encoded).ok_or_else(|| {
         invalid(
             "a `~` in `start` must be followed by two hex digits; write ~7E for a literal tilde",
         )
@@ -122,17 +115,6 @@ pub(super) fn from_cursor(cursor: &[u8]) -> Result<Vec<u8>, Problem> {
         return Err(invalid("`start` exceeds the key limit of 1024 bytes"));
     }
     Ok(key)
-}
-
-fn escape(bytes: &[u8], sign: char, plain: &[u8]) -> String {
-    let mut escaped = String::with_capacity(bytes.len());
-    for byte in bytes {
-        match byte.is_ascii_alphanumeric() || plain.contains(byte) {
-            true => escaped.push(char::from(*byte)),
-            false => escaped.push_str(&format!("{sign}{byte:02X}")),
-        }
-    }
-    escaped
 }
 
 /// The query of a write.
@@ -362,6 +344,8 @@ mod tests {
             assert_eq!(decode(&cursor).unwrap(), cursor.as_bytes(), "a URL leaves it alone");
             assert_eq!(from_cursor(cursor.as_bytes()).unwrap(), key);
         }
+        assert_eq!(cursor(b"%41~/"), "~2541~7E/");
+        assert_eq!(from_cursor(b"%41~41%").unwrap(), b"%41A%");
         assert!(from_cursor(b"~user").is_err());
         assert!(from_cursor(cursor(&[0xff; MAX_KEY_BYTES]).as_bytes()).is_ok());
         assert!(from_cursor(&[b'k'; MAX_KEY_BYTES + 1]).is_err());
