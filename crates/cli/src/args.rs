@@ -208,11 +208,12 @@ pub(crate) struct UpArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Otlp {
-    /// OTLP/HTTP endpoint that the services export traces to, such as http://localhost:4318.
+    /// OTLP endpoint that the services export traces to, such as http://localhost:4318.
     #[arg(
         long = "otlp-endpoint",
         id = "otlp_endpoint",
         env = "OTEL_EXPORTER_OTLP_ENDPOINT",
+        hide_env_values = true,
         value_name = "URL"
     )]
     pub(crate) endpoint: Option<String>,

@@ -40,4 +40,4 @@ pub use process::register_process_metrics;
 pub use server::{
     Failure, Lookup, Observer, ServerFuture, ServerLayer, ServerTrace, found_route, known_method,
 };
-pub use settings::{InitError, Settings};
+pub use settings::{InitError, Settings, redact_url};

@@ -22,7 +22,7 @@ const MAX_WAITING_LINES: usize = 16 * 1024;
 /// keeps it for its log lines.
 pub(crate) fn init(
     level: &str,
-    sdk_level: Option<&str>,
+    sdk_level: Option<LevelFilter>,
     json: bool,
     tracer: Option<(SdkTracer, Sampler)>,
 ) -> Result<WorkerGuard, InitError> {
@@ -50,7 +50,7 @@ pub(crate) fn init(
 
 /// `Targets`, since `EnvFilter` takes a lock on every span. The SDK's own complaints are replaced
 /// by ours, which come once and say what to do; `OTEL_LOG_LEVEL` brings them back.
-fn filter(level: &str, sdk_level: Option<&str>) -> Result<Targets, InitError> {
+fn filter(level: &str, sdk_level: Option<LevelFilter>) -> Result<Targets, InitError> {
     let rejected = || InitError::LogLevel { level: level.to_owned() };
     // A bare word that is no level would be taken for a module, and everything else be silenced.
     let mut words = level.split(',').filter(|part| !part.contains('='));
@@ -59,7 +59,6 @@ fn filter(level: &str, sdk_level: Option<&str>) -> Result<Targets, InitError> {
     }
     let filter: Targets = level.parse().map_err(|_error| rejected())?;
     let is_set = filter.iter().any(|(target, _)| target.starts_with("opentelemetry"));
-    let sdk_level = sdk_level.and_then(|level| level.trim().parse().ok());
     let sdk_level = sdk_level.unwrap_or(LevelFilter::OFF);
     Ok(if is_set { filter } else { filter.with_target("opentelemetry", sdk_level) })
 }

@@ -80,7 +80,8 @@ impl Recorder {
 impl SpanProcessor for Recorder {
     fn on_start(&self, _span: &mut Span, _cx: &opentelemetry::Context) {}
 
-    fn on_end(&self, span: SpanData) {
+    fn on_end(&self, mut span: SpanData) {
+        crate::export::describe_error(&mut span);
         self.lock().push(recorded(&span));
     }
 

@@ -228,8 +228,10 @@ pub enum LogFormat {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Telemetry {
-    /// OTLP over HTTP, such as `http://localhost:4318`; empty: no spans are made.
+    /// The collector's URL, such as `http://localhost:4318`. If it is empty, no spans are recorded.
     pub otlp_endpoint: String,
+    /// `http/protobuf`, `http/json` or `grpc`.
+    pub otlp_protocol: String,
     /// Share of new traces that are recorded, 0 to 1. A caller's decision wins.
     pub sample_ratio: f64,
     /// Include users' keys, lock names and election names in spans.
@@ -337,6 +339,7 @@ impl Default for Telemetry {
     fn default() -> Self {
         Self {
             otlp_endpoint: String::new(),
+            otlp_protocol: "http/protobuf".to_owned(),
             sample_ratio: 1.0,
             record_keys: false,
             messaging: Messaging::default(),

@@ -131,6 +131,12 @@ fn check_user(coordinator: &Coordinator) -> Result<(), String> {
 
 fn check_telemetry(base: &Base) -> Result<(), String> {
     telemetry::check_level(&base.log.level).map_err(|error| format!("log.level: {error}"))?;
+    let protocol = base.telemetry.otlp_protocol.as_str();
+    if !matches!(protocol, "http/protobuf" | "http/json" | "grpc") {
+        return Err(format!(
+            "telemetry.otlp_protocol = {protocol:?} must be http/protobuf, http/json or grpc"
+        ));
+    }
     let ratio = base.telemetry.sample_ratio;
     if (0.0..=1.0).contains(&ratio) {
         return Ok(());

@@ -26,6 +26,9 @@ fn line(Setting { key, value, .. }: &Setting) -> String {
     match value {
         Value::Null => format!("# {key} is not set"),
         Value::String(text) if is_secret && !text.is_empty() => format!("{key} = \"***\""),
+        Value::String(url) if key == "telemetry.otlp_endpoint" => {
+            format!("{key} = {}", toml(&telemetry::redact_url(url).into()))
+        }
         value => format!("{key} = {}", toml(value)),
     }
 }

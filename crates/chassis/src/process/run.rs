@@ -176,6 +176,13 @@ impl Launch {
         self.environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())
     }
 
+    /// An `OTEL_*` variable. The setting `telemetry.otlp_protocol` is the default of its variable.
+    fn otel_variable(&self, name: &str) -> Option<String> {
+        let is_protocol = name == "OTEL_EXPORTER_OTLP_PROTOCOL";
+        let value = self.variable(name).filter(|value| !value.trim().is_empty());
+        value.or_else(|| is_protocol.then(|| self.info.base.telemetry.otlp_protocol.clone()))
+    }
+
     fn check_config(
         &self,
         service_files: Result<(), StartError>,
@@ -184,7 +191,7 @@ impl Launch {
     ) -> ExitCode {
         print_warnings(self.info.service, &self.warnings);
         let checked =
-            telemetry::check(&telemetry_settings(&self.info), &|name| self.variable(name))
+            telemetry::check(&telemetry_settings(&self.info), &|name| self.otel_variable(name))
                 .map_err(StartError::from_error)
                 .and_then(|()| preflight::check(&self.info, service_files, target));
         if let Err(error) = checked {
@@ -198,7 +205,8 @@ impl Launch {
         let service = self.info.service;
         let metrics = Registry::default();
         let settings = telemetry_settings(&self.info);
-        let telemetry = match telemetry::init(&settings, &metrics, &|name| self.variable(name)) {
+        let telemetry = match telemetry::init(&settings, &metrics, &|name| self.otel_variable(name))
+        {
             Ok(telemetry) => telemetry,
             Err(error) => return complain(service, &error, USAGE),
         };

@@ -156,6 +156,7 @@ async fn check_config_and_startup_reject_same_settings() {
         (&[coordinator, "advertise=broker"], "invalid advertise"),
         (&["telemetry.otlp_endpoint=localhost:4318"], "invalid OTLP endpoint"),
         (&["telemetry.otlp_endpoint=http://a b"], "cannot create the OTLP exporter"),
+        (&["telemetry.otlp_protocol=thrift"], "must be http/protobuf, http/json or grpc"),
         (&["log.level=loud"], "invalid log level `loud`"),
         (&["listen=:0"], "--insecure"),
         (&["listen=:7", "peer_listen=localhost:7", "insecure=true"], "overlap"),
@@ -209,6 +210,19 @@ async fn a_healthcheck_answers_by_its_exit_code() {
         trial.end().await;
         assert_eq!(check(&listen).await.status.code(), Some(1));
     }
+}
+
+#[tokio::test]
+async fn check_config_accepts_grpc_target_masks_credentials_and_reports_ignored_variables() {
+    let mut command = command();
+    command.env("OTEL_BSP_SCHEDULE_DELAY", "soon");
+    command.args(["--set", "telemetry.otlp_protocol=grpc"]);
+    command.args(["--set", "telemetry.otlp_endpoint=user:hunter2@collector:4317"]);
+    let output = command.arg("check-config").output().await.unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.success() && !text.contains("hunter2"), "{text}");
+    assert!(text.contains("telemetry.otlp_endpoint = \"***@collector:4317\""), "{text}");
+    assert!(text.contains("OTEL_BSP_SCHEDULE_DELAY: ignoring `soon`"), "{text}");
 }
 
 /// A request of a caller that samples, then SIGTERM.

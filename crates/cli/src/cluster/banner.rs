@@ -43,6 +43,7 @@ fn text(cluster: &Cluster, plan: &Plan, detached: bool) -> String {
     lines.push(String::new());
     lines.push(match &plan.otlp {
         Some(endpoint) => {
+            let endpoint = telemetry::redact_url(endpoint);
             format!("  traces  exported to {endpoint} (OTLP); Jaeger UI: {JAEGER_UI}")
         }
         None => format!(

@@ -46,7 +46,7 @@ impl TraceContext {
     /// is forbidden, and zero IDs are invalid.
     pub fn parse(text: &[u8]) -> Result<Self, InvalidTraceparent> {
         let text = std::str::from_utf8(text).map_err(|_error| InvalidTraceparent)?;
-        propagate::parse(text, None).map(|context| Self::of(&context)).ok_or(InvalidTraceparent)
+        propagate::parse(text).map(|context| Self::of(&context)).ok_or(InvalidTraceparent)
     }
 
     /// The `traceparent` value. Of the flags, it has only `sampled`; see [`super::traceparent`].

@@ -13,6 +13,7 @@ use opentelemetry::trace::{SpanContext, TraceFlags, TraceState};
 use pin_project_lite::pin_project;
 
 use super::recording::Recording;
+use super::tracestate::VendorState;
 use super::{TraceContext, Value};
 
 /// The `tracestate` entry that marks background work, which no sampler records.
@@ -23,7 +24,7 @@ const UNTRACED: (&str, &str) = ("quartet", "untraced");
 pub(crate) struct Carried {
     /// Trace flags other than `sampled`.
     pub(crate) flags: TraceFlags,
-    pub(crate) state: TraceState,
+    pub(crate) state: Option<VendorState>,
     /// The `baggage` header, which the services forward without reading it.
     pub(crate) baggage: Option<http::HeaderValue>,
 }
@@ -50,7 +51,7 @@ impl Scope {
     /// The scope of background work: a new, unsampled trace that is marked as untraced.
     pub(crate) fn untraced() -> Self {
         static CARRIED: LazyLock<Arc<Carried>> = LazyLock::new(|| {
-            let state = TraceState::from_key_value([UNTRACED]).expect("the entry is valid");
+            let state = VendorState::parse(&format!("{}={}", UNTRACED.0, UNTRACED.1));
             Arc::new(Carried { state, ..Carried::default() })
         });
         let context = super::ids::new_trace();
@@ -60,7 +61,17 @@ impl Scope {
     /// Whether this process or its caller marked the work as untraced.
     pub(crate) fn is_untraced(&self) -> bool {
         self.context.is_some_and(|context| !context.sampled)
-            && self.carried.as_ref().is_some_and(|it| it.state.get(UNTRACED.0) == Some(UNTRACED.1))
+            && self.state().is_some_and(|state| state.exported.get(UNTRACED.0) == Some(UNTRACED.1))
+    }
+
+    /// The `tracestate` of the trace.
+    pub(crate) fn state(&self) -> Option<&VendorState> {
+        self.carried.as_ref()?.state.as_ref()
+    }
+
+    /// The trace flags other than `sampled`.
+    pub(crate) fn flags(&self) -> TraceFlags {
+        self.carried.as_ref().map(|carried| carried.flags).unwrap_or_default()
     }
 
     /// This scope with another span as the parent. Flags and `tracestate` belong to a trace, so they
@@ -80,11 +91,8 @@ impl Scope {
 
     /// The context in the SDK's type, with its flags and `tracestate`.
     pub(crate) fn span_context(&self) -> Option<SpanContext> {
-        let (flags, state) = match &self.carried {
-            Some(carried) => (carried.flags, carried.state.clone()),
-            None => (TraceFlags::default(), TraceState::NONE),
-        };
-        Some(self.context?.to_sdk(flags, state, self.remote))
+        let state = self.state().map_or(TraceState::NONE, |state| state.exported.clone());
+        Some(self.context?.to_sdk(self.flags(), state, self.remote))
     }
 }
 

@@ -13,6 +13,7 @@ mod propagate;
 mod recording;
 mod sampler;
 mod span;
+mod tracestate;
 mod user_data;
 mod value;
 
@@ -32,4 +33,3 @@ pub(crate) use current::{Scope, recording};
 pub(crate) use ids::Ids;
 pub(crate) use propagate::extract;
 pub(crate) use recording::{TARGET, export_layer, install, kind_name};
-pub(crate) use value::limit_attributes;

@@ -1,19 +1,20 @@
 //! W3C Trace Context and Baggage propagation.
 //!
-//! The SDK's propagator parses and formats `traceparent` and `tracestate`. This module adds what the
-//! specification requires and the propagator lacks: exact field lengths, repeated headers, and the
-//! Level 2 `random-trace-id` flag.
+//! The SDK's propagator parses and formats `traceparent`. This module adds what the specification
+//! requires and the propagator lacks: exact field lengths, repeated headers, and the Level 2
+//! `random-trace-id` flag. [`VendorState`] validates `tracestate`.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use opentelemetry::Context;
 use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator as _};
-use opentelemetry::trace::{SpanContext, TraceContextExt as _, TraceFlags};
+use opentelemetry::trace::{SpanContext, TraceContextExt as _, TraceFlags, TraceState};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 
 use super::TraceContext;
 use super::current::{Carried, Scope, scope};
+use super::tracestate::VendorState;
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
@@ -59,20 +60,19 @@ impl Propagators {
     }
 }
 
-/// The two Trace Context fields as text: the carrier of the SDK's propagator.
+/// The fields that the SDK's propagator reads and writes.
 #[derive(Debug, Default)]
 pub(super) struct Fields<T> {
     pub(super) traceparent: T,
-    tracestate: Option<T>,
 }
 
 impl Extractor for Fields<&str> {
     fn get(&self, key: &str) -> Option<&str> {
-        if key == TRACEPARENT { Some(self.traceparent) } else { self.tracestate }
+        (key == TRACEPARENT).then_some(self.traceparent)
     }
 
     fn keys(&self) -> Vec<&str> {
-        vec!["traceparent", "tracestate"]
+        vec!["traceparent"]
     }
 }
 
@@ -80,14 +80,12 @@ impl Injector for Fields<String> {
     fn set(&mut self, key: &str, value: String) {
         if key == TRACEPARENT {
             self.traceparent = value;
-        } else if !value.is_empty() {
-            self.tracestate = Some(value);
         }
     }
 }
 
-/// Parses a context. An invalid `tracestate` is dropped, and so are unknown flags.
-pub(super) fn parse(traceparent: &str, tracestate: Option<&str>) -> Option<SpanContext> {
+/// Parses a `traceparent`. Unknown flags are dropped.
+pub(super) fn parse(traceparent: &str) -> Option<SpanContext> {
     let (fixed, extension) = traceparent.split_at_checked(55)?;
     let has_shape = fixed.bytes().enumerate().all(|(at, byte)| match at {
         2 | 35 | 52 => byte == b'-',
@@ -97,17 +95,17 @@ pub(super) fn parse(traceparent: &str, tracestate: Option<&str>) -> Option<SpanC
     if !has_shape || !(extension.is_empty() || may_extend) {
         return None;
     }
-    let fields = Fields { traceparent: fixed, tracestate };
+    let fields = Fields { traceparent: fixed };
     let context = TraceContextPropagator::new().extract_with_context(&Context::new(), &fields);
     let span = context.span();
     let parsed = Some(span.span_context()).filter(|parsed| parsed.is_valid())?;
     let flags = TraceFlags::new(u8::from_str_radix(&fixed[53..], 16).ok()?) & RANDOM;
-    Some(TraceContext::of(parsed).to_sdk(flags, parsed.trace_state().clone(), true))
+    Some(TraceContext::of(parsed).to_sdk(flags, TraceState::NONE, true))
 }
 
-/// Formats the context of a scope.
+/// Formats the `traceparent` of a scope.
 pub(super) fn format(scope: &Scope) -> Option<Fields<String>> {
-    let context = scope.span_context()?;
+    let context = scope.context?.to_sdk(scope.flags(), TraceState::NONE, scope.remote);
     let flags = context.trace_flags();
     let mut fields = Fields::default();
     let context = Context::new().with_remote_span_context(context);
@@ -118,12 +116,16 @@ pub(super) fn format(scope: &Scope) -> Option<Fields<String>> {
     Some(fields)
 }
 
-/// The scope of a request with this caller and baggage.
-pub(super) fn remote_scope(caller: Option<&SpanContext>, baggage: Option<HeaderValue>) -> Scope {
+/// The scope of a request with these headers. A `tracestate` without a caller is dropped.
+pub(super) fn remote_scope(
+    caller: Option<&SpanContext>,
+    tracestate: Option<&str>,
+    baggage: Option<HeaderValue>,
+) -> Scope {
     let mut carried = Carried { baggage, ..Carried::default() };
     if let Some(caller) = caller {
         carried.flags = caller.trace_flags().with_sampled(false);
-        carried.state = caller.trace_state().clone();
+        carried.state = tracestate.and_then(VendorState::parse);
     }
     let context = caller.map(TraceContext::of);
     Scope { context, carried: carried.shared(), remote: true, recording: None }
@@ -138,13 +140,14 @@ pub(crate) fn extract(headers: &HeaderMap) -> Scope {
     let propagators = Propagators::installed();
     let mut traceparents = headers.get_all(TRACEPARENT).iter();
     let caller = match (traceparents.next(), traceparents.next()) {
-        (Some(only), None) if propagators.trace_context => only.to_str().ok().and_then(|text| {
-            parse(text.trim_matches([' ', '\t']), joined(headers, TRACESTATE).as_deref())
-        }),
+        (Some(only), None) if propagators.trace_context => {
+            only.to_str().ok().and_then(|text| parse(text.trim_matches([' ', '\t'])))
+        }
         _ => None,
     };
     let baggage = joined(headers, BAGGAGE).filter(|_| propagators.baggage);
-    remote_scope(caller.as_ref(), baggage.and_then(limited_baggage))
+    let tracestate = joined(headers, TRACESTATE);
+    remote_scope(caller.as_ref(), tracestate.as_deref(), baggage.and_then(limited_baggage))
 }
 
 /// All values of a list header as one list.
@@ -171,7 +174,7 @@ pub fn traceparent() -> Option<String> {
 /// The `tracestate` value of the current trace, unless it is empty.
 #[must_use]
 pub fn tracestate() -> Option<String> {
-    Some(scope().carried?.state.header()).filter(|state| !state.is_empty())
+    scope().state()?.header.to_str().ok().map(str::to_owned)
 }
 
 /// Writes the current context into the headers of an outgoing request.
@@ -202,12 +205,12 @@ pub fn inject_untraced(headers: &mut HeaderMap) {
 fn write(scope: &Scope, headers: &mut HeaderMap) {
     let propagators = Propagators::installed();
     if propagators.trace_context
-        && let Some(Fields { traceparent, tracestate }) = format(scope)
+        && let Some(Fields { traceparent }) = format(scope)
     {
         headers.insert(TRACEPARENT, traceparent.try_into().expect("hex and dashes are valid"));
         // A proxied request may still have the `tracestate` of a context that was discarded.
-        match tracestate.and_then(|state| state.try_into().ok()) {
-            Some(state) => headers.insert(TRACESTATE, state),
+        match scope.state() {
+            Some(state) => headers.insert(TRACESTATE, state.header.clone()),
             None => headers.remove(TRACESTATE),
         };
     }

@@ -83,9 +83,10 @@ impl Span {
     /// Like [`Self::parent`], for a context stored as text, such as a message's. It keeps the trace flags
     /// and the `tracestate`. An invalid `traceparent` is ignored.
     pub fn remote_parent(self, traceparent: &str, tracestate: Option<&str>) -> Self {
-        match propagate::parse(traceparent, tracestate) {
+        match propagate::parse(traceparent) {
             Some(parent) => {
-                Self::new(self.name, self.kind, propagate::remote_scope(Some(&parent), None))
+                let parent = propagate::remote_scope(Some(&parent), tracestate, None);
+                Self::new(self.name, self.kind, parent)
             }
             None => self,
         }

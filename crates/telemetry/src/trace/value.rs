@@ -1,24 +1,6 @@
 //! Attribute values.
 
 use std::borrow::Cow;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-/// Characters of a text that are kept: `OTEL_SPAN_ATTRIBUTE_VALUE_LENGTH_LIMIT`.
-static MAX_LEN: AtomicUsize = AtomicUsize::new(usize::MAX);
-
-/// Makes `max` the process's limit for text attributes.
-pub(crate) fn limit_attributes(max: usize) {
-    MAX_LEN.store(max, Ordering::Relaxed);
-}
-
-/// The text within the limit.
-fn shortened(text: &str) -> &str {
-    let max = MAX_LEN.load(Ordering::Relaxed);
-    if text.len() <= max {
-        return text;
-    }
-    text.char_indices().nth(max).map_or(text, |(end, _)| &text[..end])
-}
 
 /// Text, a number or a boolean. Text that is not `'static` is copied, but only for recorded spans.
 #[derive(Clone, Debug)]
@@ -49,26 +31,25 @@ impl Value {
     /// Text that is used without a copy.
     #[must_use]
     pub fn constant(text: &'static str) -> Self {
-        Self(shortened(text).into())
+        Self(text.into())
     }
 }
 
 impl From<String> for Value {
-    fn from(mut value: String) -> Self {
-        value.truncate(shortened(&value).len());
+    fn from(value: String) -> Self {
         Self(value.into())
     }
 }
 
 impl From<Cow<'static, str>> for Value {
     fn from(value: Cow<'static, str>) -> Self {
-        Self::from(&*value)
+        Self(value.into())
     }
 }
 
 impl From<&str> for Value {
     fn from(value: &str) -> Self {
-        Self(shortened(value).to_owned().into())
+        Self(value.to_owned().into())
     }
 }
 
