@@ -79,7 +79,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Api(args) => raw::run(&session()?, args).await,
         Command::Availability => gateway::availability(&session()?).await,
         Command::Top(args) => top::run(&session()?, args).await,
-        Command::Doctor => doctor::run(&session()?).await,
+        Command::Doctor => doctor::run(&session()?, token.as_deref(), ca_file.as_deref()).await,
         Command::Upstreams => gateway::upstreams(&session()?).await,
         Command::Token(command) => token::run(command, output),
         Command::Trace(args) => trace::run(&session()?, &args).await,

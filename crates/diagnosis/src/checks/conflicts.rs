@@ -5,30 +5,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::gateway::{EndpointHealth, UpstreamList};
 use api::replica::{ReplicationStatus, Role};
-use api::{broker, coordinator};
 use client::etcd::RejectionKind;
-use futures_util::future::join_all;
-use serde::de::DeserializeOwned;
 
-use super::{Finding, Session, grave};
-use crate::http::Request;
+use crate::{Finding, NodeStatus, Nodes};
 
 /// Classifies a reason that a node or the gateway has reported.
-pub(super) fn conflict_kind(reason: &str) -> Option<RejectionKind> {
+pub(crate) fn conflict_kind(reason: &str) -> Option<RejectionKind> {
     let kinds = [RejectionKind::ConflictingCluster, RejectionKind::DuplicateName];
     kinds.into_iter().find(|kind| reason.contains(kind.title()))
 }
 
 /// Reports groups in which more than one node acts as the primary.
-pub(super) fn of_primaries(replicas: &[(&str, ReplicationStatus)]) -> Vec<Finding> {
+pub(super) fn of_primaries(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (url, status) in replicas.iter().filter(|(_, status)| status.role == Role::Primary) {
         groups.entry(&status.group).or_default().push(format!("{} at {url}", status.node));
     }
     let finding = |(group, nodes): (&str, Vec<String>)| {
-        grave(
+        Finding::error(
             format!("replica group {group} has {} primaries: {}", nodes.len(), nodes.join(", ")),
             "Keep the primary that has your data. Stop the others, and keep their data \
              directories; see docs/operations/conflicting-clusters.md.",
@@ -38,37 +33,26 @@ pub(super) fn of_primaries(replicas: &[(&str, ReplicationStatus)]) -> Vec<Findin
 }
 
 /// Reports brokers or coordinators that receive traffic but have no cluster member in common.
-pub(super) async fn of_memberships(session: &Session, list: &UpstreamList) -> Vec<Finding> {
-    let brokers = memberships(session, list, "broker", |cluster: broker::Cluster| {
-        cluster.brokers.into_iter().map(|broker| broker.name).collect()
-    });
-    let coordinators =
-        memberships(session, list, "coordinator", |cluster: coordinator::Cluster| {
-            cluster.members.into_iter().map(|member| member.name).collect()
-        });
-    let (brokers, coordinators) = tokio::join!(brokers, coordinators);
+pub(super) fn of_memberships(nodes: &Nodes) -> Vec<Finding> {
+    let (mut brokers, mut coordinators) = (Memberships::new(), Memberships::new());
+    for report in nodes.reports.iter().filter(|report| report.target.is_in_rotation()) {
+        let url = report.target.url.clone();
+        match &report.status {
+            Some(NodeStatus::Broker(cluster)) => {
+                brokers.insert(url, cluster.brokers.iter().map(|it| it.name.clone()).collect());
+            }
+            Some(NodeStatus::Coordinator(cluster)) => {
+                coordinators
+                    .insert(url, cluster.members.iter().map(|it| it.name.clone()).collect());
+            }
+            Some(NodeStatus::Replica(_)) | None => (),
+        }
+    }
     disjoint("broker", &brokers).into_iter().chain(disjoint("coordinator", &coordinators)).collect()
 }
 
 /// Member names by the URL of the node that reported them.
 type Memberships = BTreeMap<String, BTreeSet<String>>;
-
-async fn memberships<T: DeserializeOwned>(
-    session: &Session,
-    list: &UpstreamList,
-    service: &str,
-    names: fn(T) -> BTreeSet<String>,
-) -> Memberships {
-    let upstream = list.upstreams.iter().filter(|upstream| upstream.service == service);
-    let endpoints = upstream.flat_map(|upstream| &upstream.endpoints);
-    let healthy = endpoints.filter(|endpoint| endpoint.health == EndpointHealth::Healthy);
-    let requests = healthy.map(async |endpoint| {
-        let url = endpoint.endpoint.clone();
-        let cluster = session.http.json(Request::get(format!("{url}/v1/cluster"))).await.ok()?;
-        Some((url, names(cluster)))
-    });
-    join_all(requests).await.into_iter().flatten().collect()
-}
 
 fn disjoint(service: &str, memberships: &Memberships) -> Option<Finding> {
     let mut known = memberships.iter().filter(|(_, members)| !members.is_empty());
@@ -80,7 +64,7 @@ fn disjoint(service: &str, memberships: &Memberships) -> Option<Finding> {
          common",
         kind.title()
     );
-    Some(grave(what, kind.remedy()))
+    Some(Finding::error(what, kind.remedy()))
 }
 
 #[cfg(test)]

@@ -1,0 +1,104 @@
+//! Checks of the gateway's upstreams.
+
+use std::collections::BTreeSet;
+
+use api::gateway::{AvailabilityList, EndpointHealth, EndpointView, UpstreamList};
+
+use super::conflict_kind;
+use crate::{Finding, GatewayState, Nodes};
+
+/// Reports services that are down. A service that is not `in_use` has been decommissioned.
+pub(super) fn of_availability(list: &AvailabilityList, in_use: &BTreeSet<&str>) -> Vec<Finding> {
+    let down = list.services.iter().filter(|it| !it.available && in_use.contains(&*it.service));
+    let findings = down.map(|view| {
+        let since = view.last_outages.first().map(|outage| format!(" since {}", outage.from));
+        let what = format!("{}: no node is available{}", view.service, since.unwrap_or_default());
+        Finding::error(what, "Start its nodes, or check their logs.")
+    });
+    findings.collect()
+}
+
+/// Reports services that were never discovered. The gateway samples availability once a second, so
+/// a service with endpoints may have no sample yet.
+pub(super) fn of_missing_services(state: &GatewayState) -> Vec<Finding> {
+    let is_known = |service: &str| {
+        state.upstreams.upstreams.iter().any(|it| it.service == service && !it.endpoints.is_empty())
+            || state.availability.services.iter().any(|view| view.service == service)
+    };
+    let missing = ["coordinator", "broker", "replica"].into_iter().filter(|name| !is_known(name));
+    let findings = missing.map(|service| {
+        let what = format!("{service}: the gateway has not discovered any node");
+        Finding::warning(what, "If you use this service, check its coordinator.endpoints setting.")
+    });
+    findings.collect()
+}
+
+/// Reports ejected endpoints, and configured coordinator endpoints that are not members.
+pub(super) fn of_upstreams(list: &UpstreamList, nodes: &Nodes) -> Vec<Finding> {
+    let former = nodes.reports.iter().filter(|it| nodes.is_former_coordinator(it));
+    let former: Vec<&str> =
+        former.filter_map(|it| Some(it.target.endpoint.as_ref()?.endpoint.as_str())).collect();
+    let endpoints = list.upstreams.iter().flat_map(|upstream| &upstream.endpoints);
+    let ejected = endpoints
+        .filter(|it| it.health == EndpointHealth::Ejected && !former.contains(&&*it.endpoint));
+    let finding = |endpoint: &EndpointView| {
+        let why = endpoint.last_failure.as_deref().unwrap_or("requests failed");
+        let restart = "Start that node, or check its log. Traffic resumes automatically.";
+        let then = conflict_kind(why).map_or(restart, |kind| kind.remedy());
+        Finding::error(format!("the gateway ejected {}: {why}", endpoint.endpoint), then)
+    };
+    let obsolete = former.iter().map(|url| {
+        let what = format!("the coordinator endpoint {url} is unreachable and is not a member");
+        Finding::warning(what, "Remove it from coordinator.endpoints.")
+    });
+    ejected.map(finding).chain(obsolete).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::Readiness;
+    use crate::checks::check;
+
+    fn view(service: &str, outages: &[&str]) -> Value {
+        let outages: Vec<_> =
+            outages.iter().map(|from| json!({ "from": from, "until": null })).collect();
+        json!({ "service": service, "available": outages.is_empty(), "availability": 1.0, "mtbf_seconds": null,
+            "mttr_seconds": null, "observed_seconds": 9.0, "outages": outages.len(), "last_outages": outages })
+    }
+
+    #[test]
+    fn unavailable_service_is_error_only_while_in_use() {
+        let since = ["2026-01-31T12:00:00Z"];
+        check(
+            |list| of_availability(list, &["broker", "coordinator"].into()),
+            json!({ "services": [view("broker", &since), view("coordinator", &[]), view("retired", &since)] }),
+            &[(true, "broker: no node is available since 2026-01-31T12:00:00Z")],
+        );
+    }
+
+    #[test]
+    fn service_without_endpoints_and_samples_is_warning() {
+        let endpoint = json!({ "endpoint": "http://b", "source": "static", "health": "healthy", "breaker": "closed",
+            "in_flight": 0, "requests": 0, "failures": 0, "pool": { "open": 0, "idle": 0, "max": 1, "waiting": 0 } });
+        let upstreams = json!({ "upstreams": [
+            { "service": "broker", "budget_left": 0, "endpoints": [endpoint] },
+            { "service": "replica", "budget_left": 0, "endpoints": [] },
+        ] });
+        check(
+            |(upstreams, availability): &(UpstreamList, AvailabilityList)| {
+                of_missing_services(&GatewayState {
+                    upstreams: upstreams.clone(),
+                    availability: availability.clone(),
+                    readiness: Readiness::default(),
+                    routes: Vec::new(),
+                    methods: Vec::new(),
+                })
+            },
+            json!([upstreams, { "services": [view("coordinator", &[])] }]),
+            &[(false, "replica: the gateway has not discovered any node")],
+        );
+    }
+}

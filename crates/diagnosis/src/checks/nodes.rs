@@ -1,0 +1,96 @@
+//! Checks of individual nodes. A node detects problems such as a wrong clock or a full disk itself,
+//! and reports them with its readiness.
+
+use std::collections::BTreeSet;
+
+use super::conflict_kind;
+use crate::{Check, Finding, Readiness, Survey};
+
+/// Remedy for a gateway whose watch on the coordinator is lost.
+const STALE_REMEDY: &str = "Restore the coordinator's quorum, and check coordinator.endpoints and \
+                            the network between the gateway and the coordinators.";
+
+pub(super) fn of_nodes(survey: &Survey) -> Vec<Finding> {
+    let listed = survey.gateway.upstreams.upstreams.iter().flat_map(|it| &it.endpoints);
+    let conflicts: Vec<&str> = listed
+        .filter_map(|endpoint| endpoint.last_failure.as_deref())
+        .filter(|reason| conflict_kind(reason).is_some())
+        .collect();
+    let mut findings = Vec::new();
+    let mut versions = BTreeSet::new();
+    for report in survey.nodes.reports.iter().filter(|it| it.target.endpoint.is_some()) {
+        let url = &report.target.url;
+        findings.extend(of_readiness(url, &report.readiness, &conflicts));
+        if survey.unauthenticated.contains(url) {
+            findings.push(Finding::warning(
+                format!("{url} accepts unauthenticated requests"),
+                "Create tokens with `quartet token new` and set auth.tokens_file.",
+            ));
+        }
+        versions.extend(report.version.as_deref());
+    }
+    if versions.len() > 1 {
+        let what = format!("nodes run different versions: {}", Vec::from_iter(versions).join(", "));
+        findings.push(Finding::warning(what, "Finish the rolling upgrade."));
+    }
+    if !findings.iter().any(|finding| finding.then == STALE_REMEDY) {
+        findings.splice(0..0, of_gateway(&survey.gateway.readiness));
+    }
+    findings
+}
+
+/// Checks the gateway in use, which a stale or empty registry may not list.
+fn of_gateway(readiness: &Readiness) -> Option<Finding> {
+    let stale = readiness.checks.iter().find(|it| it.name == "coordinator_watch" && !it.ok)?;
+    let what = format!("gateway: {}", stale.reason.as_deref().unwrap_or_default());
+    Some(Finding::error(what, STALE_REMEDY))
+}
+
+/// Omits checks that repeat one of `conflicts`, which are reported as ejected endpoints.
+fn of_readiness(node: &str, readiness: &Readiness, conflicts: &[&str]) -> Vec<Finding> {
+    let is_listed = |check: &Check| {
+        conflicts.iter().any(|it| check.reason.as_ref().is_some_and(|reason| reason.contains(it)))
+    };
+    let failed = readiness.checks.iter().filter(|check| !check.ok && !is_listed(check));
+    let finding = |Check { name, reason, notice, .. }: &Check| {
+        let what = format!("{node}, {name}: {}", reason.as_deref().unwrap_or_default());
+        if let Some(kind) = conflict_kind(&what) {
+            return Finding::error(what, kind.remedy());
+        }
+        let then = "Fix the reported cause; the node's log has details.";
+        match name.as_str() {
+            "coordinator_watch" => Finding::error(what, STALE_REMEDY),
+            _ if *notice => Finding::warning(what, then),
+            _ => Finding::error(what, then),
+        }
+    };
+    failed.map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use client::etcd::RejectionKind;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn rejections_and_stale_gateway_data_are_errors_with_their_own_remedy() {
+        let notice =
+            |name, reason| json!({ "name": name, "ok": false, "reason": reason, "notice": true });
+        let checks = json!({ "checks": [
+            notice("clusters", "broker http://b: conflicting cluster: listed"),
+            notice("coordinator_watch", "stale since noon"),
+            notice("registration", "duplicate node name: gateway-1"),
+        ] });
+        let readiness = serde_json::from_value(checks).unwrap();
+        let expected = [
+            Finding::error("g, coordinator_watch: stale since noon", STALE_REMEDY),
+            Finding::error(
+                "g, registration: duplicate node name: gateway-1",
+                RejectionKind::DuplicateName.remedy(),
+            ),
+        ];
+        assert_eq!(of_readiness("g", &readiness, &["conflicting cluster: listed"]), expected);
+    }
+}

@@ -1,0 +1,257 @@
+//! Checks of the coordinator, the broker and the replica service.
+
+use std::collections::BTreeSet;
+
+use api::replica::{ReplicationStatus, Role, Verification};
+use api::{broker, coordinator};
+
+use crate::Finding;
+
+/// Fill level at which a queue is about to reject messages.
+const FULL_PERCENT: u64 = 90;
+/// Age of the oldest message above which a queue with nothing in flight has no active consumer.
+const UNCONSUMED_SECONDS: f64 = 600.0;
+/// Replication lag above which a replica is reported.
+const LAG_MS: u64 = 10_000;
+
+pub(super) fn of_coordinators(cluster: &coordinator::Cluster) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if cluster.leader.is_none() {
+        let then = "Start a majority of its members.";
+        findings.push(Finding::error("the coordinator has no leader", then));
+    }
+    let voters =
+        cluster.members.iter().filter(|m| m.role != coordinator::MemberRole::Learner).count();
+    if voters > 0 && voters.is_multiple_of(2) {
+        let what =
+            format!("{voters} voting coordinators tolerate no more failures than {}", voters - 1);
+        findings.push(Finding::warning(what, "Add a member with `quartet coordinator add`."));
+    }
+    for member in cluster.members.iter().filter(|member| member.reachable == Some(false)) {
+        let what = format!("coordinator {} is unreachable", member.name);
+        findings
+            .push(Finding::error(what, "Restart it, or remove it with `quartet coordinator rm`."));
+    }
+    if cluster.store_bytes > cluster.quota_bytes * 8 / 10 {
+        let what = format!(
+            "the coordinator uses {} of its {}-byte quota",
+            cluster.store_bytes, cluster.quota_bytes
+        );
+        findings.push(Finding::error(
+            what,
+            "Run `quartet coordinator compact`, delete keys, or raise the quota.",
+        ));
+    }
+    findings
+}
+
+pub(super) fn of_brokers(cluster: &broker::Cluster) -> Vec<Finding> {
+    let down = cluster.brokers.iter().filter(|broker| !broker.up && !broker.awaited);
+    let mut findings: Vec<Finding> = down
+        .map(|broker| {
+            let what = format!("broker {} is down", broker.name);
+            Finding::error(what, "Restart it, or move its replicas with `quartet broker drain`.")
+        })
+        .collect();
+    if cluster.leader.is_none() {
+        findings.push(Finding::error(
+            "the broker catalog has no leader",
+            "Start a majority of the brokers.",
+        ));
+    }
+    findings
+}
+
+pub(super) fn of_queues(list: &broker::QueueList) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let dead: BTreeSet<&str> =
+        list.queues.iter().filter_map(|queue| queue.config.dead_letter.as_deref()).collect();
+    for broker::QueueView { name, config, stats, .. } in &list.queues {
+        let fill =
+            |used: u64, limit: Option<u64>| limit.map_or(0, |limit| used * 100 / limit.max(1));
+        let fullest = fill(stats.messages, config.capacity.messages)
+            .max(fill(stats.bytes, config.capacity.bytes));
+        let is_unconsumed = stats.in_flight == 0
+            && stats.ready > 0
+            && stats.oldest_age_seconds.is_some_and(|age| age > UNCONSUMED_SECONDS);
+        if fullest >= FULL_PERCENT {
+            let what = format!("queue {name} is {fullest}% full");
+            findings.push(Finding::error(
+                what,
+                "Add consumers, or raise its capacity before it overflows.",
+            ));
+        }
+        if dead.contains(name.as_str()) {
+            if stats.messages > 0 {
+                let what = format!("queue {name} holds {}", count(stats.messages, "dead letter"));
+                findings.push(Finding::warning(
+                    what,
+                    "Inspect them with `quartet queue peek`; retry them with `quartet queue redrive`.",
+                ));
+            }
+        } else if is_unconsumed {
+            let what = format!(
+                "queue {name} has {} and no active consumer",
+                count(stats.ready, "message")
+            );
+            findings.push(Finding::warning(what, "Start its consumers, or purge it."));
+        }
+    }
+    findings
+}
+
+pub(super) fn of_topics(list: &broker::TopicList) -> Vec<Finding> {
+    let grows =
+        list.topics.iter().filter(|topic| topic.retention.is_unlimited() && !topic.compact_by_key);
+    let names: Vec<&str> = grows.map(|topic| topic.name.as_str()).collect();
+    if names.is_empty() {
+        return Vec::new();
+    }
+    let what = format!("topics without a retention limit: {}", names.join(", "));
+    vec![Finding::warning(what, "Set one with `quartet topic create TOPIC --retention-seconds N`.")]
+}
+
+pub(super) fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = status
+        .fault
+        .iter()
+        .map(|fault| {
+            Finding::error(
+                format!("replica {}: {fault}", status.node),
+                "Fix the reported cause; the node's log has details.",
+            )
+        })
+        .collect();
+    for replica in &status.replicas {
+        if !replica.connected {
+            let what = format!("replica {} is disconnected from the primary", replica.node);
+            findings.push(Finding::error(
+                what,
+                "Start it, or check its log. It catches up automatically.",
+            ));
+        } else if replica.lag_ms.is_some_and(|lag| lag > LAG_MS) {
+            let what = format!(
+                "replica {} lags by {} s",
+                replica.node,
+                replica.lag_ms.unwrap_or(0) / 1_000
+            );
+            findings.push(Finding::warning(
+                what,
+                "Check its disk and network throughput, or reduce the write rate.",
+            ));
+        }
+    }
+    findings
+}
+
+pub(super) fn of_digests(verified: &Verification) -> Vec<Finding> {
+    let digests: BTreeSet<_> =
+        verified.nodes.iter().filter_map(|node| node.digest.as_ref()).collect();
+    if digests.len() < 2 {
+        return Vec::new();
+    }
+    vec![Finding::error(
+        "replicas have diverged",
+        "Run `quartet replica verify` to find the node; it resyncs automatically.",
+    )]
+}
+
+/// Reports groups in which no node is the primary or is connected to one.
+pub(super) fn of_replica_groups(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
+    let mut groups: BTreeSet<&str> = replicas.iter().map(|(_, it)| it.group.as_str()).collect();
+    for (_, status) in replicas {
+        if status.role == Role::Primary || status.primary.as_ref().is_some_and(|it| it.connected) {
+            groups.remove(status.group.as_str());
+        }
+    }
+    let then = "Start a majority of its members, or run `quartet replica promote`.";
+    let finding = |group| Finding::error(format!("replica group {group} has no primary"), then);
+    groups.into_iter().map(finding).collect()
+}
+
+fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::checks::check;
+
+    #[test]
+    fn replica_group_without_connected_primary_is_error() {
+        let status = |connected| {
+            json!({ "group": "main", "node": "r2", "role": "replica", "epoch": 1, "last": "1:1", "first_index": 1,
+                "durable_index": 1, "commit_index": 1, "applied_index": 1, "digest": "0",
+                "primary": { "node": "r1", "connected": connected }, "resyncs": { "log": 0, "truncate": 0, "snapshot": 0 } })
+        };
+        let evaluate = |status: &ReplicationStatus| of_replica_groups(&[("http://r2", status)]);
+        check(evaluate, status(true), &[]);
+        check(evaluate, status(false), &[(true, "replica group main has no primary")]);
+    }
+
+    #[test]
+    fn coordinator_without_leader_quota_or_redundancy_is_reported() {
+        let member = |name: &str, reachable| json!({ "id": "1", "name": name, "role": "follower", "client_url": "", "reachable": reachable });
+        let cluster = |leader: Option<&str>, members: Vec<serde_json::Value>, store: u64| {
+            json!({ "cluster_id": "1", "leader": leader, "term": 1, "revision": 1, "compact_revision": 0, "keys": 0, "leases": 0,
+                "store_bytes": store, "quota_bytes": 100, "members": members })
+        };
+        let three = || vec![member("a", true), member("b", true), member("c", true)];
+        check(of_coordinators, cluster(Some("a"), three(), 10), &[]);
+        check(
+            of_coordinators,
+            cluster(None, three(), 90),
+            &[
+                (true, "the coordinator has no leader"),
+                (true, "the coordinator uses 90 of its 100-byte quota"),
+            ],
+        );
+        check(
+            of_coordinators,
+            cluster(Some("a"), vec![member("a", true), member("b", false)], 10),
+            &[
+                (false, "2 voting coordinators tolerate no more failures than 1"),
+                (true, "coordinator b is unreachable"),
+            ],
+        );
+    }
+
+    #[test]
+    fn full_or_unconsumed_queue_is_reported() {
+        let queue = |name: &str, config: serde_json::Value, messages: u64, age: f64| {
+            json!({ "name": name, "config": config, "created_at": "", "stats": {
+                "messages": messages, "bytes": 0, "ready": messages, "in_flight": 0, "delayed": 0, "by_priority": [],
+                "oldest_age_seconds": age, "sent": 0, "acked": 0, "redelivered": 0, "dead_lettered": 0, "expired": 0,
+                "discarded": 0, "refused": 0 } })
+        };
+        let queues = json!({ "queues": [
+            queue("busy", json!({ "dead_letter": "dead", "capacity": { "messages": 10 } }), 9, 1.0),
+            queue("dead", json!({}), 2, 9e9),
+            queue("old", json!({}), 3, 9e9),
+            queue("new", json!({}), 3, 1.0),
+        ] });
+        check(
+            of_queues,
+            queues,
+            &[
+                (true, "queue busy is 90% full"),
+                (false, "queue dead holds 2 dead letters"),
+                (false, "queue old has 3 messages and no active consumer"),
+            ],
+        );
+    }
+
+    #[test]
+    fn different_digests_are_reported() {
+        let nodes = |digests: [Option<&str>; 3]| {
+            let node =
+                |digest| json!({ "node": "a", "digest": digest, "history": null, "adds_up": null });
+            json!({ "at": "1:1", "equal": false, "nodes": digests.map(node) })
+        };
+        check(of_digests, nodes([Some("a"), Some("a"), None]), &[]);
+        check(of_digests, nodes([Some("a"), Some("b"), None]), &[(true, "replicas have diverged")]);
+    }
+}
