@@ -65,3 +65,14 @@ qa() {
     command -v python3 >/dev/null || die "python3 is not on PATH; this check needs Python 3.11 or later"
     PATH="$bin:$PATH" PYTHONPATH="$root/scripts" PYTHONDONTWRITEBYTECODE=1 python3 -m "qa.$1" "${@:2}"
 }
+
+# Installs playwright-core in directory $1 and exports CHROMIUM. Prints the reason if a tool is missing.
+prepare_browser() {
+    command -v npm >/dev/null || { echo "there is no npm on PATH"; return 1; }
+    CHROMIUM="$(command -v chromium || command -v chromium-browser || command -v google-chrome)" ||
+        { echo "there is no chromium on PATH; on Debian: apt-get install chromium"; return 1; }
+    export CHROMIUM
+    echo '{"private": true, "type": "module"}' >"$1/package.json"
+    (cd "$1" && PLAYWRIGHT_SKIP_BROWSER_DOWNLOAD=1 npm install --no-audit --no-fund --silent --fetch-timeout=15000 \
+        --fetch-retries=1 playwright-core@1.57.0) || { echo "playwright-core could not be installed from npm"; return 1; }
+}

@@ -1,6 +1,8 @@
 // What a person does on the dashboard, in a real browser. Run by scripts/test-ui.
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { createServer } from "node:net";
 import { chromium } from "playwright-core";
 
 const port = (standard) => standard + Number(process.env.OFFSET);
@@ -36,23 +38,70 @@ async function step(name, work) {
 }
 
 const shot = (page, name) => page.screenshot({ path: `${process.env.PICTURES}/${name}.png`, fullPage: true });
+const signal = (node, name) => process.kill(Number(readFileSync(`${process.env.DATA}/run/${node}.pid`, "utf8")), name);
+const isDown = (page, node) => page.locator(`[data-testid="node-${node}"] .unreachable`).waitFor({ timeout: 20_000, state: "attached" });
+const PAGES = ["", "/topics", "/topics/orders", "/queues", "/queues/jobs", "/store", "/keys", "/leases", "/locks", "/routes", "/methods", "/services", "/upstreams"];
+
+// Runs in the browser. Lists the SVG labels that a line crosses, that overlap, or that are cut off.
+function layoutFaults() {
+  const faults = [];
+  for (const svg of document.querySelectorAll("main svg")) {
+    const labels = Array.from(svg.querySelectorAll("text"), (text) => ({ text: text.textContent.trim(), box: text.getBoundingClientRect() }));
+    for (const line of svg.querySelectorAll("line, polyline, circle")) {
+      const matrix = line.getScreenCTM();
+      for (let along = 0, length = line.getTotalLength(); along <= length; along += 2) {
+        const { x, y } = line.getPointAtLength(along).matrixTransform(matrix);
+        const crossed = labels.find(({ box }) => x > box.left && x < box.right && y > box.top && y < box.bottom);
+        if (crossed) faults.push(`a ${line.tagName} crosses "${crossed.text}"`);
+      }
+    }
+    const frame = svg.getBoundingClientRect();
+    labels.forEach(({ text, box }, index) => {
+      if (box.height < 10) faults.push(`"${text}" is ${box.height} px high`);
+      if (box.left < frame.left - 1 || box.right > frame.right + 1 || box.bottom > frame.bottom + 1) faults.push(`"${text}" is cut off`);
+      const overlaps = (other) => other.box.left < box.right && box.left < other.box.right && other.box.top < box.bottom && box.top < other.box.bottom;
+      if (labels.slice(index + 1).some(overlaps)) faults.push(`"${text}" overlaps another label`);
+    });
+  }
+  if (document.documentElement.scrollWidth > innerWidth) faults.push("the page scrolls sideways");
+  return [...new Set(faults)];
+}
+
+async function checkPages(page, paths, prefix) {
+  for (const path of paths) {
+    await page.goto(`${base}/ui${path}`);
+    assert.deepEqual(await page.evaluate(layoutFaults), [], `/ui${path}`);
+    await shot(page, `${prefix}${path.replaceAll("/", "-")}`);
+  }
+}
 
 try {
   await send("PUT", `${broker}/v1/queues/dead`, {});
   await send("PUT", `${broker}/v1/queues/jobs`, { dead_letter: "dead", max_deliveries: 1 });
-  await send("PUT", `${broker}/v1/topics/orders`, { partitions: 2 });
+  await send("PUT", `${broker}/v1/topics/orders`, { partitions: 2, retention: { seconds: 3600 } });
+  const coordinator = `${base}/coordinator/v1`;
+  await send("PUT", `${base}/v1/routes/shop`, {
+    match: { path_prefix: "/shop", headers: { "x-key": "hunter2" } }, endpoints: [broker], strip_prefix: true, policy: { retries: 1 },
+  });
+  await send("PUT", `${base}/v1/routes/old`, { match: { host: "old.example" }, redirect: { host: "new.example" } });
+  await send("PUT", `${base}/v1/methods/queue`, { service: "broker", path: "/v1/queues/{name}", http_method: "GET" });
+  await send("POST", `${coordinator}/locks/${encodeURIComponent("jobs/<nightly>")}`, { owner: "worker-1", ttl_seconds: 600 });
+  for (const key of ["db/password", "bin/%FF%00", `long/${"k".repeat(4000)}`, "<img%20src=x>"]) {
+    await send("PUT", `${coordinator}/kv/${key}`, key === "db/password" ? "hunter2" : "<script>alert(1)</script>");
+  }
   const page = await open();
+  const phone = await open({ viewport: { width: 390, height: 800 }, colorScheme: "dark" });
 
-  await step("the overview shows ten nodes, and who leads each service", async () => {
+  await step("the overview is healthy, and shows ten nodes and three leaders", async () => {
     await page.goto(`${base}/ui`);
-    assert.equal(await page.locator('[data-testid^="node-"]').count(), 9);
+    assert.equal(await page.locator('[data-testid^="node-"]').count(), 10);
+    await page.getByTestId("verdict").getByText("Healthy", { exact: true }).waitFor({ timeout: 20_000 });
     assert.equal(await page.locator("circle.leads").count(), 3);
     // The leaders know how far the others are: every broker follows somebody.
     await page.waitForFunction(() => {
       const rows = [...document.querySelectorAll("#broker tbody tr")];
       return rows.length === 3 && rows.every((row) => /^\d/.test(row.cells[4].innerText));
     }, null, { timeout: 20_000 });
-    await shot(page, "overview");
   });
 
   await step("a message is published with the keyboard alone", async () => {
@@ -66,7 +115,6 @@ try {
     await page.getByText("Message stored.").waitFor();
     assert.match(await page.getByTestId("message").first().innerText(), /A-7/);
     assert.match(await page.locator("#partitions dl").innerText(), /Oldest\s+\d+ (ms|s|min)/);
-    await shot(page, "topic");
   });
 
   await step("what comes is shown without loading the page again, and drawn", async () => {
@@ -101,27 +149,64 @@ try {
     assert.match(await plain.getByTestId("key").first().innerText(), /color[^]*blue/);
   });
 
-  await step("a phone in the dark shows every page without moving it sideways", async () => {
-    const phone = await open({ viewport: { width: 390, height: 800 }, colorScheme: "dark" });
-    for (const path of ["", "/topics", "/topics/orders", "/queues", "/queues/jobs", "/store", "/upstreams"]) {
-      await phone.goto(`${base}/ui${path}`);
-      const [inner, outer] = await phone.evaluate(() => [document.documentElement.scrollWidth, innerWidth]);
-      assert.ok(inner <= outer, `/ui${path} is ${inner} wide`);
-      const heights = await phone.locator("svg text").evaluateAll((all) => all.map((text) => text.getBoundingClientRect().height));
-      assert.ok(10 <= Math.min(...heights), `/ui${path} has letters of ${Math.min(...heights)} pixels`);
-      await shot(phone, `phone${path.replaceAll("/", "-")}`);
+  await step("keys, locks and routes are shown as text, without secrets", async () => {
+    for (const [path, expected] of [["keys", /<img src=x>[^]*bin\/\\xff/], ["locks", /jobs\/<nightly>\s+worker-1/], ["routes", /shop[^]*1 of 1 up/]]) {
+      await page.goto(`${base}/ui/${path}`);
+      assert.match(await page.locator("main").innerText(), expected);
+      assert.doesNotMatch(await page.content(), /hunter2/);
     }
   });
 
-  await step("a broker that dies is seen on the open page", async () => {
+  await step("every page fits a desktop and a phone, and no line crosses a label", async () => {
+    await checkPages(page, PAGES, "desktop");
+    await checkPages(phone, PAGES, "phone");
+    await phone.goto("about:blank");
+  });
+
+  await step("the layout check detects a line through a label", async () => {
     await page.goto(`${base}/ui`);
-    process.kill(Number(readFileSync(`${process.env.DATA}/run/broker-2.pid`, "utf8")), "SIGKILL");
-    await page.locator('[data-testid="node-broker-2"] .unreachable').waitFor({ timeout: 20_000, state: "attached" });
-    await shot(page, "broker-away");
+    await page.locator(".map g line").first().evaluate((line) => Object.entries({ x2: 200, y2: 40 }).forEach((pair) => line.setAttribute(...pair)));
+    assert.match((await page.evaluate(layoutFaults)).join(), /a line crosses "gateway-1"/);
+  });
+
+  await step("killed and hung nodes turn the open page unhealthy", async () => {
+    signal("broker-2", "SIGKILL");
+    signal("coordinator-3", "SIGKILL");
+    signal("replica-3", "SIGSTOP");
+    try {
+      for (const node of ["broker-2", "coordinator-3", "replica-3"]) await isDown(page, node);
+    } finally {
+      signal("replica-3", "SIGKILL");
+    }
+    assert.equal(await page.getByTestId("verdict").innerText(), "Unhealthy");
+    assert.match(await page.locator("#health").innerText(), /broker-2 is down/);
+    await checkPages(page, ["/upstreams", "/services", ""], "failure");
+  });
+
+  await step("the map stays legible with many nodes and long names", async () => {
+    for (let number = 1; number <= 24; number++) {
+      const url = `${coordinator}/services/gateway/${"long-name-".repeat(number % 6)}${number}`;
+      const dead = createServer((socket) => socket.destroy()).listen(0, "127.0.0.1").unref();
+      await once(dead, "listening");
+      // The coordinator may be electing a leader.
+      while (!(await send("PUT", url, { address: "127.0.0.1", port: dead.address().port })).ok);
+    }
+    await isDown(page, "24");
+    await checkPages(phone, [""], "crowded-phone");
+    await phone.goto("about:blank");
+    await page.setViewportSize({ width: 1030, height: 720 });
+    await checkPages(page, [""], "crowded");
   });
 
   assert.deepEqual(complaints, [], "the browser has nothing to complain of");
   console.log("ok    no complaint of the browser, and no request elsewhere");
+
+  await step("a failed refresh marks the page as stale", async () => {
+    signal("gateway-1", "SIGKILL");
+    await page.getByText("Refresh failed").waitFor({ timeout: 20_000 });
+    assert.equal(await page.locator(".verdict").innerText(), "Health unknown");
+    await shot(page, "stale");
+  });
 } finally {
   await browser.close();
 }

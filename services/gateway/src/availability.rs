@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::gateway::Gateway;
 use crate::kept::store;
+use crate::table::owner_of;
 
 const EVERY: Duration = Duration::from_secs(1);
 /// Two looks that are further apart say nothing about the time between them.
@@ -28,7 +29,7 @@ const GAP_MS: u64 = 5_000;
 const SAVE_EVERY_MS: u64 = 60_000;
 /// The last outages that are kept of each service.
 const OUTAGES: usize = 100;
-/// Services that are kept; of more, those go that were not seen for longest.
+/// Maximum number of records. Beyond it, those with the longest ongoing outage are removed.
 const SERVICES: usize = 1_000;
 
 /// What is known of one service.
@@ -53,6 +54,11 @@ struct Outage {
 impl Record {
     fn is_down(&self) -> bool {
         self.last.back().is_some_and(|outage| outage.until_ms.is_none())
+    }
+
+    fn last_available_ms(&self) -> u64 {
+        let ongoing = self.last.back().filter(|outage| outage.until_ms.is_none());
+        ongoing.map_or(self.seen_ms, |outage| outage.from_ms)
     }
 
     /// Takes one look. Whether the state changed.
@@ -154,6 +160,10 @@ impl Availability {
         let is_partial = gateway.shared.table.load().is_partial;
         let mut records = self.lock();
         let mut changed = false;
+        if !is_partial {
+            let is_present = |name: &str| gateway.upstreams().get(name).is_some();
+            changed |= sample_absent(&mut records, is_present, now_ms);
+        }
         for upstream in gateway.upstreams().all() {
             let (has_endpoints, is_up) = upstream.is_available();
             // Before the coordinator has answered nobody knows whether it has any.
@@ -168,7 +178,7 @@ impl Availability {
             }
         }
         while SERVICES < records.len() {
-            let oldest = records.iter().min_by_key(|(_, record)| record.seen_ms);
+            let oldest = records.iter().min_by_key(|(_, record)| record.last_available_ms());
             let Some(name) = oldest.map(|(name, _)| name.clone()) else { break };
             records.remove(&name);
         }
@@ -185,6 +195,24 @@ impl Availability {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Record>> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Samples the records that have no upstream, and returns true if one changed. A service whose last
+/// instance has left the registry is unavailable. The record of a deleted route is removed.
+fn sample_absent(
+    records: &mut BTreeMap<String, Record>,
+    is_present: impl Fn(&str) -> bool,
+    now_ms: u64,
+) -> bool {
+    let before = records.len();
+    records.retain(|name, _| is_present(name) || owner_of(name).is_none());
+    let mut changed = records.len() != before;
+    // This gateway is running, whether or not it is registered.
+    let absent = records.iter_mut().filter(|(name, _)| !is_present(name) && *name != "gateway");
+    for (_, record) in absent {
+        changed |= record.look(false, now_ms);
+    }
+    changed
 }
 
 #[cfg(test)]
@@ -216,6 +244,16 @@ mod tests {
         assert_eq!(view.last_outages[1].from, "2023-11-14T22:14:50.000Z");
         assert_eq!(view.last_outages[1].until.as_deref(), Some("2023-11-14T22:14:54.000Z"));
         assert_eq!(view.last_outages[0].until, None);
+    }
+
+    #[test]
+    fn deregistered_service_is_unavailable_and_deleted_route_is_dropped() {
+        let names = ["present", "route:deleted", "shop"];
+        let mut records: BTreeMap<_, _> =
+            names.map(|name| (name.to_owned(), record(&[(true, 10)]))).into();
+        assert!(sample_absent(&mut records, |name| name == "present", START_MS + 11_000));
+        let states: Vec<_> = records.iter().map(|(name, it)| (&**name, it.is_down())).collect();
+        assert_eq!(states, [("present", false), ("shop", true)]);
     }
 
     #[test]

@@ -88,7 +88,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     tasks.spawn(availability.clone().run(gateway.clone(), clock.clone(), stop.clone()));
 
     let trust = Arc::new(trust("pool.ca_file", &config.pool.ca_file)?);
-    let dashboard = Dashboard::new(&context.node, trust, &config.jaeger_url, clock.clone());
+    let dashboard = Dashboard::start(&context, trust, &gateway)?;
     let schemas = Schemas::default();
     let rpc = Rpc { gateway: gateway.clone(), methods: methods.clone(), schemas };
     let services = Registered(services);
@@ -285,7 +285,10 @@ fn configured(config: &Config) -> Result<BTreeMap<String, Fixed>, StartError> {
     let [coordinator, ..] = SERVICES;
     let known = config.base.coordinator.endpoints.iter();
     let addresses = known.filter_map(|url| address_of(url).ok()).collect();
-    let known = Fixed { addresses, ..Fixed::default() };
+    // Coordinators do not register, and a dead one would count as healthy until a request fails.
+    // etcd serves this path too. A store that is over its quota still serves reads and deletes.
+    let health_path = Some("/health?exclude=NOSPACE".to_owned());
+    let known = Fixed { addresses, health_path, ..Fixed::default() };
     configured.entry(coordinator.to_owned()).or_insert(known);
     Ok(configured)
 }

@@ -334,6 +334,11 @@ impl Table {
         is_reserved(path) && !taken().is_some_and(is_taken)
     }
 
+    /// All routes, in the order in which they are matched.
+    pub(crate) fn routes(&self) -> &[Arc<Route>] {
+        &self.routes
+    }
+
     /// Removes the metric series of the routes that `next`, which replaces this table, does not have.
     pub(crate) fn retire_deleted(&self, next: &Self) {
         let kept: BTreeSet<_> = next.routes.iter().map(|route| route.name()).collect();

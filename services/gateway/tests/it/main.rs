@@ -32,4 +32,6 @@ mod target;
 mod tls;
 mod traces;
 mod ui;
+mod ui_health;
+mod ui_pages;
 mod upgrades;

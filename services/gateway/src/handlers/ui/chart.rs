@@ -3,11 +3,10 @@
 use maud::{Markup, PreEscaped};
 use plotters::prelude::*;
 
-const WIDTH: u32 = 640;
-const HEIGHT: u32 = 170;
+const WIDTH: u32 = 400;
+const HEIGHT: u32 = 150;
 /// Of lines, in order; the style sheet has the same for what names them.
-const COLORS: [RGBColor; 3] =
-    [RGBColor(46, 125, 214), RGBColor(217, 119, 6), RGBColor(22, 163, 74)];
+const COLORS: [RGBColor; 2] = [RGBColor(46, 125, 214), RGBColor(217, 119, 6)];
 /// Seen on light and dark.
 const GRID: RGBColor = RGBColor(128, 128, 128);
 
@@ -27,7 +26,7 @@ pub(super) fn over_time(title: &str, lines: &[Line<'_>]) -> Markup {
             }
             @match draw(title, lines).filter(|_| drawn) {
                 Some(svg) => (PreEscaped(svg)),
-                None => p.quiet { "The chart appears after data has been collected while this page is open." },
+                None => p.quiet { "Collecting samples…" },
             }
         }
     }
@@ -50,18 +49,19 @@ fn draw_into(svg: &mut String, lines: &[Line<'_>]) -> Result<(), Box<dyn std::er
     let top = points().map(|(_, value)| *value).fold(1.0, f64::max) * 1.1;
     let area = SVGBackend::with_string(svg, (WIDTH, HEIGHT)).into_drawing_area();
     let mut chart = ChartBuilder::on(&area)
-        .margin(6)
+        .margin(8)
+        .margin_right(16)
         .x_label_area_size(24)
-        .y_label_area_size(56)
+        .y_label_area_size(46)
         .build_cartesian_2d(from..0.0, 0.0..top)?;
     chart
         .configure_mesh()
-        .x_labels(6)
+        .x_labels(5)
         .y_labels(5)
         .axis_style(GRID)
         .bold_line_style(GRID.mix(0.3))
         .light_line_style(TRANSPARENT)
-        .x_label_formatter(&|at| format!("{at:.0} s"))
+        .x_label_formatter(&|at| format!("{:.0} s", at + 0.0))
         .y_label_formatter(&|value| super::show::short(*value))
         .draw()?;
     for ((_, points), color) in lines.iter().zip(COLORS) {

@@ -1,6 +1,6 @@
-//! What was seen of things lately: how fast they change.
+//! Samples of counters from the last 10 minutes, for rates and charts.
 //!
-//! Things are counted while somebody looks at them, at no cost otherwise. The past is Prometheus' matter.
+//! Queues and topics are sampled only while a page shows them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -48,11 +48,14 @@ impl History {
 }
 
 impl Course {
-    /// How much a count grew each second, lately; `None` until it was seen twice.
+    /// The increase of a counter per second over the last 10 seconds; `None` with fewer than two
+    /// samples in that time.
     pub(super) fn rate(&self, which: usize) -> Option<f64> {
-        let (now, last) = self.0.last()?;
-        let first = self.0.iter().find(|(at, _)| now - at <= RECENT_SECONDS)?;
-        growth((first.0, first.1[which]), (*now, last[which]))
+        let (now, _) = self.0.last()?;
+        let recent = self.intervals(which).filter(|it| now - it.from <= RECENT_SECONDS);
+        let (increase, seconds) =
+            recent.fold((0.0, 0.0), |sum, it| (sum.0 + it.increase, sum.1 + it.to - it.from));
+        (seconds > 0.0).then(|| increase / seconds)
     }
 
     /// A count over time.
@@ -62,19 +65,25 @@ impl Course {
 
     /// How fast it grew over time.
     pub(super) fn rates(&self, which: usize) -> Vec<(f64, f64)> {
-        let values = self.values(which);
-        let pairs = values.windows(2).filter_map(|pair| {
-            let [from, to] = *pair else { return None };
-            Some((to.0, growth(from, to)?))
-        });
-        pairs.collect()
+        self.intervals(which).map(|it| (it.to, it.increase / (it.to - it.from))).collect()
+    }
+
+    /// Omits intervals in which the counter decreased. An object was deleted or a node lagged, so
+    /// the real increase is unknown.
+    fn intervals(&self, which: usize) -> impl Iterator<Item = Interval> {
+        self.0.windows(2).filter_map(move |pair| {
+            let [(from, before), (to, after)] = pair else { return None };
+            let increase = after[which] - before[which];
+            (increase >= 0.0 && to > from).then_some(Interval { from: *from, to: *to, increase })
+        })
     }
 }
 
-/// A count that fell began anew: what it grew by is what it is.
-fn growth((from, before): (f64, f64), (to, after): (f64, f64)) -> Option<f64> {
-    let grown = if after < before { after } else { after - before };
-    (from < to).then(|| grown / (to - from))
+/// The time between two consecutive samples.
+struct Interval {
+    from: f64,
+    to: f64,
+    increase: f64,
 }
 
 #[cfg(test)]
@@ -82,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_what_was_added_lately_also_after_a_restart() {
+    fn rate_covers_recent_samples_and_skips_decreases() {
         let (history, begin) =
             (History::default(), resilience::Clock::now(&resilience::SystemClock));
         let note =
@@ -90,7 +99,8 @@ mod tests {
         assert_eq!(note(0, 100.0).rate(0), None);
         assert_eq!(note(2, 300.0).rate(0), Some(100.0));
         assert_eq!(note(100, 300.0).rate(0), None, "what was long ago says nothing of now");
-        let course = note(102, 40.0);
+        assert_eq!(note(102, 290.0).rate(0), None);
+        let course = note(104, 330.0);
         assert_eq!(course.rate(0), Some(20.0));
         assert_eq!(course.rates(0).len(), 3);
         assert_eq!(note(3_000, 40.0).values(0).len(), 1, "old points are forgotten");

@@ -1,51 +1,73 @@
-// Keeps the parts of a page that change as the services are. Everything else works without it.
+// Refreshes the sections of a page that are marked `data-live`. Pages also work without this script.
 "use strict";
 
 const PERIOD_MS = 2000;
+const TIMEOUT_MS = 8000;
 const state = document.getElementById("state");
+const stale = document.getElementById("stale");
+let updatedAt = new Date();
+let isRefreshing = false;
 
-// A context that says "do not record": a page that looks every two seconds is nobody's trace.
-function quietly() {
+// An unsampled trace context with the mark that makes every sampler skip the request.
+function untraced() {
   const hex = (bytes) =>
     Array.from(crypto.getRandomValues(new Uint8Array(bytes)), (byte) => byte.toString(16).padStart(2, "0")).join("");
-  return { traceparent: `00-${hex(16)}-${hex(8)}-00` };
+  return { traceparent: `00-${hex(16)}-${hex(8)}-00`, tracestate: "quartet=untraced" };
 }
 
-// Takes over what is new, and keeps what the reader has opened and where they are.
+// Replaces a section's content, and keeps its open details and the focus.
 function replace(part, fresh) {
   if (part.innerHTML === fresh.innerHTML) return;
-  if (part.contains(document.activeElement) && document.activeElement.closest("form")) return;
   const open = Array.from(part.querySelectorAll("details[open]"), (details) => details.id);
-  const here = part.contains(document.activeElement) ? document.activeElement.getAttribute("href") : null;
+  const identify = (element) =>
+    element.getAttribute("href") ?? element.getAttribute("aria-label") ?? element.closest("details")?.id;
+  const focused = part.contains(document.activeElement) && identify(document.activeElement);
   part.innerHTML = fresh.innerHTML;
   for (const id of open) document.getElementById(id)?.setAttribute("open", "");
-  if (here) part.querySelector(`a[href="${CSS.escape(here)}"]`)?.focus();
+  const controls = Array.from(part.querySelectorAll("a, button, input, summary"));
+  if (focused) controls.find((control) => identify(control) === focused)?.focus({ preventScroll: true });
 }
 
-async function look() {
-  const parts = document.querySelectorAll("[data-live]");
-  if (document.hidden || parts.length === 0) return;
-  try {
-    const address = new URL(location.href);
-    address.searchParams.delete("done");
-    const answer = await fetch(address, { headers: quietly(), signal: AbortSignal.timeout(10000) });
-    const fresh = new DOMParser().parseFromString(await answer.text(), "text/html");
-    if (!answer.ok) throw new Error(fresh.querySelector(".problem")?.textContent ?? answer.statusText);
-    for (const part of parts) {
-      const other = fresh.getElementById(part.id);
-      if (other) replace(part, other);
-    }
-    state.textContent = "live";
-    state.className = "quiet";
-  } catch (error) {
-    state.textContent = `Refresh failed: ${error.message}`;
-    state.className = "bad";
+function showFailure(reason) {
+  document.body.classList.toggle("stale", Boolean(reason));
+  stale.hidden = !reason;
+  stale.textContent = reason ? `Refresh failed: ${reason}. The data below is from ${updatedAt.toLocaleTimeString()}.` : "";
+  const verdict = document.querySelector(".verdict");
+  if (reason && verdict) {
+    verdict.className = "verdict tone-neutral";
+    verdict.replaceChildren(Object.assign(document.createElement("strong"), { textContent: "Health unknown" }));
   }
 }
 
-async function watch() {
-  await look();
-  setTimeout(watch, PERIOD_MS);
+async function refresh() {
+  const parts = Array.from(document.querySelectorAll("[data-live]"));
+  if (document.hidden || isRefreshing || parts.length === 0) return;
+  // Rows must not move while the user confirms a deletion.
+  if (parts.some((part) => part.querySelector("input:checked"))) {
+    state.textContent = "paused";
+    return;
+  }
+  isRefreshing = true;
+  try {
+    const response = await fetch(location.href, { headers: untraced(), signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
+    if (!response.ok) throw new Error(fresh.querySelector("main .problem")?.textContent ?? `status ${response.status}`);
+    for (const part of parts) replace(part, fresh.getElementById(part.id) ?? document.createElement("section"));
+    updatedAt = new Date();
+    state.textContent = "live";
+    showFailure(null);
+  } catch (error) {
+    state.textContent = "stale";
+    showFailure(error.name === "Error" ? error.message : "the gateway does not respond");
+  } finally {
+    isRefreshing = false;
+  }
 }
 
-setTimeout(watch, PERIOD_MS);
+async function poll() {
+  await refresh();
+  setTimeout(poll, PERIOD_MS);
+}
+
+document.addEventListener("visibilitychange", refresh);
+setTimeout(poll, PERIOD_MS);

@@ -9,13 +9,13 @@ use maud::{Markup, html};
 use super::{Dashboard, show};
 
 impl Dashboard {
-    /// Messages of a topic, the newest first.
+    /// Messages of a topic, in the given order.
     pub(super) fn messages(&self, messages: &[Message]) -> Markup {
         html! {
             table {
-                thead { tr { th { "Offset" } th { "Published" } th { "Key" } th { "Data" } th { "Attributes" } th { "Trace" } } }
+                thead { tr { th { "Partition:offset" } th { "Published" } th { "Key" } th { "Data" } th { "Attributes" } th { "Trace" } } }
                 tbody {
-                    @for message in messages.iter().rev() {
+                    @for message in messages {
                         @let place = format!("{}:{}", message.partition, message.offset);
                         tr data-testid="message" {
                             td { (place) }

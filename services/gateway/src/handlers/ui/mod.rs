@@ -1,63 +1,111 @@
-//! The dashboard: what all services do, as pages for people, under `/ui`.
+//! The web dashboard under `/ui`.
 //!
-//! A page shows what its visitor may see: each part comes from the service it belongs to, asked with the
-//! visitor's own token ([`visitor`]). Links and forms do everything; the only script keeps a page as the
-//! services are, every two seconds.
+//! Pages are rendered on the server from the services' APIs, which are called with the visitor's
+//! own token ([`visitor`]). All actions are links and forms. The only script refreshes the page.
 //!
-//! **Invariant:** a page needs nothing from elsewhere, and no browser runs a script in it but ours.
-//! **Invariant:** nothing is changed but by a form of ours.
+//! **Invariant:** a page loads nothing from another origin and runs no script but ours.
+//! **Invariant:** only a form from this origin changes anything.
+//! **Invariant:** reads are untraced, and do not count in the rates that the pages show.
 
+mod coordinator;
 mod overview;
 mod queues;
+mod routes;
+mod services;
 mod store;
 mod topics;
 mod upstreams;
 
 mod messages;
+mod recent;
 
 mod form;
 mod login;
 mod visitor;
 
-mod chart;
 mod history;
-mod map;
+mod monitor;
+mod reachability;
+mod roster;
+mod traffic;
+
+mod chart;
 mod page;
+mod pager;
+mod redact;
 mod show;
 
 pub(crate) use page::refusal;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::routing::{get, post};
 use chassis::clock::Clock;
+use chassis::health::Health;
+use chassis::{Context, StartError};
 use client::Trust;
+use diagnosis::Fetcher;
+use telemetry::metrics::Registry;
+use telemetry::trace::WithContext as _;
 
 use self::history::History;
+use self::monitor::Monitor;
+use self::roster::Roster;
+use crate::config::Config;
+use crate::gateway::Gateway;
 use crate::handlers::State;
 
-/// Where it is.
+/// Path prefix of the dashboard.
 pub(crate) const ROOT: &str = "/ui";
+/// A node that does not respond within this time is shown as down.
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What pages share besides the gateway itself.
+/// State that all pages share.
 #[derive(Clone)]
 pub(crate) struct Dashboard {
-    /// What was seen while somebody looked.
     history: History,
-    /// Whose word counts for who a node on `https` is.
-    trust: Arc<Trust>,
-    /// Where traces are shown; empty: nowhere.
+    roster: Roster,
+    /// Sends no credentials, and has the timeout [`NODE_TIMEOUT`].
+    fetcher: Fetcher,
+    /// This gateway's metrics.
+    metrics: Registry,
+    /// This gateway's readiness checks.
+    health: Health,
+    /// Base URL of the Jaeger UI; empty if there is none.
     jaeger: Arc<str>,
-    /// This gateway's own name.
+    /// This gateway's name.
     node: Arc<str>,
     clock: Clock,
 }
 
 impl Dashboard {
-    pub(crate) fn new(node: &str, trust: Arc<Trust>, jaeger: &str, clock: Clock) -> Self {
-        let (node, jaeger) = (node.into(), jaeger.trim_end_matches('/').into());
-        Self { history: History::default(), trust, jaeger, node, clock }
+    /// Creates the dashboard and starts its background task.
+    pub(crate) fn start(
+        context: &Context<Config>,
+        trust: Arc<Trust>,
+        gateway: &Gateway,
+    ) -> Result<Self, StartError> {
+        let config = &context.config;
+        let dashboard = Self {
+            history: History::default(),
+            roster: Roster::open(&config.base.data_dir),
+            fetcher: Fetcher::new(trust, NODE_TIMEOUT),
+            metrics: context.metrics.clone(),
+            health: context.health.clone(),
+            jaeger: config.jaeger_url.trim_end_matches('/').into(),
+            node: context.node.as_str().into(),
+            clock: context.clock.clone(),
+        };
+        let token = chassis::bearer("service_token_file", &config.service_token_file)?;
+        let monitor = Monitor {
+            fetcher: dashboard.fetcher.with_authorization(token),
+            dashboard: dashboard.clone(),
+            gateway: gateway.clone(),
+        };
+        context.tasks.spawn(monitor.run(context.stop.clone()).untraced());
+        Ok(dashboard)
     }
 }
 
@@ -74,6 +122,13 @@ pub(crate) fn router() -> Router<State> {
         .route("/ui/topics/{topic}/publish", post(topics::publish))
         .route("/ui/store", get(store::page).post(store::put))
         .route("/ui/store/delete", post(store::delete))
+        .route("/ui/keys", get(coordinator::keys::page))
+        .route("/ui/leases", get(coordinator::leases::page))
+        .route("/ui/locks", get(coordinator::locks::page))
+        .route("/ui/routes", get(routes::routes))
+        .route("/ui/methods", get(routes::methods))
+        .route("/ui/services", get(services::page))
+        .route("/ui/nodes/forget", post(overview::forget))
         .route("/ui/upstreams", get(upstreams::page))
         .route("/ui/login", get(login::form).post(login::enter))
         .route("/ui/logout", post(login::leave))

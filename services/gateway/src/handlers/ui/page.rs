@@ -18,11 +18,17 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; c
                       frame-ancestors 'none'";
 
 /// The pages, in the order of the menu.
-const MENU: [(&str, &str); 5] = [
+const MENU: [(&str, &str); 11] = [
     ("/ui", "Overview"),
     ("/ui/topics", "Topics"),
     ("/ui/queues", "Queues"),
     ("/ui/store", "Store"),
+    ("/ui/keys", "Keys"),
+    ("/ui/leases", "Leases"),
+    ("/ui/locks", "Locks"),
+    ("/ui/routes", "Routes"),
+    ("/ui/methods", "Methods"),
+    ("/ui/services", "Services"),
     ("/ui/upstreams", "Upstreams"),
 ];
 
@@ -38,6 +44,7 @@ pub(super) enum Done {
     Deleted,
     Purged,
     Redriven,
+    Forgotten,
 }
 
 /// How a form ends.
@@ -56,6 +63,7 @@ impl Ending {
             Done::Sent => "Message stored.".to_owned(),
             Done::Stored => "Key stored.".to_owned(),
             Done::Deleted => "Key deleted.".to_owned(),
+            Done::Forgotten => "Node forgotten.".to_owned(),
             Done::Purged => format!("Messages purged: {}.", show::count(count)),
             Done::Redriven => format!("Messages redriven: {}.", show::count(count)),
         };
@@ -109,6 +117,7 @@ fn respond(status: StatusCode, title: &str, main: &Markup) -> Response {
                     }
                     output #state.quiet {}
                 }
+                p #stale.problem role="alert" hidden {}
                 main #main { (main) }
             }
         }
@@ -126,6 +135,11 @@ fn respond(status: StatusCode, title: &str, main: &Markup) -> Response {
 /// A part of a page that changes by itself. Its id names it among the page's parts.
 pub(super) fn live(id: &str, title: &str, content: &Markup) -> Markup {
     html! { section id=(id) data-live { h2 { (title) } (content) } }
+}
+
+/// A warning on pages that show the gateway's copy of the coordinator's data.
+pub(super) fn outdated_copy() -> Markup {
+    html! { p.problem { "The gateway is not connected to the coordinator. This is the last known state." } }
 }
 
 pub(super) async fn style() -> Response {

@@ -21,14 +21,15 @@ const SERVICE: &str = "broker";
 const PEEKED: u32 = 50;
 
 pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Problem> {
-    let QueueList { queues } = visitor.look(SERVICE, "/v1/queues").await?;
+    let QueueList { mut queues } = visitor.look(SERVICE, "/v1/queues").await?;
+    queues.sort_by(|a, b| show::natural_order(&a.name, &b.name));
     let rows = queues.iter().map(|queue| (queue, visitor.dashboard.course(queue)));
     let table = html! {
         table {
             thead {
                 tr {
                     th { "Queue" } th.number { "Messages" } th.number { "Ready" } th.number { "In flight" }
-                    th.number { "Delayed" } th.number { "In" } th.number { "Out" } th.number { "Oldest" }
+                    th.number { "Delayed" } th.number { "Sent" } th.number { "Acked" } th.number { "Oldest" }
                     th.number { "Dead-lettered" }
                 }
             }
@@ -71,15 +72,15 @@ pub(super) async fn one(
 ) -> Result<Response, Problem> {
     let path = path_of(&name);
     let peek = format!("{path}/peek?limit={PEEKED}");
-    let (queue, peeked) = tokio::join!(
-        visitor.look::<QueueView>(SERVICE, &path),
-        visitor.look::<Peeked>(SERVICE, &peek)
-    );
+    let broker = visitor.reader(SERVICE).await?;
+    let (queue, peeked) = tokio::join!(broker.get::<QueueView>(&path), broker.get::<Peeked>(&peek));
     let queue = queue?;
     let course = visitor.dashboard.course(&queue);
     let messages = match &peeked {
-        Ok(Peeked { messages }) if messages.is_empty() => html! { p.quiet { "No messages." } },
-        Ok(Peeked { messages }) => visitor.dashboard.peeked(messages),
+        Ok(Peeked { messages }) => html! {
+            @if !messages.is_empty() { (visitor.dashboard.peeked(messages)) }
+            p.quiet { "Showing " (messages.len()) " of " (show::count(queue.stats.messages)) " messages." }
+        },
         // Who may only write sees the rest of the page.
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
@@ -130,7 +131,7 @@ fn now(queue: &QueueView, course: &Course) -> Markup {
         }
         div.charts {
             (chart::over_time("Messages", &[("all", course.values(MESSAGES))]))
-            (chart::over_time("Messages per second", &[("in", course.rates(SENT)), ("out", course.rates(ACKED))]))
+            (chart::over_time("Messages per second", &[("sent", course.rates(SENT)), ("acked", course.rates(ACKED))]))
         }
     }
 }
@@ -236,6 +237,11 @@ impl Dashboard {
     fn course(&self, queue: &QueueView) -> Course {
         let stats = &queue.stats;
         let counts = [stats.messages, stats.sent, stats.acked].map(|count| count as f64);
-        self.history.note(&format!("queue/{}", queue.name), self.clock.now(), &counts)
+        // A re-created queue starts a new series.
+        self.history.note(
+            &format!("queue/{}/{}", queue.name, queue.created_at),
+            self.clock.now(),
+            &counts,
+        )
     }
 }

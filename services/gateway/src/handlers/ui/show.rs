@@ -1,5 +1,8 @@
 //! Numbers, times and payloads as people read them.
 
+use std::cmp::Ordering;
+use std::fmt::Write as _;
+
 use maud::{Markup, html};
 use serde_json::value::RawValue;
 
@@ -64,6 +67,70 @@ pub(super) fn rate(rate: Option<f64>) -> String {
     maybe(rate, |rate| format!("{}/s", short((rate * 10.0).round() / 10.0)))
 }
 
+/// `99.950 %`. Rounds down, so that only a service without downtime shows 100%.
+pub(super) fn percent(share: f64) -> String {
+    format!("{:.3} %", (share * 1e5 + 1e-6).floor() / 1e3)
+}
+
+/// Compares names with runs of digits as numbers, so that `broker-2` precedes `broker-10`.
+pub(super) fn natural_order(a: &str, b: &str) -> Ordering {
+    fn runs(name: &str) -> impl Iterator<Item = (u8, usize, &[u8])> {
+        name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit()).map(|run| {
+            if !run[0].is_ascii_digit() {
+                return (run[0], 0, run);
+            }
+            let digits = &run[run.iter().take_while(|digit| **digit == b'0').count()..];
+            (b'0', digits.len(), digits)
+        })
+    }
+    runs(a).cmp(runs(b)).then_with(|| a.cmp(b))
+}
+
+/// Arbitrary bytes as unambiguous text. Invalid UTF-8 appears as `\xNN`; backslashes, control
+/// characters and invisible formatting characters are escaped.
+pub(super) fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            let is_invisible = matches!(character, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+            if character.is_control() || character == '\\' || is_invisible {
+                text.extend(character.escape_default());
+            } else {
+                text.push(character);
+            }
+        }
+        for byte in chunk.invalid() {
+            let _ = write!(text, "\\x{byte:02x}");
+        }
+    }
+    text
+}
+
+/// The color of a [`badge`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tone {
+    Good,
+    Warning,
+    Bad,
+    Neutral,
+}
+
+impl Tone {
+    pub(super) const fn class(self) -> &'static str {
+        match self {
+            Self::Good => "tone-good",
+            Self::Warning => "tone-warning",
+            Self::Bad => "tone-bad",
+            Self::Neutral => "tone-neutral",
+        }
+    }
+}
+
+/// A status label.
+pub(super) fn badge(tone: Tone, text: &str) -> Markup {
+    html! { span.badge.(tone.class()) { (text) } }
+}
+
 /// A thing and its value, within a `dl`.
 pub(super) fn fact(name: &str, value: &Markup) -> Markup {
     html! { div { dt { (name) } dd { (value) } } }
@@ -108,6 +175,23 @@ mod tests {
         assert_eq!([bytes(0), bytes(1_023), bytes(3_565_158)], ["0 B", "1023 B", "3.4 MiB"]);
         assert_eq!([seconds(0.85), seconds(12.0), seconds(200.0)], ["850 ms", "12 s", "3 min"]);
         assert_eq!(rate(None), "–");
+    }
+
+    #[test]
+    fn names_sort_by_numeric_value() {
+        let mut names = ["b-10", "b-2", "b", "a10x", "b-02", "a9z"];
+        names.sort_by(|a, b| natural_order(a, b));
+        assert_eq!(names, ["a9z", "a10x", "b", "b-02", "b-2", "b-10"]);
+    }
+
+    #[test]
+    fn availability_with_downtime_is_below_100_percent() {
+        assert_eq!([1.0, 0.999_999_9, 0.95].map(percent), ["100.000 %", "99.999 %", "95.000 %"]);
+    }
+
+    #[test]
+    fn binary_and_invisible_characters_are_escaped() {
+        assert_eq!(escaped(b"\xc3\xa9\xff\n\\\xe2\x80\xae"), r"é\xff\n\\\u{202e}");
     }
 
     #[test]

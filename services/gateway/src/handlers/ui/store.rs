@@ -45,10 +45,12 @@ pub(super) async fn page(
             label { "Key prefix" input name="prefix" value=(asked.prefix) autocomplete="off"; }
             button { "Filter" }
         }
-        (live("keys", "Keys", &table(&keys)))
-        @if let Some(next) = &keys.next {
-            p { a href={ (PATH) "?prefix=" (encode(&asked.prefix)) "&start=" (encode(next)) } { "Next page" } }
-        }
+        (live("keys", "Keys in byte order", &html! {
+            (table(&keys))
+            @if let Some(next) = &keys.next {
+                nav.pager { a href={ (PATH) "?prefix=" (encode(&asked.prefix)) "&start=" (encode(next)) } { "Next page" } }
+            }
+        }))
         h2 { "Set a key" }
         form method="post" {
             label { "Key" input name="key" required autocomplete="off"; }
@@ -70,8 +72,9 @@ fn table(keys: &Page) -> Markup {
                 @for item in &keys.items {
                     @let Item { key, value, value_base64, .. } = item;
                     tr data-testid="key" {
-                        td { code { (key) } }
-                        td { (show::unfolding(key, value.as_deref().or(value_base64.as_deref()).unwrap_or_default())) }
+                        td.key { (show::unfolding(&format!("key-{key}"), key)) }
+                        @let binary = value_base64.as_ref().map(|bytes| format!("base64: {bytes}"));
+                        td { (show::unfolding(&format!("value-{key}"), value.as_deref().or(binary.as_deref()).unwrap_or_default())) }
                         td { (item.content_type.as_deref().unwrap_or("–")) }
                         td { (item.version) }
                         td {

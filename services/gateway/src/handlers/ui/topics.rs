@@ -1,6 +1,6 @@
 //! Topics: what is published, who is behind, and the messages themselves.
 
-use api::broker::{Messages, SubscriptionList, TopicList, TopicView};
+use api::broker::{SubscriptionList, TopicList, TopicView};
 use api::headers::KEY;
 use axum::response::Response;
 use chassis::extract::{Path, Query};
@@ -13,30 +13,34 @@ use super::form::Form;
 use super::history::Course;
 use super::page::{Done, Ended, live, page, then};
 use super::queues::{as_json, typed};
+use super::recent::{self, RecentMessages};
 use super::visitor::Visitor;
-use super::{Dashboard, chart, show};
+use super::{Dashboard, chart, redact, show};
 use crate::rpc::template::encode;
 
 const SERVICE: &str = "broker";
-/// Messages that a page shows of each partition.
-const SHOWN: u64 = 20;
 
-/// Which messages are shown: so many back from the end of each partition.
+/// Query parameters of a topic's page.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Back {
+pub(super) struct TopicQuery {
+    /// See [`recent::read`].
     #[serde(default)]
-    back: u64,
+    before: String,
 }
 
 pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Problem> {
-    let TopicList { topics } = visitor.look(SERVICE, "/v1/topics").await?;
+    let TopicList { mut topics } = visitor.look(SERVICE, "/v1/topics").await?;
+    topics.sort_by(|a, b| show::natural_order(&a.name, &b.name));
+    for topic in &mut topics {
+        topic.subscriptions.sort_by(|a, b| show::natural_order(a, b));
+    }
     let rows = topics.iter().map(|topic| (topic, visitor.dashboard.published(topic)));
     let table = html! {
         table {
             thead {
                 tr {
                     th { "Topic" } th.number { "Partitions" } th.number { "Messages" } th.number { "Size" }
-                    th.number { "In" } th { "Subscriptions" }
+                    th.number { "Published" } th { "Subscriptions" }
                 }
             }
             tbody {
@@ -71,24 +75,29 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
 pub(super) async fn one(
     visitor: Visitor,
     Path(name): Path<String>,
-    (ended, Query(Back { back })): (Ended, Query<Back>),
+    ended: Ended,
+    Query(TopicQuery { before }): Query<TopicQuery>,
 ) -> Result<Response, Problem> {
-    let topic: TopicView = visitor.look(SERVICE, &path_of(&name)).await?;
+    let broker = visitor.reader(SERVICE).await?;
+    let topic: TopicView = broker.get(&path_of(&name)).await?;
     let subscriptions = format!("{}/subscriptions", path_of(&name));
-    let messages = format!("{}/messages?{}", path_of(&name), window(&topic, back));
     let (subscriptions, messages) = tokio::join!(
-        visitor.look::<SubscriptionList>(SERVICE, &subscriptions),
-        visitor.look::<Messages>(SERVICE, &messages),
+        broker.get::<SubscriptionList>(&subscriptions),
+        recent::read(&broker, &topic, &before),
     );
     let messages = match &messages {
-        Ok(Messages { messages, .. }) if messages.is_empty() => {
-            html! { p.quiet { "No messages in this range." } }
-        }
-        Ok(Messages { messages, .. }) => visitor.dashboard.messages(messages),
+        Ok(RecentMessages { messages, older }) => html! {
+            @if messages.is_empty() { p.quiet { "No messages in this range." } }
+            @else { (visitor.dashboard.messages(messages)) }
+            nav.pager aria-label="Messages" {
+                @if !before.is_empty() { a href=(page_of(&name)) { "Newest" } }
+                @if let Some(older) = older { a href={ (page_of(&name)) "?before=" (older) } { "Older" } }
+            }
+        },
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     let course = visitor.dashboard.published(&topic);
-    let subscriptions = match &subscriptions {
+    let subscriptions = match subscriptions {
         Ok(list) => consumers(list),
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
@@ -97,10 +106,6 @@ pub(super) async fn one(
         (live("partitions", "Partitions", &partitions(&topic, &course)))
         (live("subscriptions", "Subscriptions", &subscriptions))
         (live("messages", "Messages, newest first", &messages))
-        nav.row aria-label="Messages" {
-            @if 0 < back { a href={ (page_of(&name)) "?back=" (back.saturating_sub(SHOWN)) } { "Newer" } }
-            a href={ (page_of(&name)) "?back=" (back + SHOWN) } { "Older" }
-        }
         h2 { "Publish" }
         form method="post" action={ (page_of(&name)) "/publish" } {
             label { "Message" textarea name="data" rows="3" required {} }
@@ -112,17 +117,6 @@ pub(super) async fn one(
         }
     };
     Ok(page(&format!("Topics: {name}"), &ended, &main))
-}
-
-/// What to ask for: a piece of each partition.
-fn window(topic: &TopicView, back: u64) -> String {
-    let places = topic.partition_stats.iter().map(|partition| {
-        let from = partition.next.saturating_sub(back + SHOWN).max(partition.earliest);
-        format!("{}:{from}", partition.partition)
-    });
-    let places: Vec<String> = places.collect();
-    let limit = (SHOWN * places.len() as u64).min(1_000);
-    format!("from={}&limit={limit}", places.join(","))
 }
 
 fn partitions(topic: &TopicView, course: &Course) -> Markup {
@@ -149,11 +143,12 @@ fn partitions(topic: &TopicView, course: &Course) -> Markup {
                 }
             }
         }
-        (chart::over_time("Messages per second", &[("in", course.rates(0))]))
+        (chart::over_time("Messages per second", &[("published", course.rates(0))]))
     }
 }
 
-fn consumers(list: &SubscriptionList) -> Markup {
+fn consumers(mut list: SubscriptionList) -> Markup {
+    list.subscriptions.sort_by(|a, b| show::natural_order(&a.name, &b.name));
     if list.subscriptions.is_empty() {
         return html! { p.quiet { "No subscriptions." } };
     }
@@ -174,9 +169,9 @@ fn consumers(list: &SubscriptionList) -> Markup {
                         td {
                             @match (&subscription.config.push, &subscription.push_paused, &subscription.push_failing) {
                                 (None, ..) => "pull",
-                                (Some(push), Some(_), _) => { span.bad { "paused" } " " (push.url) }
-                                (Some(push), None, Some(_)) => { span.bad { "failing" } " " (push.url) }
-                                (Some(push), None, None) => { (push.url) }
+                                (Some(push), Some(_), _) => { span.bad { "paused" } " " (redact::url(&push.url)) }
+                                (Some(push), None, Some(_)) => { span.bad { "failing" } " " (redact::url(&push.url)) }
+                                (Some(push), None, None) => { (redact::url(&push.url)) }
                             }
                         }
                     }
@@ -209,7 +204,7 @@ pub(super) async fn publish(
     Ok(then(&page_of(&name), Done::Sent, 1))
 }
 
-fn path_of(name: &str) -> String {
+pub(super) fn path_of(name: &str) -> String {
     format!("/v1/topics/{}", encode(name))
 }
 
@@ -221,6 +216,10 @@ impl Dashboard {
     /// How many messages a topic ever got.
     fn published(&self, topic: &TopicView) -> Course {
         let next: u64 = topic.partition_stats.iter().map(|partition| partition.next).sum();
-        self.history.note(&format!("topic/{}", topic.name), self.clock.now(), &[next as f64])
+        self.history.note(
+            &format!("topic/{}/{}", topic.name, topic.created_at),
+            self.clock.now(),
+            &[next as f64],
+        )
     }
 }

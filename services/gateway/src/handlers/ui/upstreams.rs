@@ -1,14 +1,15 @@
 //! What this gateway thinks of every endpoint, and how reliable services were.
 
 use api::auth::Role;
-use api::gateway::{AvailabilityView, BreakerState, EndpointHealth, EndpointView, UpstreamView};
+use api::gateway::{AvailabilityView, BreakerState};
 use axum::extract;
 use axum::response::Response;
 use chassis::problem::Problem;
 use maud::{Markup, html};
 
 use super::page::{Ended, live, page as paged};
-use super::show;
+use super::reachability::{self, ProbedEndpoint, ProbedUpstream};
+use super::show::{self, Tone};
 use super::visitor::Visitor;
 use crate::availability::Availability;
 
@@ -19,17 +20,19 @@ pub(super) async fn page(
 ) -> Result<Response, Problem> {
     // As `/v1/upstreams` wants it.
     visitor.caller.may_all(Role::Read)?;
-    let upstreams: Vec<_> =
-        visitor.gateway.upstreams().all().iter().map(|upstream| upstream.view()).collect();
+    let mut upstreams = reachability::probe(&visitor, visitor.gateway.upstreams().all()).await;
+    upstreams.sort_by(|a, b| show::natural_order(&a.service, &b.service));
+    let mut services = availability.view();
+    services.sort_by(|a, b| show::natural_order(&a.service, &b.service));
     let main = html! {
         h1 { "Upstreams" }
         (live("endpoints", "Endpoints", &endpoints(&upstreams)))
-        (live("availability", "Availability observed by this gateway", &reliability(&availability.view())))
+        (live("availability", "Availability observed by this gateway", &reliability(&services)))
     };
     Ok(paged("Upstreams", &ended, &main))
 }
 
-fn endpoints(upstreams: &[UpstreamView]) -> Markup {
+fn endpoints(upstreams: &[ProbedUpstream]) -> Markup {
     html! {
         table {
             thead {
@@ -50,13 +53,12 @@ fn endpoints(upstreams: &[UpstreamView]) -> Markup {
     }
 }
 
-fn row(service: &str, endpoint: &EndpointView) -> Markup {
-    let is_well = endpoint.health == EndpointHealth::Healthy;
+fn row(service: &str, ProbedEndpoint { view: endpoint, state }: &ProbedEndpoint) -> Markup {
     html! {
         tr data-testid={ "endpoint-" (endpoint.endpoint) } {
             td { (service) }
-            td { (endpoint.instance.as_deref().unwrap_or_default()) " " code { (endpoint.endpoint) } }
-            td.bad[!is_well] { (if is_well { "healthy" } else { "ejected" }) }
+            td { @if let Some(name) = &endpoint.instance { (name) br; } code { (endpoint.endpoint) } }
+            td { (state.badge()) }
             td.bad[endpoint.breaker != BreakerState::Closed] {
                 (match endpoint.breaker {
                     BreakerState::Closed => "closed",
@@ -71,7 +73,7 @@ fn row(service: &str, endpoint: &EndpointView) -> Markup {
             td.number { (show::count(endpoint.requests)) }
             td.number { (show::count(endpoint.failures)) }
             td.number { (endpoint.pool.open) " of " (endpoint.pool.max) }
-            td { (show::unfolding(&endpoint.endpoint, endpoint.last_failure.as_deref().unwrap_or_default())) }
+            td { (show::unfolding(&format!("{service}-{}", endpoint.endpoint), endpoint.last_failure.as_deref().unwrap_or_default())) }
         }
     }
 }
@@ -90,8 +92,8 @@ fn reliability(services: &[AvailabilityView]) -> Markup {
                 @for service in services {
                     tr {
                         td { (service.service) }
-                        td.bad[!service.available] { (if service.available { "available" } else { "unavailable" }) }
-                        td.number { (show::maybe(service.availability, |share| format!("{:.3} %", share * 100.0))) }
+                        td { (if service.available { show::badge(Tone::Good, "available") } else { show::badge(Tone::Bad, "unavailable") }) }
+                        td.number { (show::maybe(service.availability, show::percent)) }
                         td.number { (service.outages) }
                         td.number { (long(service.mtbf_seconds)) }
                         td.number { (long(service.mttr_seconds)) }

@@ -1,20 +1,20 @@
-//! Whoever looks at a page, and what the services tell them.
+//! The user of a page, and requests to the services with that user's token.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
-use api::gateway::EndpointView;
+use api::gateway::EndpointHealth;
 use api::problem::{Code, ProblemDetails};
 use axum::extract::FromRequestParts;
 use bytes::Bytes;
 use chassis::Caller;
 use chassis::auth::shown;
 use chassis::problem::Problem;
-use client::http::{Client, Config};
-use futures_util::future::join_all;
+use diagnosis::Fetcher;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use serde::de::DeserializeOwned;
+use telemetry::trace::WithContext as _;
 
 use super::Dashboard;
 use super::page::Done;
@@ -24,12 +24,8 @@ use crate::handlers::State;
 use crate::rpc::fetch;
 use crate::table::{Policy, SERVICE_POLICY};
 
-/// A page that comes later is of no use.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// One node that hangs holds a page no longer than this.
-const NODE_PATIENCE: Duration = Duration::from_secs(1);
-/// The largest answer that is shown, in bytes.
-const MAX_BYTES: usize = 8 << 20;
+/// Timeout of a request to a service.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// See the module.
 pub(super) struct Visitor {
@@ -40,11 +36,13 @@ pub(super) struct Visitor {
     authorization: Option<HeaderValue>,
 }
 
-/// A node of a service, and what it says itself.
-pub(super) struct Node<T> {
-    pub(super) endpoint: EndpointView,
-    /// Or why it says nothing.
-    pub(super) said: Result<T, String>,
+/// Reads from one node of a service. It bypasses the proxy, so that refreshing a page changes
+/// neither the upstream statistics nor the circuit breakers.
+pub(super) struct Reader<'a> {
+    visitor: &'a Visitor,
+    service: &'a str,
+    /// `None` if no endpoint is healthy. The proxy then probes one or explains the failure.
+    node: Option<String>,
 }
 
 impl FromRequestParts<State> for Visitor {
@@ -61,17 +59,34 @@ impl FromRequestParts<State> for Visitor {
 }
 
 impl Visitor {
-    /// What a service answers, whichever of its nodes.
+    /// Returns a fetcher for requests to individual nodes with the visitor's token.
+    pub(super) fn fetcher(&self) -> Fetcher {
+        self.dashboard.fetcher.with_authorization(self.authorization.clone())
+    }
+
+    /// Selects the first ready node of a service, so that an unresponsive node does not delay a page.
+    pub(super) async fn reader<'a>(&'a self, service: &'a str) -> Result<Reader<'a>, Problem> {
+        let upstream = self.gateway.upstreams().get(service);
+        let endpoints = upstream.map(|upstream| upstream.view().endpoints).unwrap_or_default();
+        let healthy = endpoints.into_iter().filter(|it| it.health == EndpointHealth::Healthy);
+        let mut nodes: Vec<String> = healthy.map(|it| it.endpoint).collect();
+        if nodes.len() < 2 {
+            return Ok(Reader { visitor: self, service, node: nodes.pop() });
+        }
+        let node = self.dashboard.fetcher.first_ready(nodes).untraced().await.ok_or_else(|| {
+            let detail = format!("no node of `{service}` responds; see the overview for details");
+            Problem::new(Code::Unavailable, detail)
+        })?;
+        Ok(Reader { visitor: self, service, node: Some(node) })
+    }
+
+    /// Reads one document from a service.
     pub(super) async fn look<T: DeserializeOwned>(
         &self,
         service: &str,
         path: &str,
     ) -> Result<T, Problem> {
-        let body = self.act(service, (Method::GET, path), Default::default()).await?;
-        serde_json::from_slice(&body).map_err(|error| {
-            let detail = format!("invalid response from `{service}`: {error}");
-            Problem::new(Code::BadGateway, detail)
-        })
+        self.reader(service).await?.get(path).await
     }
 
     /// Has a service do something.
@@ -91,16 +106,13 @@ impl Visitor {
             Problem::new(Code::InvalidRequest, detail)
         })?;
         *request.headers_mut() = headers;
-        let policy = Policy { timeout: PATIENCE, ..SERVICE_POLICY };
+        let policy = Policy { timeout: TIMEOUT, ..SERVICE_POLICY };
         let outbound = Outbound { policy, ..Outbound::own(service, request) };
         let (head, body) = fetch(self.gateway.clone(), outbound).await?;
         if head.status.is_success() {
             return Ok(body);
         }
-        let is_error = head.status.is_client_error() || head.status.is_server_error();
-        let status = if is_error { head.status } else { StatusCode::BAD_GATEWAY };
-        let details = cause::of_response(service, head.status, &body);
-        Err(ProblemDetails { status: status.as_u16(), ..details }.into())
+        Err(error_response(service, head.status, &body))
     }
 
     /// Creates a resource unless it exists: a `PUT` would reset the settings of an existing one.
@@ -119,34 +131,39 @@ impl Visitor {
             Err(problem) => Err(problem),
         }
     }
+}
 
-    /// What each node of a service says itself, side by side.
-    pub(super) async fn ask_each<T: DeserializeOwned>(
-        &self,
-        service: &str,
-        path: &str,
-    ) -> Vec<Node<T>> {
-        let upstream = self.gateway.upstreams().get(service);
-        let endpoints = upstream.map(|upstream| upstream.view().endpoints).unwrap_or_default();
-        let asked = endpoints.into_iter().map(async |endpoint| {
-            let said = self.ask(&endpoint.endpoint, path).await;
-            Node { said: said.map_err(|error| error.to_string()), endpoint }
-        });
-        join_all(asked).await
-    }
-
-    async fn ask<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, client::Error> {
-        let url =
-            client::Url::parse(node).map_err(|_| client::Error::invalid("invalid endpoint URL"))?;
-        let config = Config {
-            timeout: NODE_PATIENCE,
-            max_reply_bytes: MAX_BYTES,
-            trust: self.dashboard.trust.clone(),
-            authorization: self.authorization.clone(),
-            user_agent: concat!("quartet-gateway/", env!("CARGO_PKG_VERSION")),
-            ..Config::default()
+impl Reader<'_> {
+    /// Sends an untraced `GET` request and parses the response.
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Problem> {
+        let service = self.service;
+        let body = match &self.node {
+            Some(node) => {
+                let fetcher = self.visitor.fetcher().with_timeout(TIMEOUT);
+                let response = fetcher.get(node, path).untraced().await;
+                response.map_err(|error| problem(service, &error))?.body
+            }
+            None => {
+                let request = self.visitor.act(service, (Method::GET, path), Default::default());
+                request.untraced().await?
+            }
         };
-        let path = client::http::Path::encoded(path);
-        Client::new(config, [url])?.call(Method::GET, path).send().await?.json()
+        serde_json::from_slice(&body).map_err(|error| {
+            Problem::new(Code::BadGateway, format!("invalid response from `{service}`: {error}"))
+        })
     }
+}
+
+fn problem(service: &str, error: &client::Error) -> Problem {
+    match (error.status, error.answer()) {
+        (Some(status), Some(body)) => error_response(service, status, body),
+        _ => Problem::new(Code::Unavailable, format!("cannot read from `{service}`: {error}")),
+    }
+}
+
+fn error_response(service: &str, status: StatusCode, body: &[u8]) -> Problem {
+    let details = cause::of_response(service, status, body);
+    let is_error = status.is_client_error() || status.is_server_error();
+    let status = if is_error { status } else { StatusCode::BAD_GATEWAY };
+    ProblemDetails { status: status.as_u16(), ..details }.into()
 }

@@ -1,0 +1,100 @@
+//! The dashboard's lists: order, pagination and redaction.
+
+use gateway::Endpoints;
+use serde_json::json;
+
+use crate::support::etcd::Etcd;
+use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http};
+use crate::ui_health::text;
+
+/// A topic with 30 messages in each of two partitions, published alternately.
+async fn interleaved_topic() -> Backend {
+    Backend::start(|seen| {
+        let target = seen.request_line().split(' ').nth(1).unwrap();
+        let Some((_, query)) = target.split_once("messages?from=") else {
+            let stats = [0, 1].map(|it| json!({ "partition": it, "earliest": 0, "next": 30, "messages": 30, "bytes": 0 }));
+            let topic = json!({ "name": "t", "partitions": 2, "replicas": 1, "retention": {}, "created_at": "",
+                "subscriptions": [], "messages": 60, "bytes": 0, "partition_stats": stats });
+            return Reply::ok(&topic.to_string());
+        };
+        let numbers: Vec<u32> = query.split([':', '&', '=']).filter_map(|it| it.parse().ok()).collect();
+        let [partition, from, limit] = numbers[..] else { panic!("{query}") };
+        // At most 7 per response, as if the messages were large.
+        let messages = (from..30).take(limit.min(7) as usize).map(|offset| {
+            let second = offset * 2 + partition;
+            json!({ "partition": partition, "offset": offset, "data": format!("#{second}"), "content_type": "text/plain",
+                "attributes": {}, "published_at": format!("2026-01-01T00:00:{second:02}Z") })
+        });
+        Reply::ok(&json!({ "messages": messages.collect::<Vec<_>>(), "next": "" }).to_string())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn topic_pages_list_every_message_once_newest_first() {
+    let backend = interleaved_topic().await;
+    let gateway = gateway(&[&backend]).await;
+    let (mut shown, mut query) = (Vec::<u32>::new(), Some(String::new()));
+    while let Some(before) = query {
+        let url = format!("{}/ui/topics/t?before={before}", gateway.url);
+        let html = http().get(url).send().await.unwrap().text().await.unwrap();
+        let cells = html.split(">#").skip(1).map(|cell| cell.split_once('<').unwrap().0);
+        shown.extend(cells.map(|number| number.parse::<u32>().unwrap()));
+        query = html.split_once("?before=").map(|(_, it)| it.split_once('"').unwrap().0.to_owned());
+    }
+    assert_eq!(shown, (0..60).rev().collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn coordinator_pages_escape_keys_hide_secrets_and_find_locks() {
+    let backend = Backend::start(|seen| {
+        let entry = |key: serde_json::Value, value: &str| {
+            json!({ "key": key, "value": value, "create_revision": 1, "mod_revision": 1, "version": 1, "lease": "255" })
+        };
+        let place = |owner| json!({ "owner": owner, "lease": "255", "fencing_token": 7, "remaining_seconds": 9 });
+        let body = match seen.request_line().split(' ').nth(1).unwrap() {
+            "/v1/locks/jobs%2Fnightly" => {
+                json!({ "name": "", "revision": 1, "holder": place("alice"), "waiters": [place("bob")] })
+            }
+            _ => json!({ "revision": 1, "next": "z%FF", "kvs": [
+                entry(json!({ "base64": "PGI+/w==" }), "<i>"),
+                entry(json!("db/password"), "hunter2"),
+                entry(json!("jobs/nightly/ff"), "alice"),
+                entry(json!("quartet/routes/shop"), "hunter2"),
+            ] }),
+        };
+        Reply::ok(&body.to_string())
+    })
+    .await;
+    let gateway = gateway_with(&[], |config| {
+        let endpoints = Endpoints { endpoints: vec![backend.url.clone()], ..Endpoints::default() };
+        config.upstreams = [("coordinator".to_owned(), endpoints)].into();
+    })
+    .await;
+    let keys = text(&gateway, "/ui/keys?prefix=a+b&start=a%FF").await;
+    assert_eq!(
+        backend.only().request_line(),
+        "GET /v1/kv?limit=50&prefix=a%20b&start=a%FF HTTP/1.1"
+    );
+    assert!(keys.contains(r"&lt;b&gt;\xff &lt;i&gt;") && !keys.contains("hunter2"), "{keys}");
+    let locks = text(&gateway, "/ui/locks").await;
+    assert!(locks.contains("Waiters jobs/nightly alice 7 9 s 255 bob Next page"), "{locks}");
+}
+
+#[tokio::test]
+async fn routes_are_in_matching_order_with_endpoint_state_and_without_header_values() {
+    let (etcd, backend) = (Etcd::start().await, Backend::always("").await);
+    etcd.register("shop", "shop-1", &backend.url);
+    let wide = json!({ "match": { "path_prefix": "/a" }, "service": "shop" });
+    let narrow = json!({ "match": { "path_prefix": "/a/b", "headers": { "x-key": "hunter2" } }, "service": "gone" });
+    etcd.put("quartet/routes/a-wide", &wide.to_string());
+    etcd.put("quartet/routes/z-narrow", &narrow.to_string());
+    let gateway = crate::discovery::gateway(&etcd).await;
+    let page =
+        async || Some(text(&gateway, "/ui/routes").await).filter(|it| it.contains("1 of 1 up"));
+    let routes = eventually("the routes are loaded", page).await;
+    let narrow = routes.find("z-narrow /a/b header x-key service gone 0 of 0 up").unwrap();
+    assert!(narrow < routes.find("a-wide /a service shop 1 of 1 up").unwrap(), "{routes}");
+    assert!(text(&gateway, "/ui/services").await.contains("shop shop-1 reachable"));
+    assert!(backend.seen().is_empty(), "a user's service receives no request from the dashboard");
+}
