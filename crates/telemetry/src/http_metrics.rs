@@ -71,6 +71,11 @@ impl HttpMetrics {
         InProgress { route, method: known_method(method), since: now }
     }
 
+    /// Counts a request that was rejected before it was parsed. Its duration is recorded as 0.
+    pub(crate) fn count_rejected(&self, status: u16, context: TraceContext) {
+        self.route(UNMATCHED).observe("_OTHER", status, 0.0, context);
+    }
+
     fn route(&self, name: &str) -> Arc<Route> {
         let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(route) = routes.get(name) {

@@ -19,6 +19,7 @@ mod settings;
 
 pub mod trace;
 
+mod measurement;
 mod server;
 
 pub mod client;
@@ -36,6 +37,7 @@ pub mod testing;
 pub use client::register_client_metrics;
 pub use init::{Telemetry, check, init};
 pub use logs::check_level;
+pub use measurement::Undelivered;
 pub use process::register_process_metrics;
 pub use server::{
     Failure, Lookup, Observer, ServerFuture, ServerLayer, ServerTrace, found_route, known_method,

@@ -12,9 +12,10 @@ use opentelemetry::trace::SpanKind;
 use pin_project_lite::pin_project;
 use tower::{Layer, Service};
 
-use crate::http_metrics::{HttpMetrics, InProgress, Route};
+use crate::http_metrics::{HttpMetrics, Route};
+use crate::measurement::Measurement;
 use crate::metrics::Registry;
-use crate::trace::{self, ActiveSpan, InContext, InSpan as _, Scope, Span, TraceContext, Value};
+use crate::trace::{self, ActiveSpan, InContext, Scope, Span, TraceContext, Value};
 
 /// The trace id of the request, on every response.
 const X_TRACE_ID: HeaderName = HeaderName::from_static("x-trace-id");
@@ -109,14 +110,34 @@ impl Observer {
             let scope = Scope::untraced();
             let context = scope.context.expect("an untraced scope has a context");
             let inner = InContext::new(answer(request), scope);
-            return ServerFuture { inner, span: None, context, progress: None };
+            return ServerFuture { inner, measurement: Measurement::disabled(context) };
         }
         let route = (lookup.route)(request.extensions());
         let span = server_span(&request, route, *lookup);
         let progress = metrics.begin(request.method(), route, known, now());
-        let context = span.context();
-        let inner = answer(request).in_span(&span);
-        ServerFuture { inner, span: Some(span), context, progress: Some(progress) }
+        let inner = InContext::start(span.scope().clone(), || answer(request));
+        ServerFuture { inner, measurement: Measurement::new(span, progress) }
+    }
+
+    /// Reports a request that was rejected before it was parsed, so its method and route are unknown.
+    /// Returns the context whose trace ID belongs in the response.
+    pub fn rejected(
+        &self,
+        status: StatusCode,
+        failure: &Failure,
+        peer: Option<SocketAddr>,
+    ) -> TraceContext {
+        let mut span = Span::new("HTTP".into(), SpanKind::Server, Scope::default()).start();
+        if span.is_recorded() {
+            span.set("http.request.method", Value::constant("_OTHER"));
+            if let Some(peer) = peer {
+                span.set("network.peer.address", peer.ip().to_string());
+                span.set("network.peer.port", peer.port());
+            }
+            record_response(&mut span, status, Some(failure));
+        }
+        self.metrics.count_rejected(status.as_u16(), span.context());
+        span.context()
     }
 }
 
@@ -193,10 +214,21 @@ impl Failure {
     pub fn new(code: impl Into<String>, message: impl Into<String>) -> Self {
         Self { code: code.into(), message: message.into() }
     }
+
+    /// The problem code, or its equivalent in a compatible API.
+    #[must_use]
+    pub fn code(&self) -> &str {
+        &self.code
+    }
 }
 
-/// Records the response on the server span. By the HTTP conventions, only a 5xx is a server error.
-fn record_response(span: &mut ActiveSpan, status: StatusCode, failure: Option<&Failure>) {
+/// Records the response on the server span. By the HTTP conventions, a 4xx is not a server error.
+/// A 2xx with a [`Failure`] is an error in a protocol that has its own status, such as gRPC.
+pub(crate) fn record_response(
+    span: &mut ActiveSpan,
+    status: StatusCode,
+    failure: Option<&Failure>,
+) {
     span.set("http.response.status_code", status.as_u16());
     if let Some(failure) = failure {
         span.set(trace::PROBLEM_CODE, &failure.code);
@@ -208,6 +240,8 @@ fn record_response(span: &mut ActiveSpan, status: StatusCode, failure: Option<&F
             }
             None => span.fail_with(status.as_str(), status),
         }
+    } else if let Some(Failure { code, message }) = failure.filter(|_| status.is_success()) {
+        span.fail_with(code, format_args!("{code}: {message}"));
     }
 }
 
@@ -233,14 +267,42 @@ pub(crate) fn now() -> Instant {
 }
 
 pin_project! {
-    /// The future of [`ServerTrace`].
+    /// The future of [`ServerTrace`]. Dropping it before it completes reports status 499.
     #[derive(Debug)]
     pub struct ServerFuture<F> {
         #[pin]
         inner: InContext<F>,
-        span: Option<ActiveSpan>,
-        context: TraceContext,
-        progress: Option<InProgress>,
+        measurement: Measurement,
+    }
+}
+
+impl<F> ServerFuture<F> {
+    /// The trace context of the request.
+    #[must_use]
+    pub fn context(&self) -> TraceContext {
+        self.measurement.context
+    }
+}
+
+impl<F, R, E> ServerFuture<F>
+where
+    F: Future<Output = Result<Response<R>, E>>,
+{
+    /// Like [`Future::poll`], but also returns the server span if it is recorded, so that the caller can
+    /// keep it open while the response body is sent.
+    pub fn poll_response(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<(F::Output, Option<ActiveSpan>)> {
+        let this = self.project();
+        let mut outcome = std::task::ready!(this.inner.poll(cx));
+        let span = this.measurement.finish(outcome.as_ref().ok());
+        if let Ok(response) = &mut outcome {
+            let id = HeaderValue::from_bytes(&this.measurement.context.trace_id.hex());
+            let id = id.expect("hex digits are a valid header value");
+            response.headers_mut().insert(X_TRACE_ID, id);
+        }
+        Poll::Ready((outcome, span))
     }
 }
 
@@ -251,22 +313,7 @@ where
     type Output = Result<Response<R>, E>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = self.project();
-        let mut outcome = std::task::ready!(this.inner.poll(cx));
-        let response = outcome.as_ref().ok();
-        let status = response.map_or(StatusCode::INTERNAL_SERVER_ERROR, Response::status);
-        if let Some(progress) = this.progress.take() {
-            progress.finish(status.as_u16(), *this.context, now());
-        }
-        if let Some(mut span) = this.span.take().filter(ActiveSpan::is_recorded) {
-            record_response(&mut span, status, response.and_then(|it| it.extensions().get()));
-        }
-        if let Ok(response) = &mut outcome {
-            let id = HeaderValue::from_bytes(&this.context.trace_id.hex());
-            let id = id.expect("hex digits are a valid header value");
-            response.headers_mut().insert(X_TRACE_ID, id);
-        }
-        Poll::Ready(outcome)
+        self.poll_response(cx).map(|(outcome, _span)| outcome)
     }
 }
 
@@ -279,6 +326,7 @@ mod tests {
     use super::*;
     use crate::metrics::Format;
     use crate::testing;
+    use crate::trace::InSpan as _;
 
     const LOOKUP: Lookup = Lookup {
         route: |extensions| extensions.get::<&'static str>().copied(),

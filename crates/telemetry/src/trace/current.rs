@@ -171,6 +171,17 @@ impl<F> InContext<F> {
     pub(crate) fn new(inner: F, scope: Scope) -> Self {
         Self { inner, scope }
     }
+
+    /// Like [`Self::new`], but also creates the future within the scope.
+    pub(crate) fn start(mut scope: Scope, create: impl FnOnce() -> F) -> Self {
+        let inner = {
+            let recording = scope.recording.clone();
+            let _span = recording.as_deref().map(Recording::enter);
+            let _scope = Entered::new(&mut scope);
+            create()
+        };
+        Self { inner, scope }
+    }
 }
 
 impl<F: Future> Future for InContext<F> {

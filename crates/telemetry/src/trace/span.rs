@@ -205,6 +205,10 @@ impl ActiveSpan {
         self.scope.recording.is_some()
     }
 
+    pub(crate) fn scope(&self) -> &Scope {
+        &self.scope
+    }
+
     pub(crate) fn recording(&self) -> Option<&Recording> {
         self.scope.recording.as_deref()
     }
