@@ -61,6 +61,7 @@ pub(crate) fn present(response: &mut Response, details: &ProblemDetails, render:
             presented.headers_mut().insert(name, value);
         }
     }
+    presented.extensions_mut().extend(std::mem::take(response.extensions_mut()));
     *response = presented;
 }
 

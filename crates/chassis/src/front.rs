@@ -17,7 +17,7 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use http::Method;
 
-use crate::bounds::Own;
+use crate::access_log::AccessLog;
 
 /// An answer in the making.
 pub type Answering = BoxFuture<'static, Response>;
@@ -26,6 +26,7 @@ pub type Answering = BoxFuture<'static, Response>;
 #[derive(Clone, Default)]
 pub struct Front {
     ways: Vec<Way>,
+    pub(crate) access_log: Option<Arc<dyn AccessLog>>,
 }
 
 /// One thing that a [`Front`] takes.
@@ -73,6 +74,12 @@ impl Front {
         self.with(Takes::Many(Arc::new(pattern)), answer)
     }
 
+    /// Writes the requests of the public listener to `log`, including those that the router serves.
+    #[must_use]
+    pub fn access_log(self, log: impl AccessLog + 'static) -> Self {
+        Self { access_log: Some(Arc::new(log)), ..self }
+    }
+
     fn with(
         mut self,
         takes: Takes,
@@ -113,11 +120,6 @@ impl Way {
     /// Whether somebody else answers.
     pub(crate) fn passes_on(&self) -> bool {
         matches!(self.takes, Takes::Many(_))
-    }
-
-    /// Whoever passes requests on knows how long each may take.
-    pub(crate) fn own_bounds(&self) -> Option<Own> {
-        self.passes_on().then_some(Own::Time)
     }
 
     pub(crate) fn answer(&self, request: Request) -> Answering {

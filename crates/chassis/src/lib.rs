@@ -28,10 +28,12 @@ mod text_file;
 mod layers;
 mod operations;
 
+pub mod access_log;
 pub mod auth;
 pub mod bounds;
 pub mod clock;
 pub mod clock_file;
+pub mod cors;
 pub mod deadline;
 pub mod extract;
 pub mod faces;

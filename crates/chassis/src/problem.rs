@@ -161,7 +161,7 @@ impl IntoResponse for Problem {
 }
 
 /// Adds the trace ID to a problem response, renders it in the format of the API that was called, and
-/// reports it to the server span.
+/// reports it to the server span and the access log.
 pub(crate) fn finish(response: &mut Response, face: Option<Render>) {
     let Some(Unfinished(mut details)) = response.extensions_mut().remove::<Unfinished>() else {
         return;
@@ -175,9 +175,7 @@ pub(crate) fn finish(response: &mut Response, face: Option<Render>) {
         *response.body_mut() = encode(&details);
         response.headers_mut().remove(header::CONTENT_LENGTH);
     }
-    if telemetry::trace::is_recorded() {
-        response.extensions_mut().insert(telemetry::Failure::new(details.code, details.detail));
-    }
+    response.extensions_mut().insert(telemetry::Failure::new(details.code, details.detail));
 }
 
 fn encode(details: &ProblemDetails) -> Body {

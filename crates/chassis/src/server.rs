@@ -24,7 +24,7 @@ use crate::context::{Context, Members, PeerGate, Service, StartError};
 use crate::faces::Faces;
 use crate::front::Front;
 use crate::health::{Check, Health};
-use crate::layers::{self, Edge, Fronted, LOOKUP};
+use crate::layers::{self, Edge, Fronted, LOOKUP, RejectionReporter};
 use crate::listen::{self, App, Ending, Identity, Ready};
 use crate::operations::Operations;
 use crate::problem::Problem;
@@ -96,11 +96,10 @@ where
     // One for both listeners: a metric has one name.
     let layer = ServerLayer::new(&context.metrics, LOOKUP);
     let house = House::new(&context, &ending, (guard(&context)?, layer.clone()));
-    let settings = house.listen_settings();
     let public = house.app();
     let identity = identity(&context)?;
     let peer_identity = peer_identity(&context)?;
-    let secured = listen::Settings { identity, ..settings.clone() };
+    let secured = house.listen_settings(identity);
     listen::spawn(&context.tasks, sockets.public, public.clone(), secured, ending.clone());
 
     let mut peer_socket = Some(sockets.peer);
@@ -108,7 +107,7 @@ where
         let house = House::new(&context, &ending, (None, layer.clone())).for_peers();
         let app = house.app();
         let _ = app.ready.set(house.ready(router, None, &OpenApi::default()));
-        let secured = listen::Settings { identity: peer_identity.clone(), ..settings.clone() };
+        let secured = house.listen_settings(peer_identity.clone());
         listen::spawn(&context.tasks, socket?, app, secured, ending.clone());
         Ok::<(), StartError>(())
     };
@@ -271,13 +270,15 @@ impl House {
         }
     }
 
-    fn listen_settings(&self) -> listen::Settings {
-        let Edge { node, limits, clock, .. } = &*self.edge;
+    fn listen_settings(&self, identity: Option<Arc<Identity>>) -> listen::Settings {
+        let Edge { node, limits, clock, access_log, .. } = &*self.edge;
+        let observer = Arc::new(self.layer.observer());
         listen::Settings {
             limits: limits.clone(),
             node: node.clone(),
             clock: clock.clone(),
-            identity: None,
+            identity,
+            reporter: RejectionReporter { observer, access_log: Arc::clone(access_log) },
         }
     }
 

@@ -222,8 +222,7 @@ impl Failure {
     }
 }
 
-/// Records the response on the server span. By the HTTP conventions, a 4xx is not a server error.
-/// A 2xx with a [`Failure`] is an error in a protocol that has its own status, such as gRPC.
+/// Records the response on the server span. By the HTTP conventions, only a 5xx is a server error.
 pub(crate) fn record_response(
     span: &mut ActiveSpan,
     status: StatusCode,
@@ -240,8 +239,6 @@ pub(crate) fn record_response(
             }
             None => span.fail_with(status.as_str(), status),
         }
-    } else if let Some(Failure { code, message }) = failure.filter(|_| status.is_success()) {
-        span.fail_with(code, format_args!("{code}: {message}"));
     }
 }
 

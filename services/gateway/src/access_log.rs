@@ -8,33 +8,31 @@ use std::io;
 use std::io::Write as _;
 use std::net::IpAddr;
 use std::path::Path;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use api::problem::Code;
-use bytes::Bytes;
 use chassis::StartError;
+use chassis::access_log::{self, Outcome};
 use chassis::clock::Clock;
 use http::header::{HOST, USER_AGENT};
 use http::request::Parts;
 use http::uri::Authority;
-use http::{HeaderName, HeaderValue, Method, Response, Uri};
-use http_body::{Body, Frame, SizeHint};
+use http::{Extensions, HeaderValue, Method, Uri};
 use resilience::{Clock as _, SystemClock, system_random};
 use rustix::fs::{Access, access};
 use serde::Serialize;
-use telemetry::trace::TraceContext;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 
 use crate::config;
+use crate::proxies::Proxies;
 use crate::table::Route;
 
 /// Lines that may wait for the disk.
 const WAITING: usize = 10_000;
 
 /// Where lines go.
+#[derive(Debug)]
 pub(crate) struct AccessLog {
     writer: NonBlocking,
     /// Of a thousand requests that went well, so many are written.
@@ -57,36 +55,37 @@ pub(crate) struct Served {
 #[derive(Clone, Debug)]
 pub(crate) struct Called(pub String);
 
-/// A request as it came. Its line is written when this is dropped. Until its answer has ended, that is because
-/// its client has left (B4).
-pub(crate) struct Entry {
+/// Connects the log to the middleware of the chassis, which reports the outcome of each request.
+#[derive(Debug)]
+pub(crate) struct Logger {
+    pub(crate) log: Arc<AccessLog>,
+    pub(crate) proxies: Proxies,
+}
+
+/// A request extension that receives the matched route. A response extension would be lost if the
+/// request times out or its client disconnects.
+#[derive(Clone, Default)]
+struct RouteSlot(Arc<OnceLock<Arc<Route>>>);
+
+/// Records the route of a request in its entry, if the access log is enabled.
+pub(crate) fn note_route(request: &Parts, route: &Arc<Route>) {
+    if let Some(RouteSlot(slot)) = request.extensions.get() {
+        slot.get_or_init(|| Arc::clone(route));
+    }
+}
+
+/// A request in flight.
+struct Entry {
     log: Arc<AccessLog>,
-    /// It is one of the sample, or a failure of a server.
-    is_wanted: bool,
-    method: Method,
-    target: Uri,
+    /// `None` if the request could not be parsed.
+    request_line: Option<(Method, Uri)>,
     host: Option<HeaderValue>,
     user_agent: Option<HeaderValue>,
     client: Option<IpAddr>,
     began: Instant,
-    trace: Option<TraceContext>,
-    /// The one that takes it.
-    pub(crate) route: Option<Arc<Route>>,
-    status: u16,
-    /// Why the gateway answered by itself.
-    code: Option<Code>,
-    /// Of the answer's body.
-    bytes: u64,
+    route: RouteSlot,
     served: Option<Served>,
     called: Option<Called>,
-}
-
-/// The body of an answer that is written down once it has ended.
-pub(crate) struct Watched<B> {
-    body: B,
-    status: u16,
-    /// Until then.
-    entry: Option<Box<Entry>>,
 }
 
 #[derive(Serialize)]
@@ -96,10 +95,10 @@ struct Line<'a> {
     host: Option<&'a str>,
     path: &'a str,
     status: u16,
-    /// Why the gateway answered by itself, or broke an answer off.
+    /// The error that the gateway generated, or the reason why the response is incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<Code>,
-    /// Of the answer's body, as far as the client has taken it; none where the gateway refuses.
+    /// Bytes of the response body that were passed to the connection.
     bytes: u64,
     /// From the request's head to the answer's end.
     duration_ms: f64,
@@ -116,8 +115,7 @@ struct Line<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     endpoint: Option<&'a str>,
     retries: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    trace_id: Option<String>,
+    trace_id: String,
 }
 
 fn unwritable(path: &str, error: io::Error) -> StartError {
@@ -161,122 +159,76 @@ impl AccessLog {
         let permille = (config.sample_ratio * 1000.0).round() as u64;
         Ok(Some(Arc::new(Self { writer, permille, clock, guard })))
     }
+}
 
-    /// Takes note of a request that begins. `client`: who sent it. Boxed: whoever holds it has room for it also
-    /// where nothing is written.
-    pub(crate) fn begin(self: &Arc<Self>, head: &Parts, client: Option<IpAddr>) -> Box<Entry> {
-        let field = |name: HeaderName| head.headers.get(name).cloned();
-        Box::new(Entry {
-            log: Arc::clone(self),
-            is_wanted: system_random() % 1000 < self.permille,
-            method: head.method.clone(),
-            target: head.uri.clone(),
-            host: field(HOST),
-            user_agent: field(USER_AGENT),
+impl Logger {
+    fn entry(&self, client: Option<IpAddr>) -> Entry {
+        Entry {
+            log: Arc::clone(&self.log),
+            request_line: None,
+            host: None,
+            user_agent: None,
             client,
             began: SystemClock.now(),
-            trace: telemetry::trace::current(),
-            route: None,
-            status: Code::Cancelled.status(),
-            code: Some(Code::Cancelled),
-            bytes: 0,
+            route: RouteSlot::default(),
             served: None,
             called: None,
-        })
+        }
     }
 }
 
-impl Entry {
-    /// It has an answer. `boxed` makes a body out of one that is watched.
-    pub(crate) fn answered<B>(
-        mut self: Box<Self>,
-        response: &mut Response<B>,
-        boxed: fn(Watched<B>) -> B,
-    ) where
-        B: Body<Data = Bytes> + Default + Unpin,
-    {
-        let status = response.status().as_u16();
-        self.served = response.extensions_mut().remove();
-        self.called = response.extensions_mut().remove();
-        self.is_wanted |= 500 <= status;
-        // Nobody reads the body of an answer to HEAD.
-        let is_whole = self.method == Method::HEAD || response.body().is_end_stream();
-        if !self.is_wanted || is_whole {
-            return self.ended(status, None);
-        }
-        let body = std::mem::take(response.body_mut());
-        *response.body_mut() = boxed(Watched { body, status, entry: Some(self) });
+impl access_log::AccessLog for Logger {
+    fn start(&self, request: &mut Parts) -> Box<dyn access_log::Entry> {
+        let entry = Entry {
+            request_line: Some((request.method.clone(), request.uri.clone())),
+            host: request.headers.get(HOST).cloned(),
+            user_agent: request.headers.get(USER_AGENT).cloned(),
+            ..self.entry(self.proxies.client(request))
+        };
+        request.extensions.insert(entry.route.clone());
+        Box::new(entry)
     }
 
-    /// The gateway refuses it.
-    pub(crate) fn refused(mut self: Box<Self>, code: Code) {
-        self.is_wanted |= 500 <= code.status();
-        self.ended(code.status(), Some(code));
-    }
-
-    fn ended(mut self: Box<Self>, status: u16, code: Option<Code>) {
-        (self.status, self.code) = (status, code);
+    fn start_unparsed(&self, peer: Option<IpAddr>) -> Box<dyn access_log::Entry> {
+        Box::new(self.entry(peer))
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Watched<B> {
-    type Data = Bytes;
-    type Error = B::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
-        let bytes = data.map_or(0, |data| data.len() as u64);
-        if let Some(entry) = &mut self.entry {
-            entry.bytes += bytes;
-        }
-        let code = matches!(frame, Some(Err(_))).then_some(Code::BadGateway);
-        if (code.is_some() || frame.is_none() || self.body.is_end_stream())
-            && let Some(entry) = self.entry.take()
-        {
-            entry.ended(self.status, code);
-        }
-        Poll::Ready(frame)
+impl access_log::Entry for Entry {
+    fn read_response(&mut self, extensions: &mut Extensions) {
+        self.served = extensions.remove();
+        self.called = extensions.remove();
     }
 
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-impl Drop for Entry {
-    fn drop(&mut self) {
-        let Self { log, served, .. } = &*self;
-        if !self.is_wanted {
+    fn finish(&self, outcome: &Outcome) {
+        let Self { log, served, .. } = self;
+        let Outcome { status, code, bytes, trace_id, .. } = *outcome;
+        let is_server_error = status >= 500 || code.is_some_and(|code| code.status() >= 500);
+        if !is_server_error && system_random() % 1000 >= log.permille {
             return;
         }
+        let method = self.request_line.as_ref().map(|(method, _)| method);
+        let target = self.request_line.as_ref().map(|(_, target)| target);
         let host = self.host.as_ref().and_then(|host| host.to_str().ok());
         let took = SystemClock.now().saturating_duration_since(self.began);
         let line = Line {
             time: crate::rpc::timestamp(log.clock.unix_ms()),
-            method: self.method.as_str(),
+            method: method.map_or("", Method::as_str),
             // HTTP/2 has it in the target.
-            host: self.target.authority().map(Authority::as_str).or(host),
-            path: self.target.path(),
-            status: self.status,
-            code: self.code,
-            bytes: self.bytes,
+            host: target.and_then(Uri::authority).map(Authority::as_str).or(host),
+            path: target.map_or("", Uri::path),
+            status,
+            code,
+            bytes,
             duration_ms: took.as_micros() as f64 / 1000.0,
             client: self.client,
             user_agent: self.user_agent.as_ref().and_then(|agent| agent.to_str().ok()),
-            route: self.route.as_ref().map(|route| route.name()),
+            route: self.route.0.get().map(|route| route.name()),
             call: self.called.as_ref().map(|called| called.0.as_str()),
             service: served.as_ref().map(|served| served.service.as_str()),
             endpoint: served.as_ref().map(|served| served.endpoint.as_str()),
             retries: served.as_ref().map_or(0, |served| served.retries),
-            trace_id: self.trace.map(|context| context.trace_id.to_string()),
+            trace_id: trace_id.to_string(),
         };
         let mut text = serde_json::to_vec(&line).expect("access log lines serialize to JSON");
         text.push(b'\n');

@@ -1,17 +1,18 @@
 //! One request through the gateway: judged, routed, cleaned, sent on.
 //!
-//! This is the router's fallback: whatever is not a path of the gateway itself comes here. Bodies
+//! Whatever is not a path of the gateway itself comes here. Bodies
 //! are streamed in both directions; nothing in here waits for the end of one.
 
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::task::{Context, Poll};
 
 use api::gateway::Redirect;
 use bytes::Bytes;
 use chassis::bounds::is_grpc;
+use chassis::cors::Preflight;
 use chassis::deadline::Deadline;
 use chassis::problem::Problem;
 use futures_util::TryFutureExt as _;
@@ -23,12 +24,12 @@ use hyper::upgrade::OnUpgrade;
 use resilience::retry::Repeat;
 use tower::Service;
 
-use crate::access_log::Entry;
-use crate::body::{BoxBody, BoxError, boxed, full};
+use crate::access_log::note_route;
+use crate::body::{BoxBody, BoxError, full};
 use crate::call::Upgrade;
 use crate::content::Content;
 use crate::cors;
-use crate::gateway::{Gateway, Outbound, Shared};
+use crate::gateway::{Gateway, Outbound};
 use crate::grpc;
 use crate::headers::{Client, text, to_upstream, upgrade_of};
 use crate::proxies::peer;
@@ -71,17 +72,9 @@ impl Edge {
             if speaks_grpc {
                 spans::grpc::record_request(&parts);
             }
-            let Shared { access_log, proxies, .. } = &*gateway.shared;
-            let log = access_log.as_ref();
-            let mut entry = log.map(|log| log.begin(&parts, proxies.client(&parts)));
-            let mut answer = pass(&gateway, parts, body, entry.as_deref_mut()).await;
+            let answer = pass(&gateway, parts, body).await;
             if speaks_grpc {
                 spans::grpc::record_response(&answer);
-            }
-            match (entry, &mut answer) {
-                (Some(entry), Ok(response)) => entry.answered(response, boxed),
-                (Some(entry), Err(problem)) => entry.refused(problem.code()),
-                (None, _) => (),
             }
             form(match answer {
                 Err(problem) if speaks_grpc => Ok(grpc::refusal(&problem)),
@@ -113,12 +106,7 @@ where
 }
 
 /// Passes one request on.
-async fn pass(
-    gateway: &Gateway,
-    mut head: Box<Parts>,
-    body: Content,
-    entry: Option<&mut Entry>,
-) -> Answer {
+async fn pass(gateway: &Gateway, mut head: Box<Parts>, body: Content) -> Answer {
     let target = target::judge(&head).map_err(refuse)?;
     normalize(gateway, &target, &mut head.uri)?;
     if let Some(answer) = preflight(gateway, &target, &head) {
@@ -142,9 +130,7 @@ async fn pass(
             })
         }
         Destination::Route(route, asked) => {
-            if let Some(entry) = entry {
-                entry.route = Some(Arc::clone(&route));
-            }
+            note_route(&head, &route);
             telemetry::found_route(&head.method, || format!("{}/{{*path}}", route.prefix()));
             telemetry::trace::annotate_request("quartet.route", route.name());
             target::unambiguous(head.uri.path()).map_err(refuse)?;
@@ -299,9 +285,11 @@ fn index_redirect(service: &str, head: &Parts) -> Option<Response<BoxBody>> {
 
 /// Answers a browser that asks whether a page may send a request, if that request's route says who may.
 fn preflight(gateway: &Gateway, target: &Target, head: &Parts) -> Option<Response<BoxBody>> {
-    let asked = cors::preflight(&head.method, &head.headers)?;
-    let Destination::Route(route, _) = find(gateway, target, head, asked)? else { return None };
-    route.spec().cors.as_ref().map(|cors| cors::allow(cors, &head.headers))
+    let Preflight { method, headers } = Preflight::parse(&head.method, &head.headers)?;
+    let Destination::Route(route, _) = find(gateway, target, head, (method, headers))? else {
+        return None;
+    };
+    route.cors.as_ref().map(|policy| cors::preflight_response(policy, &head.headers))
 }
 
 /// HTTP/1.1 only: HTTP/2 changes protocols in another way, which is not offered (U4).

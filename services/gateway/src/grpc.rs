@@ -65,6 +65,8 @@ pub(crate) fn refusal(problem: &Problem) -> Response<BoxBody> {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.insert(STATUS, HeaderValue::from_static(status(problem.code())));
     headers.insert(MESSAGE, text(&encoded(&problem.details().detail)));
+    let failure = telemetry::Failure::new(problem.code().as_str(), &problem.details().detail);
+    response.extensions_mut().insert(failure);
     response
 }
 

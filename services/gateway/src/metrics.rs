@@ -126,7 +126,12 @@ impl Measured<'_> {
 
 impl Drop for Measured<'_> {
     fn drop(&mut self) {
-        let Self { family, name, known, began, outcome } = *self;
+        let Self { family, name, known, began, mut outcome } = *self;
+        // A closed connection drops the request from outside its trace context. Within the context, the
+        // gateway has abandoned it, for example at its deadline, and the client receives an error.
+        if outcome == LEFT && telemetry::trace::current().is_some() {
+            outcome = 0;
+        }
         let cache = &known.durations[outcome];
         let series = known.owner.cached(cache, family, &[name, OUTCOMES[outcome]]);
         let took = SystemClock.now().saturating_duration_since(began);

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use crate::headers::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 
 /// The networks of `trusted_proxies`.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Proxies(Vec<IpNet>);
 
 /// A network or address that is none.

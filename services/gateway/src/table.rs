@@ -90,6 +90,7 @@ pub(crate) struct Route {
     upstream: String,
     pub(crate) guard: Guard,
     pub(crate) calls: Arc<Calls>,
+    pub(crate) cors: Option<chassis::cors::Policy>,
     pub(crate) requests: Changes,
     pub(crate) responses: Changes,
 }
@@ -130,6 +131,7 @@ impl Route {
             upstream,
             guard: Guard::new(&spec.policy),
             calls: Arc::default(),
+            cors: spec.cors.as_ref().map(crate::cors::policy),
             requests: Changes::new(&rewrite.request_headers),
             responses: Changes::new(&rewrite.response_headers),
             spec: spec.clone(),

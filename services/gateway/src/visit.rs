@@ -2,16 +2,15 @@
 //! on the way back.
 
 use api::gateway::Mirror;
-use http::header::{ACCEPT_ENCODING, ORIGIN};
+use http::header::ACCEPT_ENCODING;
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderValue, Response};
+use http::{HeaderValue, Response};
 use resilience::balance::hash_of;
 use resilience::system_random;
 
 use crate::compress::compressed;
 use crate::content::Content;
-use crate::cors;
 use crate::edge::{Answer, Way, send};
 use crate::gateway::Gateway;
 use crate::rewrite::redirect;
@@ -26,7 +25,7 @@ pub(crate) async fn visit(
     (head, body): (Box<Parts>, Content),
     (target, asked): (Target, PathAndQuery),
 ) -> Answer {
-    let origin = head.headers.get(ORIGIN).cloned();
+    let cors = route.cors.as_ref().map(|policy| policy.response_headers(&head.headers));
     let metrics = &gateway.shared.metrics;
     let measured = metrics.visit(route.name(), &route.calls);
     let answer = answer(gateway, route, (head, body), (target, asked)).await;
@@ -34,20 +33,16 @@ pub(crate) async fn visit(
     if let Err(problem) = &answer {
         metrics.refused(route, problem.code());
     }
-    let Some(cors) = &route.spec().cors else { return answer };
+    let Some(cors) = cors else { return answer };
     match answer {
         Ok(mut response) => {
-            cors::answer(cors, origin.as_ref(), response.headers_mut());
+            cors.replace_in(response.headers_mut());
             Ok(response)
         }
         // A page may read why it failed, too.
-        Err(problem) => {
-            let mut said = HeaderMap::new();
-            cors::answer(cors, origin.as_ref(), &mut said);
-            let said = said.iter().filter_map(|(name, value)| Some((name, value.to_str().ok()?)));
-            Err(said
-                .fold(problem, |problem, (name, value)| problem.with_header(name.clone(), value)))
-        }
+        Err(problem) => Err(cors.iter().fold(problem, |problem, (name, value)| {
+            problem.with_header(name.clone(), value.to_str().unwrap_or_default())
+        })),
     }
 }
 

@@ -1,14 +1,31 @@
-//! A request body that is bounded in size and in silence.
+//! The size limit and the idle timeout of a request body.
+//!
+//! tower-http's `RequestBodyLimit` enforces the size. Its `TimeoutBody` is not used: it hides the
+//! body's length, which the gateway forwards, and it cannot be read after a timeout, which an idle etcd
+//! watch requires.
 
+use std::convert::Infallible;
 use std::error::Error;
+use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes};
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::LengthLimitError;
 use pin_project_lite::pin_project;
 use tokio::time::{Instant, Sleep, sleep};
+use tower::{BoxError, Service as _, service_fn};
+use tower_http::body::Limited;
+use tower_http::limit::RequestBodyLimit;
+
+use crate::extract::too_large;
 
 /// The most bytes that a request body may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,32 +42,79 @@ pub(crate) enum BodyError {
     Broken(#[source] Box<dyn Error + Send + Sync>),
 }
 
+/// The limits of one request body.
+#[derive(Clone, Debug)]
+pub(super) struct BodyLimit {
+    max: MaxBody,
+    idle_timeout: Duration,
+    disconnected: Arc<AtomicBool>,
+}
+
+impl BodyLimit {
+    pub(super) fn new(max: MaxBody, idle_timeout: Duration) -> Self {
+        Self { max, idle_timeout, disconnected: Arc::default() }
+    }
+
+    /// Whether the client closed the connection before it had sent the whole body.
+    pub(super) fn is_disconnected(&self) -> bool {
+        self.disconnected.load(Ordering::Relaxed)
+    }
+
+    /// Calls `handler` with the limited body, or responds with 413 if `Content-Length` is too large.
+    pub(super) fn call<F>(
+        &self,
+        handler: &mut dyn FnMut(Request) -> F,
+        request: Request,
+    ) -> impl Future<Output = Result<Response, Infallible>> + use<F>
+    where
+        F: Future<Output = Result<Response, Infallible>>,
+    {
+        let has_length = request.body().size_hint().exact().is_some();
+        let mut is_accepted = false;
+        let service = service_fn(|request: Request<Limited<axum::body::Body>>| {
+            is_accepted = true;
+            let limit = self.clone();
+            let timed = |inner| IdleTimeoutBody { inner, limit, has_length, timer: None };
+            handler(request.map(timed).map(axum::body::Body::new))
+        });
+        let max = self.max;
+        let max_bytes = usize::try_from(max.0).unwrap_or(usize::MAX);
+        let response = RequestBodyLimit::new(service, max_bytes).call(request);
+        response.map_ok(move |response| match is_accepted {
+            true => response.map(axum::body::Body::new),
+            false => too_large(max).into_response(),
+        })
+    }
+
+    fn classify(&self, error: BoxError) -> BodyError {
+        if error.is::<LengthLimitError>() {
+            return BodyError::TooLarge { max: self.max };
+        }
+        // hyper reports invalid chunks with these kinds. Any other error is a closed connection or stream.
+        let first: &(dyn Error + 'static) = &*error;
+        let is_malformed = std::iter::successors(Some(first), |&error| error.source())
+            .filter_map(|error| error.downcast_ref::<io::Error>().map(io::Error::kind))
+            .any(|kind| matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput));
+        self.disconnected.fetch_or(!is_malformed, Ordering::Relaxed);
+        BodyError::Broken(error)
+    }
+}
+
 pin_project! {
-    /// Ends with an error past `max` bytes, or when nothing arrives for `silence`; whoever takes
-    /// silence for an answer may go on reading then.
-    pub(crate) struct BoundedBody<B> {
+    /// Yields an error each time that no data arrives within the idle timeout. Reading may continue.
+    struct IdleTimeoutBody {
         #[pin]
-        inner: B,
-        left: u64,
-        max: MaxBody,
-        silence: Duration,
-        // Made when first waited for: most bodies arrive with their head.
+        inner: Limited<axum::body::Body>,
+        limit: BodyLimit,
+        // `Limited` derives a size hint from the limit, which must not be taken for the body's length.
+        has_length: bool,
+        // Created when the body is first pending.
         #[pin]
         timer: Option<Sleep>,
     }
 }
 
-impl<B> BoundedBody<B> {
-    pub(crate) fn new(inner: B, max: MaxBody, silence: Duration) -> Self {
-        Self { inner, left: max.0, max, silence, timer: None }
-    }
-}
-
-impl<B> Body for BoundedBody<B>
-where
-    B: Body<Data = Bytes>,
-    B::Error: Into<Box<dyn Error + Send + Sync>>,
-{
+impl Body for IdleTimeoutBody {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -59,28 +123,21 @@ where
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let mut this = self.project();
+        let after = this.limit.idle_timeout;
         let frame = match this.inner.poll_frame(cx) {
-            Poll::Ready(frame) => frame,
+            Poll::Ready(frame) => frame.map(|it| it.map_err(|error| this.limit.classify(error))),
             Poll::Pending => {
                 if this.timer.is_none() {
-                    this.timer.set(Some(sleep(*this.silence)));
+                    this.timer.set(Some(sleep(after)));
                 }
-                let mut timer = this.timer.as_mut().as_pin_mut().expect("the timer is set above");
-                std::task::ready!(timer.as_mut().poll(cx));
-                timer.reset(Instant::now() + *this.silence);
-                return Poll::Ready(Some(Err(BodyError::Stalled { after: *this.silence })));
+                ready!(this.timer.as_mut().as_pin_mut().expect("the timer is set above").poll(cx));
+                Some(Err(BodyError::Stalled { after }))
             }
         };
-        if let Some(timer) = this.timer.as_mut().as_pin_mut() {
-            timer.reset(Instant::now() + *this.silence);
+        if let Some(timer) = this.timer.as_pin_mut() {
+            timer.reset(Instant::now() + after);
         }
-        Poll::Ready(frame.map(|frame| {
-            let frame = frame.map_err(|error| BodyError::Broken(error.into()))?;
-            let len = frame.data_ref().map_or(0, |data| data.remaining() as u64);
-            *this.left =
-                this.left.checked_sub(len).ok_or(BodyError::TooLarge { max: *this.max })?;
-            Ok(frame)
-        }))
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -88,49 +145,48 @@ where
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
+        if self.has_length { self.inner.size_hint() } else { SizeHint::default() }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::{BodyExt as _, Full, StreamBody};
+    use api::problem::Code;
+    use http_body_util::BodyExt as _;
 
     use super::*;
+    use crate::extract::unreadable;
 
-    const SILENCE: Duration = Duration::from_secs(30);
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// The body that a handler receives with a limit of 8 bytes.
+    async fn limited(body: axum::body::Body) -> axum::body::Body {
+        let mut echo =
+            |request: Request| std::future::ready(Ok(Response::new(request.into_body())));
+        let limit = BodyLimit::new(MaxBody(8), IDLE_TIMEOUT);
+        limit.call(&mut echo, Request::new(body)).await.unwrap().into_body()
+    }
 
     #[tokio::test]
-    async fn a_body_of_exactly_the_limit_passes_and_one_byte_more_does_not() {
-        for (len, fits) in [(8, true), (9, false)] {
-            let body = BoundedBody::new(Full::new(Bytes::from(vec![0; len])), MaxBody(8), SILENCE);
-            assert_eq!(body.collect().await.is_ok(), fits, "{len}");
+    async fn body_of_exactly_the_limit_passes_and_one_more_byte_fails() {
+        for (len, expected) in [(8, None), (9, Some(Code::TooLarge))] {
+            let result = limited(vec![0_u8; len].into()).await.collect().await;
+            assert_eq!(result.err().map(|error| unreadable(&error).code()), expected);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_stalls_ends_with_an_error() {
-        let silent =
-            StreamBody::new(futures_util::stream::pending::<Result<Frame<Bytes>, BodyError>>());
-        let body = BoundedBody::new(silent, MaxBody(8), SILENCE);
-        assert!(matches!(body.collect().await, Err(BodyError::Stalled { .. })));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn whoever_bears_silence_reads_on() {
+    async fn idle_body_reports_each_timeout_and_stays_readable() {
         let late = futures_util::stream::once(async {
-            sleep(SILENCE * 5 / 2).await;
-            Ok::<_, BodyError>(Frame::data(Bytes::from_static(b"late")))
+            sleep(IDLE_TIMEOUT * 5 / 2).await;
+            Ok::<_, Infallible>("late")
         });
-        let body = BoundedBody::new(StreamBody::new(late), MaxBody(8), SILENCE);
-        let mut body = std::pin::pin!(body);
-        let mut silences = 0;
-        loop {
-            match body.frame().await.unwrap() {
-                Err(BodyError::Stalled { .. }) => silences += 1,
-                frame => break assert_eq!(frame.unwrap().into_data().unwrap(), "late"),
-            }
+        let mut body = limited(axum::body::Body::from_stream(late)).await;
+        assert_eq!(body.size_hint().upper(), None);
+        for _ in 0..2 {
+            let error = body.frame().await.unwrap().unwrap_err();
+            assert_eq!(unreadable(&error).code(), Code::RequestTimeout);
         }
-        assert_eq!(silences, 2);
+        assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "late");
     }
 }

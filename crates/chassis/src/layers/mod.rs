@@ -1,25 +1,29 @@
-//! What every request passes through, once, in this order:
+//! The middleware that every request passes through, in this order:
 //!
-//! 1. span, `x-trace-id`, duration (`telemetry`);
-//! 2. `x-quartet-node`, and the trace id in problem documents;
-//! 3. whether its caller may do this (`auth`);
-//! 4. the bound on requests in progress, or on those that wait;
-//! 5. the deadline;
-//! 6. the bound on the body;
-//! 7. the panic guard;
-//! 8. the route, or 404, or 405.
+//! 1. the access log, the server span, `x-trace-id` and the request metrics (`report`, `telemetry`);
+//! 2. `x-quartet-node`, and the trace ID and format of problem documents;
+//! 3. authentication and authorization (`auth`);
+//! 4. the limit on requests in flight, or on long polls and streams;
+//! 5. the deadline (`timeout`);
+//! 6. sensitive headers, panics and the body limit (`handler`);
+//! 7. the route, or 404, or 405.
 //!
-//! Probes and `/metrics` skip 4 to 6: a server with too much to do still says that it lives.
+//! Probes and `/metrics` skip the limits and the deadline, so an overloaded server still reports that
+//! it is alive.
+//!
+//! **Invariant:** only step 1 reports a status, because every later step may replace the response.
 
 pub(crate) mod body;
+mod handler;
 mod in_flight;
+mod report;
+mod timeout;
 mod waiting;
 
-use std::any::Any;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::net::{IpAddr, Ipv4Addr};
-use std::panic::AssertUnwindSafe;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -36,26 +40,25 @@ use futures_util::future::Either;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use pin_project_lite::pin_project;
 use resilience::deadline::for_caller;
-use telemetry::{Lookup, Observer, ServerLayer};
-use tokio::time::{Sleep, sleep};
-use tower::{Layer as _, Service, layer::layer_fn, service_fn};
+use telemetry::{Lookup, Observer, ServerLayer, Undelivered};
+use tower::{Service, layer::layer_fn, service_fn};
 
 use crate::auth::{After, Guard};
 use crate::bounds::{Bounds, Own, is_grpc};
 use crate::clock::Clock;
 use crate::config::Limits;
 use crate::deadline::Deadline;
-use crate::extract::too_large;
 use crate::faces::{Faces, Render};
 use crate::front::{Front, Way};
 use crate::listen::Peer;
 use crate::long_poll;
 use crate::problem::{self, Problem};
 use crate::sse::Endless;
-use body::{BoundedBody, MaxBody};
+use body::{BodyLimit, MaxBody};
 use in_flight::{InFlight, Permit};
+pub(crate) use report::RejectionReporter;
+use report::{AccessLogSlot, ReportFuture};
 use waiting::Waiting;
 
 /// Which node answered.
@@ -100,6 +103,7 @@ pub(crate) struct Edge {
     bounds: Bounds,
     /// Nobody: callers are not asked who they are.
     guard: Option<Arc<Guard>>,
+    pub(crate) access_log: AccessLogSlot,
 }
 
 impl Edge {
@@ -115,6 +119,7 @@ impl Edge {
             faces: Faces::default(),
             bounds: Bounds::default(),
             guard: None,
+            access_log: AccessLogSlot::default(),
         }
     }
 
@@ -151,6 +156,7 @@ impl Edge {
             faces: self.faces.clone(),
             bounds: self.bounds.clone(),
             guard: None,
+            access_log: Arc::clone(&self.access_log),
         }
     }
 }
@@ -160,7 +166,7 @@ pub(crate) fn wrap(router: Router, edge: Arc<Edge>, server: ServerLayer) -> Rout
     router
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(not_found)
-        .layer(layer_fn(move |route| server.layer(stack(Arc::clone(&edge), route))))
+        .layer(layer_fn(move |route| stack(Arc::clone(&edge), server.observer(), route)))
 }
 
 async fn not_found(request: Request) -> Problem {
@@ -184,14 +190,13 @@ async fn method_not_allowed(request: Request) -> Problem {
 /// The layers around one route. Written as one service, because axum boxes what each layer makes.
 fn stack(
     edge: Arc<Edge>,
+    observer: Observer,
     mut route: Route,
 ) -> impl Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync
 {
-    service_fn(move |mut request: Request| {
-        let own = edge.bounds.at(request.uri().path());
-        let (manner, terms) = edge.judge(&mut request, own);
-        let admitted = terms.map(|terms| (route.call(request), terms));
-        answer(Arc::clone(&edge), admitted, manner)
+    let observer = Arc::new(observer);
+    service_fn(move |request: Request| {
+        edge.serve(&observer, request, Responder::Local, &mut |request| route.call(request))
     })
 }
 
@@ -204,6 +209,9 @@ pub(crate) struct Fronted {
 
 impl Fronted {
     pub(crate) fn new(front: Front, edge: Arc<Edge>, server: &ServerLayer) -> Self {
+        if let Some(log) = &front.access_log {
+            edge.access_log.get_or_init(|| Arc::clone(log));
+        }
         let ways = front.ways().map(|way| (way, server.observer()));
         Self { ways: ways.collect(), edge }
     }
@@ -218,18 +226,20 @@ impl Fronted {
         (way, observer): &(Way, Observer),
         request: Request,
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
-        observer.observe(request, |mut request| {
-            let own = way.own_bounds().or_else(|| self.edge.bounds.at(request.uri().path()));
-            let (mut manner, terms) = self.edge.judge(&mut request, own);
-            if way.passes_on() {
-                // Faces are for the service's own paths.
-                manner.face = None;
-            }
-            let admitted = terms.map(|terms| (way.answer(request).map(Ok), terms));
-            // In a box, or every connection would hold room for it as long as it lives.
-            Box::pin(answer(Arc::clone(&self.edge), admitted, manner))
-        })
+        let responder = if way.passes_on() { Responder::Upstream } else { Responder::Local };
+        let mut handler = |request| way.answer(request).map(Ok);
+        // Boxed, or every idle connection would reserve memory for the future.
+        Box::pin(self.edge.serve(observer, request, responder, &mut handler))
     }
+}
+
+/// The origin of a request's response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Responder {
+    /// A handler of this service.
+    Local,
+    /// A server to which this service proxies the request, with a timeout of its own.
+    Upstream,
 }
 
 /// What of a request decides how its answer looks.
@@ -240,22 +250,20 @@ struct Manner {
     after: Option<After>,
 }
 
-/// On what terms a request is answered.
-enum Terms {
-    /// A probe: always, and without a bound.
-    Probe,
-    Bounded {
-        /// The caller's own deadline.
-        asked: Option<Deadline>,
-        bound: Bound,
-    },
+/// The limits of an admitted request. A probe has none.
+struct Admission {
+    /// The client's own deadline.
+    deadline: Option<Deadline>,
+    /// The shorter of the client's deadline and the request timeout, if either applies.
+    timeout: Option<Duration>,
+    /// `None` if the body is complete and within the limit, or is a gRPC stream.
+    body_limit: Option<BodyLimit>,
+    method: Method,
+    bound: Bound,
 }
 
-/// What a request may take.
+/// A request's permit, and the client address that a long poll is counted against.
 struct Bound {
-    /// How long: the shorter of the caller's deadline and ours; none if there is neither.
-    left: Option<Duration>,
-    method: Method,
     address: IpAddr,
     place: Place,
 }
@@ -276,71 +284,43 @@ impl Bound {
     }
 }
 
-fn answer(
-    edge: Arc<Edge>,
-    admitted: Result<(impl Future<Output = Result<Response, Infallible>>, Terms), Problem>,
-    manner: Manner,
-) -> impl Future<Output = Result<Response, Infallible>> {
-    let (work, asked, bound) = match admitted {
-        Err(problem) => {
-            // Later: a problem names the trace that it belongs to.
-            let refusal = async move { Ok(edge.finish(problem.into_response(), &manner)) };
-            return Either::Left(refusal);
-        }
-        Ok((work, Terms::Probe)) => (work, None, None),
-        Ok((work, Terms::Bounded { asked, bound })) => (work, asked, Some(bound)),
+/// Runs a handler within the limits of its request.
+async fn run(
+    handler: impl Future<Output = Response>,
+    admission: Admission,
+    waiting: &Waiting,
+) -> Response {
+    let Admission { deadline, timeout, body_limit, method, bound } = admission;
+    let mut handler = pin!(for_whom(deadline, handler));
+    let mut bound = Some(bound);
+    let counted = poll_fn(|cx| poll_counted(handler.as_mut(), &mut bound, waiting, cx));
+    let mut response = match timeout {
+        Some(limit) => timeout::enforce(counted, limit, &method).await,
+        None => counted.await,
     };
-    Either::Right(Work { work: for_whom(asked, guarded(work)), timer: None, bound, edge, manner })
+    if body_limit.is_some_and(|limit| limit.is_disconnected()) {
+        response.extensions_mut().insert(Undelivered);
+    }
+    response
 }
 
-pin_project! {
-    /// What answers a request, within its bounds. No `async fn`, here and below: it would have room for
-    /// `work` twice, and all that room is moved along.
-    struct Work<F> {
-        #[pin]
-        work: F,
-        // Made when first waited for.
-        #[pin]
-        timer: Option<Sleep>,
-        bound: Option<Bound>,
-        edge: Arc<Edge>,
-        manner: Manner,
+/// Polls a handler. A request that becomes a long poll or a stream trades its permit for a waiting one.
+fn poll_counted(
+    handler: Pin<&mut impl Future<Output = Response>>,
+    bound: &mut Option<Bound>,
+    waiting: &Waiting,
+    cx: &mut Context<'_>,
+) -> Poll<Response> {
+    let (polled, waits) = long_poll::poll(|| handler.poll(cx));
+    if waits && let Some(Err(problem)) = bound.as_mut().map(|bound| bound.wait(waiting)) {
+        return Poll::Ready(problem.into_response());
     }
-}
-
-impl<F: Future<Output = Response>> Future for Work<F> {
-    type Output = Result<Response, Infallible>;
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut this = self.project();
-        let (polled, waits) = long_poll::poll(|| this.work.poll(cx));
-        let refused = match this.bound {
-            Some(bound) if waits => bound.wait(&this.edge.waiting).err(),
-            _ => None,
-        };
-        let response = match (refused, polled) {
-            (Some(problem), _) => problem.into_response(),
-            (None, Poll::Ready(response)) => lasting(response, this.bound, &this.edge.waiting),
-            (None, Poll::Pending) => {
-                let Some(Bound { left: Some(left), method, .. }) = this.bound else {
-                    return Poll::Pending;
-                };
-                if this.timer.is_none() {
-                    this.timer.set(Some(sleep(*left)));
-                }
-                let timer = this.timer.as_pin_mut().expect("the timer is set above");
-                std::task::ready!(timer.poll(cx));
-                expired(method).into_response()
-            }
-        };
-        *this.bound = None;
-        Poll::Ready(Ok(this.edge.finish(response, this.manner)))
-    }
+    polled.map(|response| lasting(response, bound, waiting))
 }
 
 /// An answer that goes on keeps a place until it ends; without one it does not begin.
-fn lasting(mut response: Response, bound: &mut Option<Bound>, waiting: &Waiting) -> Response {
-    if response.extensions_mut().remove::<Endless>().is_none() {
+fn lasting(response: Response, bound: &mut Option<Bound>, waiting: &Waiting) -> Response {
+    if response.extensions().get::<Endless>().is_none() {
         return response;
     }
     let Some(mut bound) = bound.take() else { return response };
@@ -369,8 +349,62 @@ fn for_whom<F: Future<Output = Response>>(
 }
 
 impl Edge {
-    /// Judges a request. `own`: what the service bounds itself.
-    fn judge(&self, request: &mut Request, own: Option<Own>) -> (Manner, Result<Terms, Problem>) {
+    /// Passes a request through all the middleware to `handler`.
+    fn serve<F>(
+        self: &Arc<Self>,
+        observer: &Observer,
+        mut request: Request,
+        responder: Responder,
+        handler: &mut dyn FnMut(Request) -> F,
+    ) -> impl Future<Output = Result<Response, Infallible>> + use<F>
+    where
+        F: Future<Output = Result<Response, Infallible>>,
+    {
+        let mut entry = None;
+        if let Some(log) = self.access_log.get()
+            && (responder == Responder::Upstream || !is_quiet(request.uri().path()))
+        {
+            let (mut head, body) = request.into_parts();
+            entry = Some(log.start(&mut head));
+            request = Request::from_parts(head, body);
+        }
+        let is_head = request.method() == Method::HEAD;
+        let response = observer.observe(request, |request| self.call(request, responder, handler));
+        ReportFuture::new(response, entry, responder, is_head)
+    }
+
+    /// The middleware within the server span.
+    fn call<F>(
+        self: &Arc<Self>,
+        mut request: Request,
+        responder: Responder,
+        handler: &mut dyn FnMut(Request) -> F,
+    ) -> impl Future<Output = Result<Response, Infallible>> + use<F>
+    where
+        F: Future<Output = Result<Response, Infallible>>,
+    {
+        let (manner, admitted) = self.judge(&mut request, responder);
+        let admitted = admitted.map(|admission| {
+            let body_limit = admission.as_ref().and_then(|it| it.body_limit.as_ref());
+            (handler::call(handler, request, body_limit), admission)
+        });
+        let edge = Arc::clone(self);
+        async move {
+            let response = match admitted {
+                Ok((handler, Some(admission))) => run(handler, admission, &edge.waiting).await,
+                Ok((probe, None)) => probe.await,
+                Err(problem) => problem.into_response(),
+            };
+            Ok(edge.finish(response, &manner))
+        }
+    }
+
+    /// Authorizes and admits a request.
+    fn judge(
+        &self,
+        request: &mut Request,
+        responder: Responder,
+    ) -> (Manner, Result<Option<Admission>, Problem>) {
         let (after, judged) = match &self.guard {
             None => (None, Ok(())),
             Some(guard) => match guard.judge(request) {
@@ -378,21 +412,22 @@ impl Edge {
                 Err(problem) => (None, Err(problem)),
             },
         };
-        let manner = Manner {
-            is_http1: request.version() < http::Version::HTTP_2,
-            face: self.faces.of(request.uri().path(), request.headers()),
-            after,
+        let path = request.uri().path();
+        let (face, own) = match responder {
+            Responder::Local => (self.faces.of(path, request.headers()), self.bounds.at(path)),
+            Responder::Upstream => (None, Some(Own::Time)),
         };
+        let manner = Manner { is_http1: request.version() < http::Version::HTTP_2, face, after };
         (manner, judged.and_then(|()| self.admit(request, own)))
     }
 
-    /// Judges a request by what does not depend on its route.
-    fn admit(&self, request: &mut Request, own: Option<Own>) -> Result<Terms, Problem> {
+    /// Takes a permit and computes the limits of a request. `own` is the limit that the service enforces.
+    fn admit(&self, request: &mut Request, own: Option<Own>) -> Result<Option<Admission>, Problem> {
         if request.method() == Method::CONNECT {
             return Err(refuse_connect());
         }
         if is_quiet(request.uri().path()) {
-            return Ok(Terms::Probe);
+            return Ok(None);
         }
         let Some(permit) = self.in_flight.try_enter() else {
             let detail = "too many requests in flight on this node (`limits.max_in_flight`); \
@@ -400,26 +435,39 @@ impl Edge {
             return Err(Problem::new(Code::Overloaded, detail));
         };
         let now = self.clock.now();
-        let asked = Deadline::from_headers(request.headers(), now)?;
-        if let Some(deadline) = asked {
+        let deadline = Deadline::from_headers(request.headers(), now)?;
+        if let Some(deadline) = deadline {
             request.extensions_mut().insert(deadline);
         }
         let ours = (own != Some(Own::Time)).then(|| Deadline(now + self.limits.request_timeout()));
-        let until = asked.into_iter().chain(ours).min();
-        let left = until.map(|until| until.remaining(now).ok_or_else(|| expired(&Method::GET)));
-        let left = left.transpose()?;
-        let method = request.method().clone();
+        // The handler has not started, so even a write has had no effect.
+        let expired = || timeout::expired(&Method::GET);
+        let until = deadline.into_iter().chain(ours).min();
+        let timeout = until.map(|until| until.remaining(now).ok_or_else(expired)).transpose()?;
         let peer = request.extensions().get::<Peer>();
         let address = peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip());
-        let is_read = peer.is_some_and(|peer| peer.is_read);
+        Ok(Some(Admission {
+            deadline,
+            timeout,
+            body_limit: self.body_limit(request, own, peer.is_some_and(|peer| peer.is_read)),
+            method: request.method().clone(),
+            bound: Bound { address, place: Place::InProgress { _permit: permit } },
+        }))
+    }
+
+    /// `is_read`: the listener has already received the whole body.
+    fn body_limit(&self, request: &Request, own: Option<Own>, is_read: bool) -> Option<BodyLimit> {
         let max = if own == Some(Own::Length) { u64::MAX } else { self.limits.max_body_bytes };
-        // Whoever passes a conversation on lets it go on for as long as one side speaks.
-        let is_passed_on = own == Some(Own::Time) && request.version() == http::Version::HTTP_2;
-        if !(is_passed_on && is_grpc(request.headers())) {
-            bound_body(self, request, (is_read, MaxBody(max)))?;
-        }
-        let place = Place::InProgress { _permit: permit };
-        Ok(Terms::Bounded { asked, bound: Bound { left, method, address, place } })
+        let body = request.body();
+        let fits = (is_read && body.size_hint().lower() <= max) || body.is_end_stream();
+        // A proxied gRPC stream may be of any length and may be idle in one direction.
+        let is_proxied_grpc = || {
+            own == Some(Own::Time)
+                && request.version() == http::Version::HTTP_2
+                && is_grpc(request.headers())
+        };
+        (!fits && !is_proxied_grpc())
+            .then(|| BodyLimit::new(MaxBody(max), self.limits.body_timeout()))
     }
 
     /// What every answer has.
@@ -441,51 +489,4 @@ impl Edge {
         }
         response
     }
-}
-
-/// Refuses a body that says it is too large, and watches one that does not.
-fn bound_body(
-    edge: &Edge,
-    request: &mut Request,
-    (is_read, max): (bool, MaxBody),
-) -> Result<(), Problem> {
-    if max.0 < request.body().size_hint().lower() {
-        return Err(too_large(max));
-    }
-    if !is_read && !request.body().is_end_stream() {
-        let body = std::mem::take(request.body_mut());
-        *request.body_mut() = Body::new(BoundedBody::new(body, max, edge.limits.body_timeout()));
-    }
-    Ok(())
-}
-
-/// A read that is given up has done nothing. A write may have.
-fn expired(method: &Method) -> Problem {
-    if method.is_safe() {
-        let detail =
-            "the deadline expired before the response was ready; retry with a longer timeout";
-        return Problem::new(Code::DeadlineExceeded, detail);
-    }
-    let detail = "the request timed out and may or may not have been applied; retry with the same \
-         Idempotency-Key, or check the current state";
-    Problem::new(Code::Indeterminate, detail)
-}
-
-/// A panic is our mistake and costs one request, not the connection.
-fn guarded(
-    work: impl Future<Output = Result<Response, Infallible>>,
-) -> impl Future<Output = Response> {
-    AssertUnwindSafe(work).catch_unwind().map(|outcome| match outcome {
-        Ok(Ok(response)) => response,
-        Err(panic) => Problem::internal(&Panicked(message(panic.as_ref()))).into_response(),
-    })
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("a handler panicked: {0}")]
-struct Panicked(String);
-
-fn message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref().cloned()).unwrap_or_else(|| "no message".to_owned())
 }

@@ -59,7 +59,8 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn new(app: Arc<App>, settings: Settings) -> Self {
-        let Settings { limits, node, clock, identity } = settings;
+        let refusals = Refusals::new(&settings, MAX_HEAD_BYTES);
+        let Settings { limits, identity, .. } = settings;
         // hyper's own timer for heads would be made and dropped with every request, also counts
         // the pause between requests, and ends without an answer: see `Patience`.
         let mut http = auto::Builder::new(TokioExecutor::new());
@@ -70,8 +71,6 @@ impl Server {
             .keep_alive_timeout(PING_INTERVAL)
             .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(MAX_HEAD_BYTES as u32);
-        let bounds = (MAX_HEAD_BYTES, limits.header_timeout());
-        let refusals = Refusals::new(node, clock, bounds, identity.is_some());
         Self {
             app,
             http,
@@ -155,7 +154,7 @@ impl Server {
         }
         // Nobody waits for this one: what does not go at once does not go.
         let Ok(mut stream) = stream.into_std() else { return };
-        let _ = stream.write(&self.refusals.crowded());
+        let _ = stream.write(&self.refusals.crowded(address));
         // What is unread when a socket closes resets it, and the word is lost.
         let _ = stream.read(&mut [0; 4096]);
     }
@@ -194,7 +193,7 @@ impl Server {
             Ok(Ok(socket)) => return Some(socket),
             Ok(Err(stream)) => {
                 let refusals = Arc::clone(&self.refusals);
-                let word = refusals.plain();
+                let word = refusals.plain(stream.peer_addr().ok());
                 let wire = Wire::new(Either::Left(stream), Arc::default(), refusals);
                 // Whoever does not listen learns nothing.
                 let _ = wire.refuse(word).await;
@@ -337,8 +336,6 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::clock::Clock;
-    use crate::config::Limits;
     use crate::faces::Faces;
 
     /// Thousands of connections wait for their next request, and each holds all of this meanwhile.
@@ -346,9 +343,7 @@ mod tests {
     async fn a_plain_connection_holds_no_room_for_tls() {
         let starting = crate::routes::Routes::new(Router::new(), None, Faces::default());
         let app = App { starting, ready: std::sync::OnceLock::new() };
-        let (node, clock) = (HeaderValue::from_static("n"), Clock::manual(0));
-        let settings = Settings { limits: Limits::default(), node, clock, identity: None };
-        let server = Server::new(Arc::new(app), settings);
+        let server = Server::new(Arc::new(app), Settings::for_tests());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stream = TcpStream::connect(address).await.unwrap();

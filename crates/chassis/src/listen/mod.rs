@@ -31,7 +31,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::clock::Clock;
 use crate::config::Limits;
-use crate::layers::Fronted;
+use crate::layers::{Fronted, RejectionReporter};
 use crate::routes::Routes;
 pub(crate) use addresses::{Addresses, Held, network};
 pub use hush::quietly;
@@ -122,6 +122,22 @@ pub(crate) struct Settings {
     pub(crate) clock: Clock,
     /// Who this server is over TLS; nobody: plain HTTP.
     pub(crate) identity: Option<Arc<Identity>>,
+    pub(crate) reporter: RejectionReporter,
+}
+
+#[cfg(test)]
+impl Settings {
+    fn for_tests() -> Self {
+        let registry = telemetry::metrics::Registry::default();
+        let observer = telemetry::ServerLayer::new(&registry, crate::layers::LOOKUP).observer();
+        Self {
+            limits: Limits::default(),
+            node: HeaderValue::from_static("n-1"),
+            clock: Clock::manual(0),
+            identity: None,
+            reporter: RejectionReporter { observer: observer.into(), access_log: Arc::default() },
+        }
+    }
 }
 
 /// Serves `app` on `listener` until told to refuse, on a task of its own.

@@ -3,17 +3,31 @@
 //! HTTP/1 only: HTTP/2 has resets for what it cannot read, which carry no document.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use api::headers;
 use api::problem::{Code, ProblemDetails};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
-use telemetry::trace::TraceContext;
 
+use super::Settings;
+use crate::access_log::Outcome;
 use crate::clock::Clock;
+use crate::layers::RejectionReporter;
 
-/// Makes problem documents, head and all.
+/// The problem code for a response that hyper generated for an unparsable request, or `None` for any
+/// other output. `has_line`: the request line was complete.
+pub(super) fn rejection_code(response: &[u8], has_line: bool) -> Option<Code> {
+    match response.strip_prefix(b"HTTP/1.1 ")?.first_chunk()? {
+        b"400" => Some(Code::InvalidRequest),
+        b"431" if has_line => Some(Code::HeadTooLarge),
+        b"414" | b"431" => Some(Code::UriTooLong),
+        _ => None,
+    }
+}
+
+/// Builds complete problem responses, and reports each to the metrics, the trace and the access log.
 #[derive(Debug)]
 pub(crate) struct Refusals {
     node: HeaderValue,
@@ -21,46 +35,42 @@ pub(crate) struct Refusals {
     max_head_bytes: usize,
     header_timeout: Duration,
     is_secure: bool,
+    reporter: RejectionReporter,
 }
 
 impl Refusals {
-    pub(crate) fn new(
-        node: HeaderValue,
-        clock: Clock,
-        (max_head_bytes, header_timeout): (usize, Duration),
-        is_secure: bool,
-    ) -> Self {
-        Self { node, clock, max_head_bytes, header_timeout, is_secure }
+    pub(crate) fn new(settings: &Settings, max_head_bytes: usize) -> Self {
+        Self {
+            node: settings.node.clone(),
+            clock: settings.clock.clone(),
+            max_head_bytes,
+            header_timeout: settings.limits.header_timeout(),
+            is_secure: settings.identity.is_some(),
+            reporter: settings.reporter.clone(),
+        }
     }
 
-    /// What is said in place of `head`, if that is one of hyper's answers to a head. `has_line`: the first line
-    /// of what it answers was complete.
-    pub(super) fn instead_of(&self, head: &[u8], has_line: bool) -> Option<Bytes> {
-        let code = match head.strip_prefix(b"HTTP/1.1 ")?.first_chunk()? {
-            b"400" => Code::InvalidRequest,
-            b"431" if has_line => Code::HeadTooLarge,
-            b"414" | b"431" => Code::UriTooLong,
-            _ => return None,
-        };
-        Some(self.answer(code, self.detail(code)))
+    /// The response for a [`rejection_code`].
+    pub(super) fn unparsable(&self, code: Code, peer: Option<SocketAddr>) -> Bytes {
+        self.answer(code, self.detail(code), peer)
     }
 
     /// The answer to a head that did not arrive in time.
-    pub(super) fn late(&self) -> Bytes {
-        self.answer(Code::RequestTimeout, self.detail(Code::RequestTimeout))
+    pub(super) fn late(&self, peer: Option<SocketAddr>) -> Bytes {
+        self.answer(Code::RequestTimeout, self.detail(Code::RequestTimeout), peer)
     }
 
     /// The answer to a client that does not speak TLS where it is spoken.
-    pub(super) fn plain(&self) -> Bytes {
+    pub(super) fn plain(&self, peer: Option<SocketAddr>) -> Bytes {
         let detail = "this port requires TLS; use an https:// URL";
-        self.answer(Code::InvalidRequest, detail.to_owned())
+        self.answer(Code::InvalidRequest, detail.to_owned(), peer)
     }
 
     /// The answer to a connection of an address that holds too many already.
-    pub(super) fn crowded(&self) -> Bytes {
+    pub(super) fn crowded(&self, peer: SocketAddr) -> Bytes {
         let detail = "too many connections from this IP address (`limits.address_share`); close \
              or reuse existing connections";
-        self.answer(Code::RateLimited, detail.to_owned())
+        self.answer(Code::RateLimited, detail.to_owned(), Some(peer))
     }
 
     fn detail(&self, code: Code) -> String {
@@ -91,11 +101,14 @@ impl Refusals {
         }
     }
 
-    fn answer(&self, code: Code, detail: String) -> Bytes {
-        let trace_id = TraceContext::random().trace_id.to_string();
+    fn answer(&self, code: Code, detail: String, peer: Option<SocketAddr>) -> Bytes {
+        let trace_id = self.reporter.observe(code, &detail, peer);
         let mut details = ProblemDetails::new(code, detail);
-        details.trace_id = Some(trace_id.clone());
+        details.trace_id = Some(trace_id.to_string());
         let body = serde_json::to_string(&details).expect("strings always encode");
+        let bytes = body.len() as u64;
+        let outcome = Outcome { status: code.status(), code: Some(code), bytes, trace_id };
+        self.reporter.log(&outcome, peer);
         let status =
             StatusCode::from_u16(code.status()).expect("every code has a valid HTTP status");
         let date = SystemTime::UNIX_EPOCH + Duration::from_millis(self.clock.unix_ms());
@@ -105,7 +118,7 @@ impl Refusals {
             ("connection", "close"),
             ("date", &httpdate::fmt_http_date(date)),
             (headers::NODE, self.node.to_str().unwrap_or_default()),
-            (headers::TRACE_ID, &trace_id),
+            (headers::TRACE_ID, &trace_id.to_string()),
         ];
         let mut text = format!("HTTP/1.1 {status}\r\n");
         for (name, value) in lines {
@@ -126,9 +139,7 @@ mod tests {
 
     #[test]
     fn only_hypers_own_refusals_are_replaced() {
-        let node = HeaderValue::from_static("n-1");
-        let refusals =
-            Refusals::new(node, Clock::manual(0), (65_536, Duration::from_secs(30)), false);
+        let refusals = Refusals::new(&Settings::for_tests(), 65_536);
         for (head, status) in [
             ("HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n", Some("400 Bad Request")),
             ("HTTP/1.1 414 URI Too Long\r\n\r\n", Some("414 URI Too Long")),
@@ -138,7 +149,8 @@ mod tests {
             ("HTTP/1.1 40", None),
             ("", None),
         ] {
-            let answer = refusals.instead_of(head.as_bytes(), true);
+            let code = rejection_code(head.as_bytes(), true);
+            let answer = code.map(|code| refusals.unparsable(code, None));
             let answer = answer.map(|answer| String::from_utf8(answer.to_vec()).unwrap());
             match status {
                 Some(status) => {

@@ -9,6 +9,7 @@
 //! - Answers go out in [bursts](crate::burst).
 
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -17,9 +18,10 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Sleep, sleep};
+use tokio_util::either::Either;
 
 use super::progress::{Progress, Stage};
-use super::refusal::Refusals;
+use super::refusal::{Refusals, rejection_code};
 use super::tls::Socket;
 use crate::burst::Turn;
 
@@ -64,6 +66,13 @@ impl Wire {
         }
     }
 
+    fn peer(&self) -> Option<SocketAddr> {
+        match &self.socket {
+            Either::Left(stream) => stream.peer_addr().ok(),
+            Either::Right(tls) => tls.get_ref().0.peer_addr().ok(),
+        }
+    }
+
     /// Looks whether `bytes` decide between the protocols.
     fn decide(&mut self, bytes: &[u8]) {
         let Some(seen) = &mut self.preface else { return };
@@ -82,8 +91,9 @@ impl Wire {
     /// that connects in advance: it would take the answer for that to its next request.
     fn say_late(&mut self, cx: &mut Context<'_>) {
         if self.progress.stage() == Stage::Head {
+            let response = self.refusals.late(self.peer());
             // A socket whose buffer is full at this point has nobody at its other end.
-            let _ = Pin::new(&mut self.socket).poll_write(cx, &self.refusals.late());
+            let _ = Pin::new(&mut self.socket).poll_write(cx, &response);
             let _ = Pin::new(&mut self.socket).poll_flush(cx);
         }
     }
@@ -100,10 +110,8 @@ impl Wire {
         if !self.progress.is_between_requests() {
             return false;
         }
-        let Some(refusal) = self.refusals.instead_of(head, self.progress.has_line()) else {
-            return false;
-        };
-        self.refusal = refusal;
+        let Some(code) = rejection_code(head, self.progress.has_line()) else { return false };
+        self.refusal = self.refusals.unparsable(code, self.peer());
         self.progress.linger();
         true
     }

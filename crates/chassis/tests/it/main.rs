@@ -17,6 +17,8 @@ mod listener;
 #[cfg(test)]
 mod operations;
 #[cfg(test)]
+mod outcomes;
+#[cfg(test)]
 mod problems;
 #[cfg(test)]
 mod process;

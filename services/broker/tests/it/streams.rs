@@ -132,6 +132,11 @@ async fn pages_may_send_a_token() {
     let answer = ask(&broker, Method::OPTIONS, "/streams/any", &[], "").await;
     let allowed = header(&answer, "access-control-allow-headers");
     assert!(allowed.split(", ").any(|name| name == "authorization"), "{allowed}");
+    assert_eq!(answer.status(), 204);
+    assert_eq!(header(&answer, "access-control-max-age"), "86400");
+    let missing = ask(&broker, Method::GET, "/streams/any", &[], "").await;
+    assert_eq!(header(&missing, "access-control-allow-origin"), "*");
+    assert!(header(&missing, "access-control-expose-headers").starts_with(OFFSET));
 }
 
 #[tokio::test]

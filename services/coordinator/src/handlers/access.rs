@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use api::problem::Code;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use chassis::cors::Policy;
 use chassis::problem::Problem;
 
 use super::etcd::cors;
@@ -18,43 +19,29 @@ use crate::config::{self, ANY};
 #[derive(Debug)]
 pub(super) struct Access {
     hosts: Option<BTreeSet<String>>,
-    origins: Option<BTreeSet<String>>,
+    origins: Option<Policy>,
 }
 
 impl Access {
     /// `None` if everybody may do everything.
     pub(super) fn of(config: &config::Access) -> Option<Self> {
-        let listed = |list: &[String], form: fn(&str) -> String| {
-            let is_any = list.iter().any(|name| name == ANY);
-            (!is_any).then(|| list.iter().map(|name| form(name)).collect())
+        let is_restricted = |list: &[String]| list.iter().all(|name| name != ANY);
+        let config::Access { hosts, origins, .. } = config;
+        let access = Self {
+            hosts: is_restricted(hosts).then(|| hosts.iter().map(|host| bare(host)).collect()),
+            origins: is_restricted(origins).then(|| cors::policy(origins)),
         };
-        let access =
-            Self { hosts: listed(&config.hosts, bare), origins: listed(&config.origins, plain) };
         (access.hosts.is_some() || access.origins.is_some()).then_some(access)
     }
 
     fn knows(&self, host: &str) -> bool {
         self.hosts.as_ref().is_none_or(|hosts| hosts.contains(&bare(host)))
     }
-
-    /// The origin of the page that asks, if it may.
-    fn origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        let origin = headers.get(header::ORIGIN)?;
-        let listed = self.origins.as_ref()?.contains(&plain(origin.to_str().ok()?));
-        listed.then(|| origin.clone())
-    }
 }
 
 /// A name as it is compared.
 fn bare(host: &str) -> String {
     host.trim_matches(['[', ']']).to_ascii_lowercase()
-}
-
-/// An origin as browsers send it: without the port that goes without saying.
-fn plain(origin: &str) -> String {
-    let origin = origin.to_ascii_lowercase();
-    let port = if origin.starts_with("https:") { ":443" } else { ":80" };
-    origin.strip_suffix(port).unwrap_or(&origin).to_owned()
 }
 
 /// The name that a request calls this node by, without a port.
@@ -89,11 +76,13 @@ pub(super) async fn guard(
     if !access.knows(host(&request)) {
         return misdirected(host(&request), is_etcds);
     }
-    if !is_etcds || access.origins.is_none() {
+    let Some(policy) = access.origins.as_ref().filter(|_| is_etcds) else {
         return next.run(request).await;
-    }
-    let origin = access.origin(request.headers());
-    cors::only(next.run(request).await, origin)
+    };
+    let cors = policy.preflight_headers(request.headers());
+    let mut response = next.run(request).await;
+    cors.replace_in(response.headers_mut());
+    response
 }
 
 /// For etcd's paths in its own words: scripts look for them.
@@ -140,13 +129,6 @@ mod tests {
         }
         let request = Request::builder().uri("http://b.example:1/v3/kv/put").body(Body::empty());
         assert_eq!(host(&request.unwrap()), "b.example");
-    }
-
-    #[test]
-    fn an_origin_is_the_same_with_the_port_that_it_has_anyway() {
-        assert_eq!(plain("https://A.example:443"), "https://a.example");
-        assert_eq!(plain("http://a.example:80"), "http://a.example");
-        assert_eq!(plain("http://a.example:443"), "http://a.example:443");
     }
 
     #[test]

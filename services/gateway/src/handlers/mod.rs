@@ -6,11 +6,9 @@ mod rpc;
 mod rules;
 pub(crate) mod ui;
 mod upstreams;
-mod written;
 
 pub(crate) use rules::RULES;
 use ui::Dashboard;
-use written::write_down;
 
 use std::sync::Arc;
 
@@ -18,7 +16,6 @@ use api::gateway::{MethodSpec, Name, RouteSpec};
 use api::problem::Code;
 use axum::Router;
 use axum::extract::{FromRef, Request};
-use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use chassis::Front;
 use chassis::clock::Clock;
@@ -28,6 +25,7 @@ use http::StatusCode;
 use tokio::sync::watch;
 use utoipa::OpenApi;
 
+use crate::access_log::Logger;
 use crate::availability::Availability;
 use crate::cause;
 use crate::edge::{self, Edge};
@@ -62,39 +60,34 @@ pub(crate) struct InFile(pub(crate) watch::Receiver<Arc<Known>>);
 #[derive(Clone)]
 pub(crate) struct Registered(pub(crate) Option<watch::Receiver<Arc<Services>>>);
 
-/// Everything that is served.
+/// The gateway's own routes.
 pub(crate) fn router(state: State) -> Router {
-    let edge = Edge::new(state.gateway.clone());
-    let own = Router::new()
+    Router::new()
         .merge(rpc::router())
         .merge(methods::router())
         .merge(routes::router())
         .merge(upstreams::router())
         .merge(ui::router())
-        .layer(from_fn_with_state(state.gateway.clone(), write_down))
-        .with_state(state);
-    let passed = [
-        "/coordinator",
-        "/coordinator/{*path}",
-        "/broker",
-        "/broker/{*path}",
-        "/replica",
-        "/replica/{*path}",
-        // User routes, and what nothing takes.
-        "/",
-        "/{*path}",
-    ];
-    passed.into_iter().fold(own, |router, path| router.route_service(path, edge.clone()))
+        // Only reserved paths without a handler get here. The proxy responds with `route-not-found`.
+        .route_service("/{*path}", Edge::new(state.gateway.clone()))
+        .with_state(state)
 }
 
-/// Answers what is passed on without asking the router. Only this knows that routes may have reserved paths.
+/// The proxied requests. They are matched before the router, because a route for a host takes precedence
+/// over the gateway's own paths.
 pub(crate) fn front(gateway: Gateway) -> Front {
+    let front = match gateway.shared.access_log.clone() {
+        Some(log) => {
+            Front::default().access_log(Logger { log, proxies: gateway.shared.proxies.clone() })
+        }
+        None => Front::default(),
+    };
     let edge = Edge::new(gateway.clone());
     let answer = move |request| edge.answer(request, IntoResponse::into_response);
-    Front::default().requests(move |request| pattern(&gateway, request), answer)
+    front.requests(move |request| pattern(&gateway, request), answer)
 }
 
-/// The pattern of a request that is passed on, as [`router`] has it.
+/// The route pattern of a proxied request, or `None` if the gateway serves the request itself.
 fn pattern(gateway: &Gateway, request: &Request) -> Option<&'static str> {
     let path = request.uri().path();
     if path == "/" && edge::is_unrouted_read(gateway, request) {

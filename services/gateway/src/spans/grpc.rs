@@ -4,7 +4,7 @@
 
 use http::HeaderMap;
 use http::request::Parts;
-use telemetry::trace::{self, ActiveSpan, PROBLEM_CODE, Value};
+use telemetry::trace::{self, ActiveSpan, Value};
 
 use super::truncated;
 use crate::edge::Answer;
@@ -56,8 +56,8 @@ pub(crate) fn record_request(head: &Parts) {
     }
 }
 
-/// Records the status of a call that failed before its first message on the server span. That span
-/// ends with the response headers, so only the client span has a status from the trailers.
+/// Records the status of a call that failed before its first message on the server span. Only the client
+/// span has a status from the trailers.
 pub(crate) fn record_response(answer: &Answer) {
     if !trace::is_recorded() {
         return;
@@ -67,10 +67,7 @@ pub(crate) fn record_response(answer: &Answer) {
             let Some(status) = grpc::status_of(response.headers()) else { return };
             (number(status), None)
         }
-        Err(problem) => {
-            trace::annotate_request(PROBLEM_CODE, problem.code().as_str());
-            (number(grpc::status(problem.code())), Some(problem.details()))
-        }
+        Err(problem) => (number(grpc::status(problem.code())), Some(problem.details())),
     };
     let name = STATUS_NAMES[status];
     trace::annotate_request("rpc.grpc.status_code", status);

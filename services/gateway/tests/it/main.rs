@@ -22,6 +22,7 @@ mod hosts;
 mod index;
 mod later;
 mod measured;
+mod outcomes;
 mod patch;
 mod replaced;
 mod retries;

@@ -193,8 +193,9 @@ async fn an_answer_is_written_down_when_it_has_ended() {
     raw.read_until("0123").await;
     drop(raw);
     let lines = lines(&directory, 3).await;
+    assert_eq!(lines[2]["code"], "cancelled");
     let said = lines.iter().map(|line| (&line["path"], &line["status"], &line["bytes"]));
-    let expected = [("/broker/quick", 200, 2), ("/broker/slow", 200, 10), ("/broker/slow", 499, 4)];
+    let expected = [("/broker/quick", 200, 2), ("/broker/slow", 200, 10), ("/broker/slow", 200, 4)];
     let expected = expected.map(|(path, status, bytes)| (json!(path), json!(status), json!(bytes)));
     assert!(
         said.eq(expected.iter().map(|(path, status, bytes)| (path, status, bytes))),

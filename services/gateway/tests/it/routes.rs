@@ -98,6 +98,24 @@ async fn pages_of_other_origins_are_let_in_by_name() {
 }
 
 #[tokio::test]
+async fn options_that_is_not_preflight_reaches_upstream_with_current_cors_policy() {
+    let backend = Backend::always("ok").await;
+    let cors = |origin: &str| json!({"cors": {"origins": [origin]}});
+    let (_etcd, gateway) = shop(&backend, cors("https://a.example")).await;
+    let allowed_origin = async || {
+        let request = http().request(http::Method::OPTIONS, format!("{}/shop", gateway.url));
+        let response = request.header("origin", "https://b.example").send().await.unwrap();
+        let headers = response.headers().clone();
+        assert_eq!(response.text().await.unwrap(), "ok");
+        assert_eq!(headers["vary"], "origin");
+        headers.get("access-control-allow-origin").cloned()
+    };
+    assert_eq!(allowed_origin().await, None);
+    put(&gateway, "shop", &backend, cors("*")).await;
+    assert_eq!(eventually("the policy is reloaded", allowed_origin).await, "https://b.example");
+}
+
+#[tokio::test]
 async fn who_asks_too_often_is_told_when_to_come_back() {
     let backend = Backend::always("ok").await;
     let limit = json!({"requests": 2, "per_seconds": 3600, "by": {"header": "x-user"}});

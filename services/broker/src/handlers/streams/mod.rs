@@ -51,8 +51,9 @@ const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
 pub(super) fn router(broker: &Broker) -> Router<Broker> {
     let stream = put(create::create).post(append::append).get(read::read).head(head).delete(delete);
-    let stream = stream.options(cors::preflight);
-    Router::new().route(STREAM, stream).layer(from_fn_with_state(broker.clone(), cors::secured))
+    let stream = stream.options(StatusCode::NO_CONTENT);
+    let policy = cors::policy(&broker.limits().streams.origins);
+    Router::new().route(STREAM, stream).layer(from_fn_with_state(policy, cors::secured))
 }
 
 /// No browser takes an answer for what it does not say it is.

@@ -1,41 +1,36 @@
-//! What a browser must be told before it shows a page the answer: whose pages may read it.
+//! CORS for the etcd-compatible API. Like etcd, it sends the preflight headers with every response.
 
-use axum::http::{HeaderName, HeaderValue, header};
+use std::sync::LazyLock;
+
 use axum::response::Response;
+use chassis::cors::{Headers, Policy, Rules};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use http::{HeaderMap, Method};
 
-const METHODS: (HeaderName, HeaderValue) = (
-    header::ACCESS_CONTROL_ALLOW_METHODS,
-    HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
-);
-const HEADERS: (HeaderName, HeaderValue) = (
-    header::ACCESS_CONTROL_ALLOW_HEADERS,
-    HeaderValue::from_static("accept, content-type, authorization"),
-);
+use crate::config::ANY;
 
-/// Any page may.
-pub(in super::super) fn open(response: Response) -> Response {
-    allow(response, HeaderValue::from_static("*"))
+static OPEN: LazyLock<Headers> =
+    LazyLock::new(|| policy(&[ANY.to_owned()]).preflight_headers(&HeaderMap::new()));
+static CLOSED: LazyLock<Headers> =
+    LazyLock::new(|| policy(&[]).preflight_headers(&HeaderMap::new()));
+
+pub(in super::super) fn policy(origins: &[String]) -> Policy {
+    Policy::new(Rules {
+        origins: origins.to_vec(),
+        methods: vec![Method::POST, Method::GET, Method::OPTIONS, Method::PUT, Method::DELETE],
+        headers: vec![ACCEPT, CONTENT_TYPE, AUTHORIZATION],
+        ..Rules::default()
+    })
 }
 
-fn allow(mut response: Response, origin: HeaderValue) -> Response {
-    let headers = response.headers_mut();
-    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    for (name, value) in [METHODS, HEADERS] {
-        headers.insert(name, value);
-    }
+/// Allows every origin. If `access.origins` is restricted, the access guard replaces these headers.
+pub(in super::super) fn open(mut response: Response) -> Response {
+    OPEN.append_to(response.headers_mut());
     response
 }
 
-/// Pages of this origin may, or none: instead of any.
-pub(in super::super) fn only(mut response: Response, origin: Option<HeaderValue>) -> Response {
-    let headers = response.headers_mut();
-    for name in [header::ACCESS_CONTROL_ALLOW_ORIGIN, METHODS.0, HEADERS.0] {
-        headers.remove(name);
-    }
-    // What is kept on the way is for this origin alone.
-    headers.append(header::VARY, HeaderValue::from_name(header::ORIGIN));
-    match origin {
-        Some(origin) => allow(response, origin),
-        None => response,
-    }
+/// Allows no origin.
+pub(super) fn closed(mut response: Response) -> Response {
+    CLOSED.replace_in(response.headers_mut());
+    response
 }

@@ -15,7 +15,7 @@ use crate::config::{ANY, Config};
 /// to none, unless it is to all.
 pub(crate) fn faces(config: &Config) -> [(&'static str, Render); 2] {
     let is_open = config.access.origins.iter().any(|origin| origin == ANY);
-    let render = if is_open { render } else { |details: &_| cors::only(render(details), None) };
+    let render = if is_open { render } else { |details: &_| cors::closed(render(details)) };
     [("/v3", render), ("/v3beta", render)]
 }
 

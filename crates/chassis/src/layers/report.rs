@@ -1,0 +1,235 @@
+//! Reports the end of a response to the server span and the access log.
+//!
+//! Once the response headers are sent, the reported status is theirs. A body that does not complete
+//! adds a problem code: `cancelled` if the client disconnected, otherwise `bad-gateway` or `internal`.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+
+use api::problem::Code;
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::StatusCode;
+use http::header::CONTENT_LENGTH;
+use http_body::{Body as _, Frame, SizeHint};
+use pin_project_lite::pin_project;
+use telemetry::trace::{self, ActiveSpan, TraceId};
+use telemetry::{Failure, Observer, ServerFuture, Undelivered};
+
+use super::Responder;
+use crate::access_log::{AccessLog, Entry, Outcome};
+use crate::problem::chain;
+use crate::sse::Endless;
+
+/// A listener's access log, which is set when the service has started.
+pub(crate) type AccessLogSlot = Arc<OnceLock<Arc<dyn AccessLog>>>;
+
+/// Reports the error responses that the listener sends without running the middleware.
+#[derive(Clone, Debug)]
+pub(crate) struct RejectionReporter {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) access_log: AccessLogSlot,
+}
+
+impl RejectionReporter {
+    /// Records the span and the metric of a rejection, and returns its trace ID.
+    pub(crate) fn observe(&self, code: Code, detail: &str, peer: Option<SocketAddr>) -> TraceId {
+        let status = StatusCode::from_u16(code.status()).expect("every code has a valid status");
+        self.observer.rejected(status, &Failure::new(code.as_str(), detail), peer).trace_id
+    }
+
+    pub(crate) fn log(&self, outcome: &Outcome, peer: Option<SocketAddr>) {
+        if let Some(log) = self.access_log.get() {
+            log.start_unparsed(peer.map(|peer| peer.ip())).finish(outcome);
+        }
+    }
+}
+
+/// An access log entry that is finished when it is dropped.
+struct PendingEntry {
+    entry: Box<dyn Entry>,
+    outcome: Outcome,
+}
+
+impl Drop for PendingEntry {
+    fn drop(&mut self) {
+        self.entry.finish(&self.outcome);
+    }
+}
+
+pin_project! {
+    /// The response future of a request, with the reporting of its body.
+    pub(super) struct ReportFuture<F> {
+        #[pin]
+        inner: ServerFuture<F>,
+        log: Option<PendingEntry>,
+        responder: Responder,
+        is_head: bool,
+    }
+}
+
+impl<F> ReportFuture<F> {
+    pub(super) fn new(
+        inner: ServerFuture<F>,
+        entry: Option<Box<dyn Entry>>,
+        responder: Responder,
+        is_head: bool,
+    ) -> Self {
+        let log = entry.map(|entry| {
+            let (code, trace_id) = (Code::Cancelled, inner.context().trace_id);
+            let outcome = Outcome { status: code.status(), code: Some(code), bytes: 0, trace_id };
+            PendingEntry { entry, outcome }
+        });
+        Self { inner, log, responder, is_head }
+    }
+}
+
+impl<F: Future<Output = Result<Response, Infallible>>> Future for ReportFuture<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        let (Ok(response), span) = ready!(this.inner.poll_response(cx));
+        if span.is_none() && this.log.is_none() {
+            return Poll::Ready(Ok(response));
+        }
+        let report = Report { span, log: this.log.take(), responder: *this.responder };
+        Poll::Ready(Ok(report.follow(response, *this.is_head)))
+    }
+}
+
+/// The span and the access log entry of a response. Dropping it ends both.
+struct Report {
+    span: Option<ActiveSpan>,
+    log: Option<PendingEntry>,
+    responder: Responder,
+}
+
+impl Report {
+    /// Records the response headers, and keeps the report open for as long as the body is sent.
+    fn follow(mut self, mut response: Response, is_head: bool) -> Response {
+        if response.extensions().get::<Undelivered>().is_some() {
+            return response;
+        }
+        let status = response.status();
+        if let Some(PendingEntry { entry, outcome }) = &mut self.log {
+            let failure = response.extensions().get::<Failure>();
+            outcome.code = failure.and_then(|failure| Code::parse(failure.code()));
+            outcome.status = status.as_u16();
+            entry.read_response(response.extensions_mut());
+        }
+        let exact = response.body().size_hint().exact();
+        // A span is exported when it ends, so it must not wait for an event stream. A local body of
+        // known size is in memory and cannot fail.
+        if (exact.is_some() && self.responder == Responder::Local)
+            || response.extensions().get::<Endless>().is_some()
+        {
+            self.span = None;
+        }
+        let declared = || response.headers().get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok();
+        let remaining = exact.or_else(declared);
+        // hyper does not poll these bodies.
+        let has_no_body = is_head
+            || status.is_informational()
+            || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
+            || remaining == Some(0)
+            || response.body().is_end_stream();
+        if has_no_body || (self.span.is_none() && self.log.is_none()) {
+            return response;
+        }
+        response.map(|body| Body::new(ReportBody { body, remaining, report: Some(self) }))
+    }
+
+    fn fail(mut self, error: &axum::Error) {
+        let code = match self.responder {
+            Responder::Local => Code::Internal,
+            Responder::Upstream => Code::BadGateway,
+        };
+        if let Some(span) = &mut self.span {
+            // Each wrapper that axum adds repeats the text of its source.
+            let mut cause: &(dyn Error + 'static) = error;
+            while let Some(source) = cause.source().filter(|_| cause.is::<axum::Error>()) {
+                cause = source;
+            }
+            let cause = chain(cause);
+            span.fail_with_problem(code.as_str(), format_args!("response body failed: {cause}"));
+        }
+        self.set_code(code);
+    }
+
+    /// A client may stop reading a download or a stream at any time, so the span is not an error.
+    fn cancel(mut self) {
+        if let Some(span) = &mut self.span {
+            span.set(trace::PROBLEM_CODE, Code::Cancelled.as_str());
+        }
+        self.set_code(Code::Cancelled);
+    }
+
+    fn set_code(&mut self, code: Code) {
+        if let Some(log) = &mut self.log {
+            log.outcome.code = Some(code);
+        }
+    }
+}
+
+/// A response body that ends its [`Report`].
+struct ReportBody {
+    body: Body,
+    /// Bytes left of a known length. hyper drops the body after them without polling it to its end.
+    remaining: Option<u64>,
+    /// `None` once the body has ended.
+    report: Option<Report>,
+}
+
+impl http_body::Body for ReportBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let Self { body, remaining, report } = &mut *self;
+        let frame = ready!(Pin::new(&mut *body).poll_frame(cx));
+        match &frame {
+            Some(Ok(frame)) => {
+                let len = frame.data_ref().map_or(0, |data| data.len() as u64);
+                *remaining = remaining.map(|remaining| remaining.saturating_sub(len));
+                if let Some(Report { log: Some(log), .. }) = report {
+                    log.outcome.bytes += len;
+                }
+                if frame.is_trailers() || *remaining == Some(0) || body.is_end_stream() {
+                    *report = None;
+                }
+            }
+            Some(Err(error)) => {
+                if let Some(report) = report.take() {
+                    report.fail(error);
+                }
+            }
+            None => *report = None,
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for ReportBody {
+    fn drop(&mut self) {
+        if let Some(report) = self.report.take() {
+            report.cancel();
+        }
+    }
+}
