@@ -1,12 +1,13 @@
-//! A way past the router, for what is asked most.
+//! The fast path, which serves hot routes without axum's router.
 //!
-//! A router looks up the pattern of a path, keeps its parameters beside the request, and has a box
-//! around every layer of every route: 10 to 15 % of what a small request costs. A [`Front`] compares
-//! the few patterns it knows, and hands the request over in one step. The layers are the same.
+//! The router stores a request's path parameters in its extensions and boxes every layer of every route.
+//! A [`Front`] compares a few patterns and calls the handler directly, through the same middleware.
+//! "Router bypass" in `docs/benchmarks.md` has the measurement that justifies it.
 //!
-//! **Invariant:** what a [`Front::route`] takes, the router would have answered in the same way. So it may
-//! always leave a path to the router, and does so with all that have to be decoded. A service that passes
-//! requests on may also take some by their host, of which the router knows nothing ([`Front::requests`]).
+//! **Invariant:** the router would serve a [`Front::route`] in the same way, so the fast path may leave any
+//! request to it, and does so with percent-encoded paths. A [`RouteTable`](crate::RouteTable) ensures this
+//! by building both from one registration. A proxy may also claim requests by their host, which the router
+//! does not match on ([`Front::requests`]).
 
 use std::fmt;
 use std::sync::Arc;
@@ -72,6 +73,16 @@ impl Front {
         answer: impl Fn(Request) -> Answering + Send + Sync + 'static,
     ) -> Self {
         self.with(Takes::Many(Arc::new(pattern)), answer)
+    }
+
+    /// Applies `middleware` to the responses of all routes added so far, like a layer of a router.
+    #[must_use]
+    pub fn layer(mut self, middleware: fn(Answering) -> Answering) -> Self {
+        for way in &mut self.ways {
+            let inner = Arc::clone(&way.answer);
+            way.answer = Arc::new(move |request| middleware(inner(request)));
+        }
+        self
     }
 
     /// Writes the requests of the public listener to `log`, including those that the router serves.

@@ -21,6 +21,7 @@ mod context;
 mod listen;
 mod process;
 mod register;
+mod route_table;
 mod routes;
 mod server;
 mod text_file;
@@ -58,6 +59,7 @@ pub use layers::route;
 pub use listen::{is_secure, peer_address, quietly};
 pub use process::{Given, run, run_given};
 pub use register::{bearer, coordinator, is_registration_rejected};
+pub use route_table::RouteTable;
 
 /// The version of everything in this workspace.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -136,10 +136,11 @@ async fn open(context: Context<Config>) -> Result<(Broker, Service), StartError>
     watch_logs(&context, &broker);
     notice(&context, &broker);
     backlog::register(&context.metrics, &broker);
+    let (public, front) = handlers::public(broker.clone());
     let service = Service {
         peer: None,
-        front: Some(handlers::front(&broker)),
-        public: handlers::router(broker.clone()),
+        front: Some(front),
+        public,
         openapi: handlers::openapi(),
         failed: Box::pin(async move {
             tokio::select! {

@@ -118,9 +118,10 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let identity = Identity::new(&member);
     let (failed, ended) = (groups.failed(), member.group.ended());
     let app = handlers::App::new(coordinator, identity, groups, member.monitor(&context), &context);
+    let (public, front) = handlers::public(app);
     Ok(Service {
-        front: handlers::front(&app),
-        public: handlers::router(app),
+        front,
+        public,
         peer: None,
         openapi: handlers::openapi(),
         failed: Box::pin(async move {

@@ -124,9 +124,10 @@ pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> 
     }
     let server = Server::new(&replica, recent, context.draining.clone());
     let others = handlers::groups(replica.clone(), context.tasks.clone());
+    let (public, front) = handlers::public(replica, comparison.clone(), context.draining.clone());
     Ok(Service {
-        front: Some(handlers::front(&replica)),
-        public: handlers::public(replica, comparison.clone(), context.draining.clone()),
+        front: Some(front),
+        public,
         peer: Some(handlers::peer(server, context.tasks.clone(), comparison).merge(others)),
         openapi: handlers::openapi(),
         failed: Box::pin(async move {

@@ -1,10 +1,11 @@
 //! What a front answers, next to what the router does.
 
-use axum::routing::get;
-use chassis::Front;
+use axum::extract::MatchedPath;
+use axum::routing::{delete, get};
 use chassis::extract::{Json, Path};
 use chassis::front::call;
 use chassis::testing::{self, Running};
+use chassis::{Front, RouteTable};
 use http::Method;
 
 use crate::service::{self, Config};
@@ -50,4 +51,26 @@ async fn what_has_to_be_decoded_or_refused_is_left_to_the_router() {
         (response.status().as_u16(), &response.headers()["allow"]),
         (405, &"GET,HEAD".parse().unwrap())
     );
+}
+
+#[tokio::test]
+async fn route_registered_once_is_served_by_fast_path_and_router() {
+    let server = testing::start(Config::default(), async |context| {
+        let handler = |matched: Option<MatchedPath>, Path(pair): Path<Pair>| async move {
+            Json((if matched.is_some() { "router" } else { "front" }, pair))
+        };
+        let fast = RouteTable::new().fast(&Method::GET, PAIR, handler);
+        let routes = RouteTable::new().merge(fast).route(PAIR, delete(handler));
+        let (public, front) = routes.with_state(());
+        Ok(chassis::Service { public, front: Some(front), ..service::start(context).await? })
+    })
+    .await;
+    let url = |path: &str| format!("{}/pairs/{path}", server.url);
+    for (path, expected) in
+        [("a/b", r#"["front",["a","b"]]"#), ("a/%62", r#"["router",["a","b"]]"#)]
+    {
+        assert_eq!(reqwest::get(url(path)).await.unwrap().text().await.unwrap(), expected);
+    }
+    let response = reqwest::Client::new().post(url("a/b")).send().await.unwrap();
+    assert_eq!(response.headers()["allow"], "GET,HEAD,DELETE");
 }

@@ -7,12 +7,13 @@ use api::broker::{
     Settled,
 };
 use api::problem::Code;
-use axum::Router;
 use axum::extract::State;
 use axum::routing::post;
+use chassis::RouteTable;
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path};
 use chassis::problem::Problem;
+use http::Method;
 use messaging::ack::AckId;
 use messaging::dispatch::Release;
 use messaging::ids::Name;
@@ -27,14 +28,14 @@ use crate::wait::Patience;
 /// Longest delay of a nack: 24 hours.
 const MAX_NACK_DELAY_MS: u64 = 86_400_000;
 
-pub(super) fn router() -> Router<Broker> {
-    Router::new()
-        .route(PULL, post(pull))
-        .route(SUBSCRIPTION_ACK, post(ack_messages))
+pub(super) fn routes() -> RouteTable<Broker> {
+    RouteTable::new()
+        .fast(&Method::POST, PULL, pull)
+        .fast(&Method::POST, SUBSCRIPTION_ACK, ack_messages)
         .route(SUBSCRIPTION_NACK, post(nack_messages))
         .route(SUBSCRIPTION_EXTEND, post(extend_messages))
-        .route(RECEIVE, post(receive))
-        .route(QUEUE_ACK, post(ack_jobs))
+        .fast(&Method::POST, RECEIVE, receive)
+        .fast(&Method::POST, QUEUE_ACK, ack_jobs)
         .route(QUEUE_NACK, post(nack_jobs))
         .route(QUEUE_EXTEND, post(extend_jobs))
 }

@@ -7,16 +7,16 @@ use api::broker::{
 };
 use api::headers;
 use api::problem::Code;
-use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use axum::routing::post;
+use axum::routing::get;
+use chassis::RouteTable;
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path, Query, Whole};
 use chassis::problem::Problem;
 use chassis::sse::{self, Event, Piece};
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use messaging::ids::Name;
 use serde::Deserialize;
 
@@ -30,8 +30,8 @@ use crate::wait::Patience;
 /// `from` of the page after an NDJSON page, which has no place for it in its body.
 const NEXT: HeaderName = HeaderName::from_static("x-next");
 
-pub(super) fn router() -> Router<Broker> {
-    Router::new().route(TOPIC_MESSAGES, post(publish).get(read))
+pub(super) fn routes() -> RouteTable<Broker> {
+    RouteTable::new().fast(&Method::POST, TOPIC_MESSAGES, publish).route(TOPIC_MESSAGES, get(read))
 }
 
 /// How to publish.

@@ -32,15 +32,11 @@ pub(crate) use outgoing::rfc3339;
 pub(crate) use rules::RULES;
 pub(crate) use snapshot::BOUNDS;
 
-use api::broker::{PULL, QUEUE_ACK, QUEUE_MESSAGES, RECEIVE, SUBSCRIPTION_ACK, TOPIC_MESSAGES};
 use axum::Router;
-use axum::extract::Request;
-use axum::handler::Handler;
-use chassis::Front;
-use chassis::front::{self, Answering};
+use chassis::{Front, RouteTable};
 use http::header::HOST;
 use http::uri::Authority;
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use messaging::catalog::Changed;
 use messaging::ids::Millis;
 use telemetry::trace::TraceContext;
@@ -68,45 +64,26 @@ const TAGS: [(&str, &str); 6] = [
     ("cluster", "Broker membership, replica placement, leadership and backups."),
 ];
 
-/// Every path that users reach.
-pub(crate) fn router(broker: Broker) -> Router {
-    Router::new()
+/// The router and the fast path of the public listener.
+pub(crate) fn public(broker: Broker) -> (Router, Front) {
+    let (router, front) = RouteTable::new()
         .merge(topics::router())
-        .merge(messages::router())
+        .merge(messages::routes())
         .merge(subjects::router())
         .merge(subscriptions::router())
         .merge(push::router())
-        .merge(queues::router())
+        .merge(queues::routes())
         .merge(patch::router())
         .merge(redrives::router())
         .merge(requests::router())
-        .merge(consume::router())
+        .merge(consume::routes())
         .merge(sqs::router())
         .merge(streams::router(&broker))
         .merge(cluster::router())
         .merge(snapshot::router())
-        .layer(layer_fn(peers::name_who_answered))
-        .with_state(broker)
-}
-
-/// Answers what is asked most without asking the router.
-pub(crate) fn front(broker: &Broker) -> Front {
-    Front::default()
-        .route(&Method::POST, TOPIC_MESSAGES, call(broker, messages::publish))
-        .route(&Method::POST, QUEUE_MESSAGES, call(broker, queues::send))
-        .route(&Method::POST, RECEIVE, call(broker, consume::receive))
-        .route(&Method::POST, QUEUE_ACK, call(broker, consume::ack_jobs))
-        .route(&Method::POST, PULL, call(broker, consume::pull))
-        .route(&Method::POST, SUBSCRIPTION_ACK, call(broker, consume::ack_messages))
-}
-
-/// As a [`router`] would have it answered by this handler.
-fn call<T: 'static>(
-    broker: &Broker,
-    handler: impl Handler<T, Broker, Future = Answering>,
-) -> impl Fn(Request) -> Answering + Send + Sync + 'static {
-    let answer = front::call(broker, handler);
-    move |request| Box::pin(peers::named(answer(request)))
+        .with_state(broker);
+    let front = front.layer(|response| Box::pin(peers::named(response)));
+    (router.layer(layer_fn(peers::name_who_answered)), front)
 }
 
 /// Describes them.

@@ -8,15 +8,14 @@ use api::broker::{
     Redriven, SendLine, Sent, WouldSend,
 };
 use api::problem::Code;
-use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put as put_method};
-use chassis::Caller;
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path, Query, Whole};
 use chassis::problem::Problem;
-use http::StatusCode;
+use chassis::{Caller, RouteTable};
+use http::{Method, StatusCode};
 use messaging::ids::Name;
 use serde::Deserialize;
 
@@ -32,11 +31,11 @@ use crate::wait::Patience;
 /// Messages one redrive moves when it names no `max`, and at most.
 const REDRIVE_MAX: (u32, u32) = (1_000, 10_000);
 
-pub(super) fn router() -> Router<Broker> {
-    Router::new()
+pub(super) fn routes() -> RouteTable<Broker> {
+    RouteTable::new()
         .route(QUEUES, get(list))
         .route(QUEUE, put_method(put).get(show).delete(delete))
-        .route(QUEUE_MESSAGES, post(send))
+        .fast(&Method::POST, QUEUE_MESSAGES, send)
         .route(PEEK, get(peek))
         .route(PURGE, post(purge))
         .route(REDRIVE, post(redrive))

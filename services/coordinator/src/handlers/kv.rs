@@ -2,15 +2,14 @@
 
 use api::coordinator::{DeleteReply, KeyPage, PutReply, REVISION_HEADER};
 use api::problem::Code;
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{FromRequest as _, Request};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{delete, get};
 use bytes::Bytes;
-use chassis::extract;
 use chassis::problem::Problem;
+use chassis::{RouteTable, extract};
 use serde::Serialize;
 
 use super::condition::Condition;
@@ -29,10 +28,12 @@ const PAGE_MAX: usize = 10_000;
 /// Keys and values that one page may hold.
 const PAGE_BYTES: usize = 4 << 20;
 
-pub(super) fn router() -> Router<App> {
-    Router::new()
+pub(super) fn routes() -> RouteTable<App> {
+    RouteTable::new()
         .route(api::coordinator::KEYS, get(list))
-        .route(api::coordinator::KEY, get(read).put(write).delete(remove))
+        .fast(&Method::GET, api::coordinator::KEY, read)
+        .fast(&Method::PUT, api::coordinator::KEY, write)
+        .route(api::coordinator::KEY, delete(remove))
         // GET lists the keys; the other handlers reject the empty key.
         .route("/v1/kv/", get(list).put(write).delete(remove))
 }

@@ -27,15 +27,13 @@ mod wire;
 
 use std::sync::Arc;
 
-use api::coordinator::{Candidate, Instance, KEY, Op, OpResult, TXN, WatchEvent};
+use api::coordinator::{Candidate, Instance, Op, OpResult, WatchEvent};
 use api::problem::Code;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::get;
-use chassis::front::{Front, call};
 use chassis::problem::Problem;
-use chassis::{Context, sse};
-use http::Method;
+use chassis::{Context, Front, RouteTable, sse};
 use raft_node::{Groups, Members};
 use serde_json::value::RawValue;
 use tokio::sync::Semaphore;
@@ -234,13 +232,15 @@ impl App {
     }
 }
 
-pub(crate) fn router(app: App) -> Router {
+/// The router and the fast path of the public listener. If browser access is restricted, there is no fast
+/// path, because every request must pass the access guard.
+pub(crate) fn public(app: App) -> (Router, Option<Front>) {
     let administration = cluster::router().merge(txn::compaction());
     let administration = administration.layer(from_fn_with_state(app.clone(), audit::note));
-    let native = Router::new()
+    let native = RouteTable::new()
         .route("/version", get(version::version).options(etcd::preflight))
-        .merge(kv::router())
-        .merge(txn::router())
+        .merge(kv::routes())
+        .merge(txn::routes())
         .merge(watch::router())
         .merge(leases::router())
         .merge(locks::router())
@@ -249,23 +249,11 @@ pub(crate) fn router(app: App) -> Router {
         .merge(administration)
         .merge(snapshot::router());
     let access = app.inner.access.clone();
-    let router = native.merge(etcd::router(&app)).with_state(app);
+    let (router, front) = native.merge(etcd::routes(&app)).with_state(app);
     match access {
-        Some(access) => router.layer(from_fn_with_state(access, access::guard)),
-        None => router,
+        Some(access) => (router.layer(from_fn_with_state(access, access::guard)), None),
+        None => (router, Some(front)),
     }
-}
-
-/// Answers what is asked most without asking the router; nothing where browsers are restricted, which the
-/// router sees to.
-pub(crate) fn front(app: &App) -> Option<Front> {
-    let native = || {
-        Front::default()
-            .route(&Method::GET, KEY, call(app, kv::read))
-            .route(&Method::PUT, KEY, call(app, kv::write))
-            .route(&Method::POST, TXN, call(app, txn::txn))
-    };
-    app.inner.access.is_none().then(|| etcd::front(native(), app))
 }
 
 #[derive(utoipa::OpenApi)]

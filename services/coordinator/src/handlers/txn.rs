@@ -4,8 +4,10 @@ use api::coordinator::{CompactReply, CompactRequest, REVISION_HEADER, TxnReply, 
 use axum::Router;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
+use chassis::RouteTable;
 use chassis::extract::Json;
 use chassis::problem::Problem;
+use http::Method;
 
 use super::idempotency::{IdempotencyKey, Once};
 use super::params::invalid;
@@ -14,8 +16,8 @@ use super::wire;
 use super::{App, State};
 use crate::store::Revision;
 
-pub(super) fn router() -> Router<App> {
-    Router::new().route(api::coordinator::TXN, post(txn))
+pub(super) fn routes() -> RouteTable<App> {
+    RouteTable::new().fast(&Method::POST, api::coordinator::TXN, txn)
 }
 
 pub(super) fn compaction() -> Router<App> {

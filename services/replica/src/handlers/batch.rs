@@ -7,16 +7,14 @@ use api::replica::{
     BATCH, BatchRequest, Compare, Condition as WireCondition, MAX_BATCH_BYTES,
     MAX_BATCH_OPERATIONS, MAX_NAME_BYTES, Operation,
 };
-use axum::Router;
 use axum::extract::{FromRequest, Request, State};
 use axum::response::Response;
-use axum::routing::post;
 use bytes::Bytes;
-use chassis::Caller;
 use chassis::extract::{Body, Json};
 use chassis::problem::Problem;
+use chassis::{Caller, RouteTable};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderValue, Method, header};
 use replication::command::{Change, Space};
 
 use super::described::{WriteProblems, WrittenAnswer};
@@ -27,8 +25,8 @@ use crate::replica::ReplicaHandle;
 use crate::status::from_wire;
 use crate::write::{Condition, Write};
 
-pub(super) fn router() -> Router<ReplicaHandle> {
-    Router::new().route(BATCH, post(batch))
+pub(super) fn routes() -> RouteTable<ReplicaHandle> {
+    RouteTable::new().fast(&Method::POST, BATCH, batch)
 }
 
 /// Apply an atomic batch

@@ -8,17 +8,17 @@ use api::replica::{
     Consistency, DEFAULT_PAGE, Item, KEY, KEYS, MAX_BATCH_BYTES, MAX_PAGE, Page,
     Written as WireWritten,
 };
-use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get as on_get;
+use axum::routing::{delete as on_delete, get as on_get};
 use bytes::Bytes;
+use chassis::RouteTable;
 use chassis::clock_file::Skew;
 use chassis::deadline::Deadline;
 use chassis::extract::{Body, Json, Query};
 use chassis::problem::Problem;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use replication::command::{Change, Record, Space};
 use replication::slots::{Mark, SlotSet};
 use serde::Deserialize;
@@ -51,11 +51,13 @@ const LAG_MS: HeaderName = HeaderName::from_static(headers::LAG_MS);
 /// What is not a key of any length.
 const NO_KEY: &str = "/v1/kv/";
 
-pub(super) fn router() -> Router<ReplicaHandle> {
-    Router::new()
+pub(super) fn routes() -> RouteTable<ReplicaHandle> {
+    RouteTable::new()
         .route(KEYS, on_get(list))
         .route(NO_KEY, on_get(list).put(no_key).delete(no_key))
-        .route(KEY, on_get(get).put(put).delete(delete))
+        .fast(&Method::GET, KEY, get)
+        .fast(&Method::PUT, KEY, put)
+        .route(KEY, on_delete(delete))
 }
 
 async fn no_key() -> Problem {
@@ -223,9 +225,9 @@ async fn write_here(
 /// The span of one operation on the store. Neither keys nor values are in it.
 fn operation(replica: &ReplicaHandle, parts: &Parts) -> Span {
     let name = match parts.method {
-        http::Method::PUT => "PUT",
-        http::Method::DELETE => "DELETE",
-        http::Method::POST => "BATCH",
+        Method::PUT => "PUT",
+        Method::DELETE => "DELETE",
+        Method::POST => "BATCH",
         _ => "GET",
     };
     Span::internal(name)

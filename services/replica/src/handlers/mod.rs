@@ -22,11 +22,9 @@ pub(crate) use input::decode;
 pub(crate) use rules::RULES;
 
 use api::problem::ProblemDetails;
-use api::replica::{AckLevel, BATCH, ChangeEvent, Consistency, Item, KEY, Page, Written};
+use api::replica::{AckLevel, ChangeEvent, Consistency, Item, Page, Written};
 use axum::Router;
 use chassis::Front;
-use chassis::front::call;
-use http::Method;
 use tokio_util::sync::CancellationToken;
 use utoipa::OpenApi;
 
@@ -34,26 +32,15 @@ use crate::comparison::Comparison;
 use crate::peer::serve::Server;
 use crate::replica::ReplicaHandle;
 
-/// What users reach.
+/// The router and the fast path of the public listener.
 pub(crate) fn public(
     replica: ReplicaHandle,
     comparison: Comparison,
     draining: CancellationToken,
-) -> Router {
-    Router::new()
-        .merge(kv::router())
-        .merge(batch::router())
-        .merge(slots::router())
-        .with_state(replica.clone())
-        .merge(of_one_group(replica, comparison, draining))
-}
-
-/// Answers what is asked most without asking the router.
-pub(crate) fn front(replica: &ReplicaHandle) -> Front {
-    Front::default()
-        .route(&Method::GET, KEY, call(replica, kv::get))
-        .route(&Method::PUT, KEY, call(replica, kv::put))
-        .route(&Method::POST, BATCH, call(replica, batch::batch))
+) -> (Router, Front) {
+    let routes = kv::routes().merge(batch::routes()).merge(slots::router());
+    let (router, front) = routes.with_state(replica.clone());
+    (router.merge(of_one_group(replica, comparison, draining)), front)
 }
 
 /// What takes `?group=`.

@@ -3,7 +3,10 @@
 
 use axum::Extension;
 use axum::handler::Handler;
-use axum::routing::{MethodRouter, post};
+use axum::routing::{MethodRouter, options, post};
+use chassis::RouteTable;
+use chassis::front::Answering;
+use http::Method;
 use utoipa::ToSchema;
 
 use super::super::caller::Peer;
@@ -12,11 +15,13 @@ use super::answer::{Message, Reply};
 use super::description::Messages;
 use super::message::Empty;
 use super::require_leader::Unguarded;
-use super::{EtcdError, preflight};
+use super::{EtcdError, Route, preflight};
 
 pub(super) struct Call {
     pub(super) method: MethodRouter<App>,
     pub(super) messages: fn() -> Messages,
+    /// The route under `/v3`, if the fast path serves it.
+    pub(super) fast: Option<RouteTable<App>>,
 }
 
 /// Only POST; browsers may ask first.
@@ -26,13 +31,24 @@ where
     T: 'static,
 {
     let method = post(handler).options(preflight);
-    Call { method, messages: Messages::of::<H::Request, H::Response> }
+    Call { method, messages: Messages::of::<H::Request, H::Response>, fast: None }
+}
+
+/// A hot call, given by its full path under `/v3`. The fast path does not write the audit log.
+pub(super) fn fast<H, T>(path: &'static str, handler: H) -> Route
+where
+    H: Handler<T, App, Future = Answering> + Signature<T>,
+    T: 'static,
+{
+    let routes = RouteTable::new().fast(&Method::POST, path, handler.clone());
+    let fast = Some(routes.route(path, options(preflight)));
+    (path.trim_start_matches("/v3"), Call { fast, ..call(handler) })
 }
 
 /// A call with a stream of `Q` or of `R`, whose handler does not name them.
 pub(super) fn stream<Q: ToSchema, R: ToSchema, T: 'static>(handler: impl Handler<T, App>) -> Call {
     let method = post(handler).options(preflight);
-    Call { method, messages: Messages::streamed::<Q, R> }
+    Call { method, messages: Messages::streamed::<Q, R>, fast: None }
 }
 
 /// What a handler takes and answers. `T` is axum's name for its arguments.

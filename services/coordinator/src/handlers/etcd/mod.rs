@@ -31,16 +31,15 @@ mod require_leader;
 mod watch;
 mod watcher;
 
-use axum::Router;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use chassis::RouteTable;
 use chassis::bounds::Own;
-use chassis::front::{self, Front};
 
 use super::{App, audit};
-use call::{Call, call, stream};
+use call::{Call, call, fast, stream};
 pub(super) use description::described;
 pub(crate) use error::EtcdError;
 use message::{
@@ -64,17 +63,19 @@ pub(crate) const BOUNDS: &[(&str, Own)] = &[
 
 /// Whole paths rather than nested ones: nesting takes every request apart and puts it together
 /// again.
-pub(crate) fn router(app: &App) -> Router<App> {
+pub(crate) fn routes(app: &App) -> RouteTable<App> {
     let health = get(health::health).options(preflight).fallback(health::only_get);
-    let router = Router::new().route("/health", health);
-    ["/v3", "/v3beta"].into_iter().fold(router, |router, prefix| {
-        calls().fold(router, |router, (path, Call { method, .. })| {
-            let method = match AUDITED.contains(&path) {
-                true => method.layer(from_fn_with_state(app.clone(), audit::note)),
-                false => method,
-            };
-            router.route(&format!("{prefix}{path}"), method)
-        })
+    let routes = RouteTable::new().route("/health", health);
+    calls().fold(routes, |routes, (path, Call { method, fast, .. })| {
+        let method = match AUDITED.contains(&path) {
+            true => method.layer(from_fn_with_state(app.clone(), audit::note)),
+            false => method,
+        };
+        let routes = routes.route(&format!("/v3beta{path}"), method.clone());
+        match fast {
+            Some(fast) => routes.merge(fast),
+            None => routes.route(&format!("/v3{path}"), method),
+        }
     })
 }
 
@@ -102,14 +103,6 @@ const AUDITED: &[&str] = &[
     "/auth/role/revoke",
 ];
 
-/// What is asked most, past the router.
-pub(super) fn front(front: Front, app: &App) -> Front {
-    front
-        .route(&Method::POST, "/v3/kv/range", front::call(app, kv::range))
-        .route(&Method::POST, "/v3/kv/put", front::call(app, kv::put))
-        .route(&Method::POST, "/v3/kv/txn", front::call(app, kv::txn))
-}
-
 /// A path below `/v3` and its handler.
 type Route = (&'static str, Call);
 
@@ -119,10 +112,10 @@ fn calls() -> impl Iterator<Item = Route> {
 
 fn keys() -> Vec<Route> {
     vec![
-        ("/kv/range", call(kv::range)),
-        ("/kv/put", call(kv::put)),
+        fast("/v3/kv/range", kv::range),
+        fast("/v3/kv/put", kv::put),
         ("/kv/deleterange", call(kv::delete_range)),
-        ("/kv/txn", call(kv::txn)),
+        fast("/v3/kv/txn", kv::txn),
         ("/kv/compaction", call(kv::compaction)),
         ("/watch", stream::<WatchRequest, WatchResponse, _>(watch::watch)),
         ("/lease/grant", call(lease::grant)),
