@@ -36,7 +36,8 @@ pub trait Entry: Send {
 pub struct Outcome {
     /// The status of the response, or 499 if the connection closed before it.
     pub status: u16,
-    /// The problem that this node generated, or the reason why the response is incomplete.
+    /// The problem that this node generated, or the reason why the response is incomplete. A handler
+    /// that sends an error in another format reports it with a [`Code`] in the response's extensions.
     pub code: Option<Code>,
     /// Bytes of the response body that were passed to the connection.
     pub bytes: u64,

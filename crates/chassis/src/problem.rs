@@ -175,7 +175,12 @@ pub(crate) fn finish(response: &mut Response, face: Option<Render>) {
         *response.body_mut() = encode(&details);
         response.headers_mut().remove(header::CONTENT_LENGTH);
     }
-    response.extensions_mut().insert(telemetry::Failure::new(details.code, details.detail));
+    if let Some(code) = details.known_code() {
+        response.extensions_mut().insert(code);
+    }
+    if telemetry::trace::is_recorded() {
+        response.extensions_mut().insert(telemetry::Failure::new(details.code, details.detail));
+    }
 }
 
 fn encode(details: &ProblemDetails) -> Body {

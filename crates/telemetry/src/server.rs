@@ -214,12 +214,6 @@ impl Failure {
     pub fn new(code: impl Into<String>, message: impl Into<String>) -> Self {
         Self { code: code.into(), message: message.into() }
     }
-
-    /// The problem code, or its equivalent in a compatible API.
-    #[must_use]
-    pub fn code(&self) -> &str {
-        &self.code
-    }
 }
 
 /// Records the response on the server span. By the HTTP conventions, only a 5xx is a server error.

@@ -67,6 +67,7 @@ pub(crate) fn refusal(problem: &Problem) -> Response<BoxBody> {
     headers.insert(MESSAGE, text(&encoded(&problem.details().detail)));
     let failure = telemetry::Failure::new(problem.code().as_str(), &problem.details().detail);
     response.extensions_mut().insert(failure);
+    response.extensions_mut().insert(problem.code());
     response
 }
 

@@ -118,8 +118,7 @@ impl Report {
         }
         let status = response.status();
         if let Some(PendingEntry { entry, outcome }) = &mut self.log {
-            let failure = response.extensions().get::<Failure>();
-            outcome.code = failure.and_then(|failure| Code::parse(failure.code()));
+            outcome.code = response.extensions().get::<Code>().copied();
             outcome.status = status.as_u16();
             entry.read_response(response.extensions_mut());
         }
