@@ -124,13 +124,6 @@ impl Http {
         Ok(call)
     }
 
-    /// Sends, and reads the answer as JSON.
-    pub(crate) async fn json<T: DeserializeOwned>(&self, request: Request) -> anyhow::Result<T> {
-        let url = request.url.clone();
-        let response = self.send(request).await?;
-        response.parse().with_context(|| format!("unexpected response from {url}"))
-    }
-
     /// A breaker would answer in place of the service, which the commands want to hear itself.
     fn config(&self) -> Config {
         let mut config = Config {
