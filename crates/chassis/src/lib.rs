@@ -44,6 +44,7 @@ pub mod health;
 pub mod log;
 pub mod long_poll;
 mod memory;
+pub mod operation_span;
 pub mod problem;
 mod renewed;
 pub mod sse;

@@ -243,6 +243,7 @@ fn answer(
     mut request: Request<Incoming>,
 ) -> impl Future<Output = Result<Response<Answer>, Infallible>> + Send {
     let version = request.version();
+    super::background::mark_untraced(&mut request);
     async move {
         let (unread, answering) = match ahead::read(&mut request).await {
             Ahead::Whole(body) => {

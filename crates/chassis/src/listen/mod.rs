@@ -5,6 +5,7 @@
 
 mod addresses;
 mod ahead;
+mod background;
 mod connection;
 mod hush;
 mod progress;
