@@ -13,7 +13,7 @@ use bytes::Bytes;
 use consensus::{Entry, GroupId, Index, Membership, SnapshotMeta, Term, Ticket};
 use storage::{ReadError, Wal};
 use telemetry::metrics::Histogram;
-use telemetry::trace::ActiveSpan;
+use telemetry::trace::TraceContext;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -131,7 +131,7 @@ pub(crate) struct Waiter {
     term: Term,
     since: Instant,
     reply: ReplySender,
-    span: Option<Box<ActiveSpan>>,
+    trace: Option<TraceContext>,
 }
 
 impl Waiter {
@@ -139,14 +139,9 @@ impl Waiter {
         (index, term): (Index, Term),
         since: Instant,
         reply: ReplySender,
-        mut span: Option<Box<ActiveSpan>>,
+        trace: Option<TraceContext>,
     ) -> Self {
-        if let Some(span) = &mut span {
-            span.set("quartet.term", term.0.to_string());
-            span.set("quartet.index", index.0.to_string());
-            span.event("placed", []);
-        }
-        Self { index, term, since, reply, span }
+        Self { index, term, since, reply, trace }
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use bytes::Bytes;
 use consensus::{Change, ChangeRefused, GroupId, Index, NodeId, Status, Term, TransferRefused};
 use storage::{Entry, EntryKind, ReadError};
-use telemetry::trace::Span;
+use telemetry::trace;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Duration, Instant};
 
@@ -200,8 +200,6 @@ impl<M: StateMachine> Group<M> {
     ) -> Result<Applied<M::Reply>, ProposeError> {
         self.shared.versions.check(&command)?;
         let (reply, outcome) = oneshot::channel();
-        let span = Span::internal("append").attr("quartet.group", self.id.0.to_string()).start();
-        let span = span.is_recorded().then(|| Box::new(span));
         let input = Input::Propose(Proposal {
             group: self.id,
             command,
@@ -209,7 +207,7 @@ impl<M: StateMachine> Group<M> {
             since: Instant::now(),
             freeing,
             leading,
-            span,
+            trace: trace::is_recorded().then(trace::current).flatten(),
         });
         self.shared.driver.try_send(input).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,

@@ -155,8 +155,7 @@ impl Running {
         }
         self.published.send_replace(self.applied);
         for (waiter, applied) in answers {
-            let trace = waiter.span.as_ref().map(|span| span.context());
-            seconds.observe_for(waiter.since.elapsed().as_secs_f64(), trace);
+            seconds.observe_for(waiter.since.elapsed().as_secs_f64(), waiter.trace);
             // The proposer may have left.
             let _ = waiter.reply.send(Ok(applied));
         }
@@ -179,14 +178,11 @@ impl Running {
                 return None;
             }
         }
-        let Some(mut waiter) = waiter else {
+        let Some(waiter) = waiter else {
             self.machine.replay(entry);
             return None;
         };
         let reply = self.machine.apply(entry);
-        if let Some(span) = &mut waiter.span {
-            span.event("applied", []);
-        }
         Some((waiter, AnyApplied { index: entry.index, reply }))
     }
 

@@ -66,6 +66,7 @@ impl Driver {
                 self.frame_for(to).messages.push((group, message));
             }
             Effect::Commit { through } => {
+                self.spans.note_committed(group, through);
                 let waiters = self.waiters.remove(&group).unwrap_or_default();
                 self.hand_to_apply(ApplyInput::Commit { group, through, waiters });
             }
@@ -78,6 +79,7 @@ impl Driver {
             Effect::Install { ticket, snapshot } => self.install(group, ticket, snapshot),
             Effect::Leader { term, leader } => {
                 let is_here = leader == Some(self.multi.node());
+                self.spans.note_leadership(group, is_here.then_some(term));
                 self.give_up_forwards(group, leader);
                 if let Some(leadership) = self.leadership.get(&group) {
                     let before = leadership.send_replace(Leadership { term, leader, is_here });
@@ -136,6 +138,7 @@ impl Driver {
                 leadership.send_replace(Leadership { term, leader: None, is_here: false });
             }
         }
+        self.spans.note_leadership(group, None);
         self.waiters.remove(&group);
         self.applied.remove(&group);
         self.filling.remove(&group);

@@ -100,6 +100,10 @@ impl Driver {
             let before = self.contacts.by_group.remove(&group).unwrap_or_default();
             return self.note_gone(before);
         }
+        let names = membership.info.iter().filter_map(|(node, info)| {
+            Some((*node, MemberInfo::decode(info)?.name)).filter(|(_, name)| !name.is_empty())
+        });
+        self.spans.set_names(names.collect());
         let me = self.multi.node();
         let addresses: BTreeMap<NodeId, String> = membership
             .info

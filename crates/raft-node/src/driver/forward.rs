@@ -46,7 +46,7 @@ impl Driver {
         }
         self.forwards.next += 1;
         let id = self.forwards.next;
-        let trace = proposal.span.as_ref().map(|span| span.context().to_string());
+        let trace = proposal.trace.map(|context| context.text());
         let forward = Forward {
             id,
             group: proposal.group,
@@ -84,8 +84,8 @@ impl Driver {
                 ProposeError::Indeterminate
             }
             ForwardOutcome::Placed { term, index } => {
-                let Proposal { group, reply, span, since, .. } = proposal;
-                let waiter = Waiter::new((index, term), since, reply, span);
+                let Proposal { group, reply, trace, since, .. } = proposal;
+                let waiter = Waiter::new((index, term), since, reply, trace);
                 return self.waiters.entry(group).or_default().push(waiter);
             }
             ForwardOutcome::NotLeader { leader } => ProposeError::NotLeader { leader },

@@ -7,7 +7,7 @@ use consensus::{
 };
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use telemetry::trace::ActiveSpan;
+use telemetry::trace::TraceContext;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -128,8 +128,8 @@ pub(crate) struct Proposal {
     pub(crate) freeing: bool,
     /// It makes sense only if this node leads in this term.
     pub(crate) leading: Option<Term>,
-    /// The proposer's span, if anybody will see it: it travels along and notes what it waited for.
-    pub(crate) span: Option<Box<ActiveSpan>>,
+    /// The proposer's span, if it is recorded.
+    pub(crate) trace: Option<TraceContext>,
 }
 
 /// A read that waits until it may be served.

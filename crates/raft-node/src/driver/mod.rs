@@ -21,6 +21,7 @@ mod positions;
 mod propose;
 mod read;
 mod snapshot;
+mod spans;
 mod way;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +56,7 @@ use positions::PeerEpochs;
 use propose::Held;
 use read::Reads;
 use snapshot::Fetched;
+use spans::EntrySpans;
 use way::Way;
 
 /// Inputs taken from an inbox at a time.
@@ -87,6 +89,7 @@ pub(crate) struct Driver {
     waiters: BTreeMap<GroupId, Vec<Waiter>>,
     held: Held,
     observed: Observed,
+    spans: EntrySpans,
     contacts: Contacts,
     epochs: PeerEpochs,
     started: Instant,
@@ -163,6 +166,7 @@ impl Driver {
             waiters: BTreeMap::new(),
             held: Held::default(),
             observed: Observed::new(metrics, lags),
+            spans: EntrySpans::default(),
             contacts: Contacts::default(),
             epochs: PeerEpochs::new(),
             started,
@@ -256,7 +260,7 @@ impl Driver {
             if let Some(raft) = self.multi.touch(group) {
                 raft.handle_persisted(ticket);
             }
-            self.end_marks(group);
+            self.trace_durable(group);
         }
     }
 
@@ -269,9 +273,10 @@ impl Driver {
                     self.note_epoch(from, heartbeat.epoch);
                     self.multi.receive_heartbeat(from, heartbeat);
                 }
-                frame.marks.iter().for_each(|mark| self.observed.mark(mark));
+                frame.marks.iter().for_each(|mark| self.spans.start_persist(mark));
                 for (group, message) in frame.messages {
                     self.observed.note_received(from, group, &message);
+                    self.spans.note_received(from, group, &message);
                     self.receive(from, group, message);
                 }
                 frame.forwards.into_iter().for_each(|forward| self.handle_forward(from, forward));

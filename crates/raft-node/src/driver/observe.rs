@@ -1,24 +1,16 @@
-//! What others may see of the driver: figures, and spans of commands that are traced.
-//!
-//! A traced command shows the time until it was durable on each member: the leader marks the entry
-//! in the frame that carries it, and each member makes a span of its own. Marks may be lost, and
-//! nothing depends on them.
+//! Metrics of the driver.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use consensus::{AppendOutcome, GroupId, Index, Message, NodeId, Term};
 use telemetry::metrics::Owner;
-use telemetry::trace::{ActiveSpan, Span, TraceContext};
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
 
 use super::Driver;
 use super::positions::is_sole_voter;
 use crate::metrics::Metrics;
-use crate::transport::Mark;
 
-/// Entries that are watched at a time. Others are not traced.
-const MARKS_MAX: usize = 64;
 /// A sample that is not answered for so long was lost on the way.
 const SAMPLE_LIFE: Duration = Duration::from_secs(10);
 /// A timer that is later than this is a stall: some of them together are an election.
@@ -39,8 +31,6 @@ pub(super) struct Observed {
     samples: BTreeMap<NodeId, Sample>,
     /// The owners of the current peers' series.
     peers: BTreeMap<NodeId, Owner>,
-    /// Traced entries that are not durable here yet.
-    marks: VecDeque<(GroupId, Index, ActiveSpan)>,
     lag_at: Option<Instant>,
     stall_warned_at: Option<Instant>,
     lags: watch::Sender<Lags>,
@@ -59,7 +49,6 @@ impl Observed {
             term: Term::default(),
             samples: BTreeMap::new(),
             peers: BTreeMap::new(),
-            marks: VecDeque::new(),
             lag_at: None,
             stall_warned_at: None,
             lags,
@@ -123,53 +112,16 @@ impl Observed {
             histogram.observe(sample.since.elapsed().as_secs_f64());
         }
     }
-
-    /// Begins the span of an entry, if its trace is recorded.
-    pub(super) fn mark(&mut self, mark: &Mark) {
-        let span = Span::internal("persist").parent(mark.trace);
-        if MARKS_MAX <= self.marks.len() || !span.is_recorded() {
-            return;
-        }
-        let span = span
-            .attr("quartet.group", mark.group.0.to_string())
-            .attr("quartet.index", mark.index.0.to_string())
-            .start();
-        self.marks.push_back((mark.group, mark.index, span));
-    }
-
-    /// Ends the spans of what is durable.
-    fn note_durable(&mut self, group: GroupId, last: Index) {
-        self.marks.retain(|(of, index, _)| *of != group || last < *index);
-    }
 }
 
 impl Driver {
-    /// A traced command has its place: this node and the other members show when they have it.
-    pub(super) fn trace(&mut self, group: GroupId, index: Index, trace: TraceContext) {
-        let mark = Mark { group, index, trace };
-        self.observed.mark(&mark);
-        let me = self.multi.node();
-        let Some(raft) = self.multi.group(group) else { return };
-        for peer in raft.membership().members().iter().filter(|node| **node != me) {
-            self.frame_for(*peer).marks.push(mark);
-        }
-    }
-
-    pub(super) fn end_marks(&mut self, group: GroupId) {
-        if self.observed.marks.is_empty() {
-            return;
-        }
-        if let Some(state) = self.disk.wal().group(group) {
-            self.observed.note_durable(group, state.last);
-        }
-    }
-
     /// Figures that are looked at rather than counted.
     pub(super) fn look(&mut self, now: Instant) {
         if self.observed.lag_at.is_some_and(|at| now < at) {
             return;
         }
         self.observed.lag_at = Some(now + LAG_PERIOD);
+        self.spans.expire(now);
         let node = self.multi.node();
         let is_sole_voter = self.multi.groups().any(|(_, raft)| is_sole_voter(raft, node));
         self.transport.watermarks().set_sole_voter(is_sole_voter);

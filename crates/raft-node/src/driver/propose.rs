@@ -248,16 +248,16 @@ impl Driver {
 
     fn note_placed(&mut self, placing: Placing, term: consensus::Term, index: Index) {
         match placing {
-            Placing::Own(Proposal { group, reply, span, since, .. }) => {
-                if let Some(span) = &span {
-                    self.trace(group, index, span.context());
+            Placing::Own(Proposal { group, reply, trace, since, .. }) => {
+                if let Some(trace) = trace {
+                    self.trace_entry(group, index, trace);
                 }
-                let waiter = Waiter::new((index, term), since, reply, span);
+                let waiter = Waiter::new((index, term), since, reply, trace);
                 self.waiters.entry(group).or_default().push(waiter);
             }
             Placing::Forwarded { from, forward } => {
                 if let Ok(trace) = TraceContext::parse(&forward.trace) {
-                    self.trace(forward.group, index, trace);
+                    self.trace_entry(forward.group, index, trace);
                 }
                 let outcome = ForwardOutcome::Placed { term, index };
                 self.frame_for(from).replies.push(ForwardReply { id: forward.id, outcome });

@@ -516,25 +516,68 @@ async fn nobody_takes_away_the_majority_by_mistake() {
     }
 }
 
-/// Whoever passes a command on, every member shows when it had it on disk.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_traced_command_has_a_span_for_each_disk() {
+async fn traced_command_shows_quorum_and_followers_from_any_member() {
     let recorder = telemetry::testing::record();
     let (nodes, _dirs) = trio(|config| config).await;
+    let names: BTreeSet<_> = nodes.iter().map(|node| node.address.to_string()).collect();
     for node in &nodes {
         node.write("before").await;
         let span = Span::internal("caller").start();
         let trace_id = span.context().trace_id;
         node.write("traced").in_span(&span).await;
-        until("three disks are in the trace", async || {
+        let committed = |span: &RecordedSpan| span.name == "append" && !span.failed;
+        until("both followers are in the trace", async || {
             let spans = recorder.trace(trace_id);
-            let append = spans.iter().find(|span| span.name == "append");
-            let parent = append.map(|span| span.context.span_id);
+            let parent = spans.iter().find(|span| committed(span)).map(|it| it.context.span_id);
             let persisted = |span: &&RecordedSpan| span.name == "persist" && span.parent == parent;
-            parent.is_some() && spans.iter().filter(persisted).count() == 3
+            parent.is_some() && spans.iter().filter(persisted).count() == 2
         })
         .await;
+        let append = recorder.trace(trace_id).into_iter().find(committed).unwrap();
+        let acknowledged = members_in(&append, "quartet.replication.acknowledged");
+        assert!(acknowledged.len() >= 2, "{append:?}");
+        assert_eq!(&acknowledged | &members_in(&append, "quartet.replication.pending"), names);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn traced_command_without_quorum_names_missing_members() {
+    let recorder = telemetry::testing::record();
+    let (mut nodes, _dirs) = trio(|config| config).await;
+    nodes[0].write("before").await;
+    let leads = |node: &Node| node.group.as_ref().unwrap().leadership().borrow().is_here;
+    until("a member leads", async || nodes.iter().any(leads)).await;
+    let leader = nodes.swap_remove(nodes.iter().position(leads).unwrap());
+    // Stopping only the listeners keeps the followers from receiving the entry.
+    let followers: BTreeSet<_> = nodes.iter().map(|node| node.address.to_string()).collect();
+    for node in &nodes {
+        node.listener.cancel();
+        node.connections.close();
+        node.connections.wait().await;
+    }
+
+    let span = Span::internal("caller").start();
+    let trace_id = span.context().trace_id;
+    let propose = leader.group.as_ref().unwrap().propose(Bytes::from_static(b"lost"));
+    let ended = until("the append span ends", async || !recorder.trace(trace_id).is_empty());
+    let propose = async {
+        propose.in_span(&span).await.unwrap_err();
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        () = propose => {}
+        () = ended => {}
+    }
+    let append = &recorder.trace(trace_id)[0];
+    assert_eq!(append.attributes["quartet.problem.code"], "indeterminate");
+    assert_eq!(members_in(append, "quartet.replication.missing"), followers);
+    assert_eq!(append.attributes["quartet.replication.acknowledged"], leader.address.to_string());
+}
+
+fn members_in(span: &RecordedSpan, attribute: &str) -> BTreeSet<String> {
+    let list = span.attributes.get(attribute).into_iter();
+    list.flat_map(|list| list.split(',')).map(str::to_owned).collect()
 }
 
 /// What came with the second release begins with a 2.

@@ -1,0 +1,192 @@
+//! Spans of traced log entries.
+//!
+//! The leader records `append` from the moment it appends an entry until the entry commits, and names
+//! the members that acknowledged it. It also marks the entry in the frame that carries it, and each
+//! follower records `persist` until its disk has the entry. Marks may be lost, and nothing depends on
+//! them. A group with one member records neither span, because they would repeat the proposer's.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use api::problem::Code;
+use consensus::{AppendOutcome, GroupId, Index, Message, NodeId, Term};
+use telemetry::trace::{ActiveSpan, Span, TraceContext};
+use tokio::time::{Duration, Instant};
+
+use super::Driver;
+use crate::transport::Mark;
+
+/// Maximum number of open spans of each kind. Further entries are not traced.
+const MAX_OPEN: usize = 1024;
+/// How long a span waits for its entry.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The open spans of this node.
+#[derive(Default)]
+pub(super) struct EntrySpans {
+    appends: VecDeque<AppendSpan>,
+    persists: VecDeque<PersistSpan>,
+    names: MemberNames,
+}
+
+#[derive(Default)]
+struct MemberNames(BTreeMap<NodeId, String>);
+
+/// An uncommitted entry on the leader.
+struct AppendSpan {
+    group: GroupId,
+    index: Index,
+    term: Term,
+    started: Instant,
+    acknowledged: Vec<NodeId>,
+    pending: Vec<NodeId>,
+    span: ActiveSpan,
+}
+
+/// An entry that is not yet durable on this follower.
+struct PersistSpan {
+    group: GroupId,
+    index: Index,
+    started: Instant,
+    span: ActiveSpan,
+}
+
+impl MemberNames {
+    /// The names in alphabetical order, separated by commas. A node without a name has its ID.
+    fn list(&self, nodes: &[NodeId]) -> String {
+        let name = |node: &NodeId| self.0.get(node).cloned().unwrap_or_else(|| node.to_string());
+        let mut names: Vec<_> = nodes.iter().map(name).collect();
+        names.sort_unstable();
+        names.join(",")
+    }
+}
+
+impl AppendSpan {
+    fn acknowledge(&mut self, node: NodeId, names: &MemberNames) {
+        if let Some(at) = self.pending.iter().position(|pending| *pending == node) {
+            self.acknowledged.push(self.pending.swap_remove(at));
+            self.span.event("acknowledged", [("quartet.member", names.list(&[node]).into())]);
+        }
+    }
+
+    fn commit(&mut self, names: &MemberNames) {
+        self.span.set("quartet.replication.acknowledged", names.list(&self.acknowledged));
+        if !self.pending.is_empty() {
+            self.span.set("quartet.replication.pending", names.list(&self.pending));
+        }
+    }
+
+    fn fail(&mut self, reason: &str, names: &MemberNames) {
+        let missing = names.list(&self.pending);
+        self.span.set("quartet.replication.acknowledged", names.list(&self.acknowledged));
+        self.span.set("quartet.replication.missing", &missing);
+        let message = format_args!("{reason}; no acknowledgement from {missing}");
+        self.span.fail_with_problem(Code::Indeterminate.as_str(), message);
+    }
+}
+
+impl EntrySpans {
+    /// Replaces the member names, which come from the group whose membership has addresses.
+    pub(super) fn set_names(&mut self, names: BTreeMap<NodeId, String>) {
+        self.names = MemberNames(names);
+    }
+
+    /// Starts the follower's span of a marked entry.
+    pub(super) fn start_persist(&mut self, mark: &Mark) {
+        let span = Span::internal("persist").parent(mark.trace);
+        if self.persists.len() < MAX_OPEN && span.is_recorded() {
+            let Mark { group, index, .. } = *mark;
+            let span = with_position(span, group, index).start();
+            self.persists.push_back(PersistSpan { group, index, started: Instant::now(), span });
+        }
+    }
+
+    /// Records a follower's acknowledgement.
+    pub(super) fn note_received(&mut self, from: NodeId, group: GroupId, message: &Message) {
+        let Message::AppendReply(reply) = message else { return };
+        let AppendOutcome::Matched(matched) = reply.outcome else { return };
+        for append in &mut self.appends {
+            if append.group == group && append.term == reply.term && append.index <= matched {
+                append.acknowledge(from, &self.names);
+            }
+        }
+    }
+
+    /// Ends the spans of committed entries. A member that is slower than the quorum is not an error.
+    pub(super) fn note_committed(&mut self, group: GroupId, through: Index) {
+        self.appends.retain_mut(|append| {
+            let is_committed = append.group == group && append.index <= through;
+            if is_committed {
+                append.commit(&self.names);
+            }
+            !is_committed
+        });
+    }
+
+    /// Fails the spans of earlier terms. `leading` is the term in which this node leads the group.
+    pub(super) fn note_leadership(&mut self, group: GroupId, leading: Option<Term>) {
+        self.fail_appends("the leader stepped down before the entry was committed", |append| {
+            append.group == group && Some(append.term) != leading
+        });
+    }
+
+    /// Ends the spans that have waited for [`TIMEOUT`].
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.fail_appends("the entry was not committed in time", |append| {
+            now > append.started + TIMEOUT
+        });
+        // The write may well have succeeded without this follower, so its span does not fail.
+        while let Some(mut persist) = self.persists.pop_front_if(|it| now > it.started + TIMEOUT) {
+            persist.span.set("quartet.replication.confirmed", false);
+        }
+    }
+
+    fn fail_appends(&mut self, reason: &str, has_failed: impl Fn(&AppendSpan) -> bool) {
+        self.appends.retain_mut(|append| {
+            let has_failed = has_failed(append);
+            if has_failed {
+                append.fail(reason, &self.names);
+            }
+            !has_failed
+        });
+    }
+}
+
+impl Driver {
+    /// Starts the span of an entry that this leader has appended, and marks it for the followers.
+    pub(super) fn trace_entry(&mut self, group: GroupId, index: Index, parent: TraceContext) {
+        let Some(raft) = self.multi.group(group) else { return };
+        let (term, members) = (raft.term(), raft.membership().members());
+        if members.len() < 2 || self.spans.appends.len() >= MAX_OPEN {
+            return;
+        }
+        let span = Span::internal("append").parent(parent);
+        let span = with_position(span, group, index).attr("quartet.term", term.0).start();
+        let (me, mark) = (self.multi.node(), Mark { group, index, trace: span.context() });
+        let pending: Vec<_> = members.iter().copied().collect();
+        for follower in pending.iter().filter(|node| **node != me) {
+            self.frame_for(*follower).marks.push(mark);
+        }
+        if span.is_recorded() {
+            let (started, acknowledged) = (Instant::now(), Vec::new());
+            let append = AppendSpan { group, index, term, started, acknowledged, pending, span };
+            self.spans.appends.push_back(append);
+        }
+    }
+
+    /// Updates the spans of the entries that have become durable on this node.
+    pub(super) fn trace_durable(&mut self, group: GroupId) {
+        let EntrySpans { appends, persists, names } = &mut self.spans;
+        if appends.is_empty() && persists.is_empty() {
+            return;
+        }
+        let Some(last) = self.disk.wal().group(group).map(|state| state.last) else { return };
+        persists.retain(|persist| persist.group != group || persist.index > last);
+        for append in appends.iter_mut().filter(|it| it.group == group && it.index <= last) {
+            append.acknowledge(self.multi.node(), names);
+        }
+    }
+}
+
+fn with_position(span: Span, group: GroupId, index: Index) -> Span {
+    span.attr("quartet.group", group.0).attr("quartet.index", index.0)
+}
