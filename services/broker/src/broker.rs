@@ -180,10 +180,15 @@ fn announced(context: &chassis::Context<Config>, info: &MemberInfo) -> Announced
     }
 }
 
-/// What of a message's trace its consumer is told.
-pub(crate) fn creation_context(attributes: &[(String, String)]) -> Option<TraceContext> {
+/// The `traceparent` of the span that created a message, as stored in its attributes.
+pub(crate) fn creation_traceparent(attributes: &[(String, String)]) -> Option<&str> {
     let find = |name: &str| attributes.iter().find(|(key, _)| key == name);
     let (_, text) =
         find(api::headers::TRACEPARENT).or_else(|| find(crate::message::CE_TRACEPARENT))?;
-    TraceContext::parse(text.as_bytes()).ok()
+    Some(text)
+}
+
+/// The context of the span that created a message.
+pub(crate) fn creation_context(attributes: &[(String, String)]) -> Option<TraceContext> {
+    creation_traceparent(attributes)?.parse().ok()
 }

@@ -4,6 +4,10 @@
 //! only once: a crash in between repeats the move, and the repeat is recognised by its source. So a
 //! message is never in neither queue. Where there is no room for all, the first ones move.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use chassis::operation_span::OperationSpan;
 use messaging::dispatch::{Doomed, Reason};
 use messaging::frame::{DeadLetterNote, Record};
 use messaging::ids::{Name, SubscriptionId};
@@ -17,6 +21,7 @@ use crate::error::MessageError;
 use crate::log::{self, Places, Want};
 use crate::route::{At, propose_leading};
 use crate::send::{self, Fitted, Moved};
+use crate::trace;
 
 /// Most earlier moves that a message remembers.
 const MAX_HISTORY: usize = 16;
@@ -165,11 +170,29 @@ async fn store(
     target: &Name,
     moves: Vec<Move>,
 ) -> Result<Option<Full>, MessageError> {
-    if moves.is_empty() {
-        return Ok(None);
-    }
-    let ids: Vec<u64> = moves.iter().map(|one| one.doomed.id).collect();
+    let Some(first) = moves.first() else { return Ok(None) };
     let target = broker.directory().queue(target)?;
+    // A full queue is retried indefinitely, so only the first failed attempt starts a trace.
+    let is_retry = target.port.rejects_dead_letters.load(Ordering::Relaxed);
+    let envelopes = moves.iter().map(|one| &one.record.envelope);
+    let describe = || trace::dead_letter(&first.source, &target.name, envelopes);
+    let span =
+        if is_retry { OperationSpan::child(describe) } else { OperationSpan::start(describe()) };
+    let stored = span.instrument(append(broker, &target, moves)).await;
+    target.port.rejects_dead_letters.store(!matches!(stored, Ok(None)), Ordering::Relaxed);
+    match &stored {
+        Ok(None) => span.succeed(),
+        Ok(Some(Full { error, .. })) | Err(error) => span.fail(error.code(), error),
+    }
+    stored
+}
+
+async fn append(
+    broker: &Broker,
+    target: &Arc<QueueHandle>,
+    moves: Vec<Move>,
+) -> Result<Option<Full>, MessageError> {
+    let ids: Vec<u64> = moves.iter().map(|one| one.doomed.id).collect();
     let now = broker.now_ms();
     let max_priority = target.entry.config.max_priority;
     let moved = moves.into_iter().map(|moved| {
@@ -199,6 +222,6 @@ async fn store(
         Moved { record: Record { envelope, body }, outgoing }
     });
     let moved: Vec<_> = moved.collect();
-    let Fitted { count, full } = send::store_moved(broker, &target, &moved).await?;
+    let Fitted { count, full } = send::store_moved(broker, target, &moved).await?;
     Ok(full.map(|error| Full { from: ids[count], error }))
 }

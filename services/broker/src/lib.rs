@@ -47,6 +47,7 @@ mod handed;
 mod pull;
 mod receive;
 mod settle;
+mod settle_links;
 mod wait;
 
 mod event;

@@ -2,8 +2,9 @@
 
 use api::broker::CORRELATION_ID;
 use bytes::Bytes;
+use chassis::operation_span::OperationSpan;
 use messaging::frame::Envelope;
-use telemetry::trace::TraceContext;
+use telemetry::trace::{self, TraceContext};
 
 use crate::broker::creation_context;
 
@@ -53,7 +54,8 @@ impl NewMessage {
         if creation_context(&attributes).is_none() {
             let has = |name: &str| attributes.iter().any(|(key, _)| key == name);
             if !has(api::headers::TRACEPARENT) {
-                let traceparent = (api::headers::TRACEPARENT.to_owned(), creator.traceparent());
+                let traceparent =
+                    (api::headers::TRACEPARENT.to_owned(), creator.traceparent.clone());
                 attributes.push(traceparent);
             }
             if let Some(state) = creator.tracestate.as_ref()
@@ -66,15 +68,22 @@ impl NewMessage {
     }
 }
 
-/// Who made the messages of a request that do not say so themselves.
+/// The creation context of the messages of a request that do not have their own.
 #[derive(Clone, Debug)]
 pub(crate) struct Creator {
-    pub(crate) context: TraceContext,
+    pub(crate) traceparent: String,
     pub(crate) tracestate: Option<String>,
 }
 
 impl Creator {
-    fn traceparent(&self) -> String {
-        self.context.text()
+    /// The longest `tracestate` that is stored with each message.
+    const MAX_TRACESTATE_BYTES: usize = 512;
+
+    /// The context of the publish span, with the trace flags and `tracestate` of the request.
+    pub(crate) fn of(span: &OperationSpan) -> Self {
+        let traceparent = span.traceparent().unwrap_or_else(|| TraceContext::random().text());
+        let tracestate =
+            trace::tracestate().filter(|state| state.len() <= Self::MAX_TRACESTATE_BYTES);
+        Self { traceparent, tracestate }
     }
 }

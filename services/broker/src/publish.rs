@@ -10,12 +10,12 @@ use messaging::partition::{
     Key, KeyedRecord, PartitionCommand, PartitionReply, Producer, Published,
 };
 use sha2::{Digest as _, Sha256};
-use telemetry::trace::{ActiveSpan, InSpan as _, Span, TraceContext};
 
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
 use crate::error::{LogError, MessageError};
 use crate::message::{Creator, NewMessage};
+use crate::trace;
 
 /// A batch for one topic.
 #[derive(Debug, Default)]
@@ -26,8 +26,6 @@ pub(crate) struct Batch {
     pub idempotency_key: Option<String>,
     /// Who numbers this publish. Then all messages have to fall into one partition.
     pub producer: Option<Producer>,
-    /// The publisher's `tracestate`.
-    pub tracestate: Option<String>,
 }
 
 /// What became of a batch.
@@ -38,8 +36,8 @@ pub(crate) struct Receipt {
     /// Its producer had published it before: the newest number taken of that. `appended` is what
     /// was appended then, or nothing if that was long ago.
     pub repeated: Option<u64>,
-    /// What its messages carry unless they brought their own.
-    pub context: TraceContext,
+    /// The creation context of the messages that did not have their own.
+    pub creator: Creator,
 }
 
 /// What a batch appended to one partition.
@@ -62,22 +60,20 @@ impl Broker {
     ) -> Result<Receipt, MessageError> {
         let begun = self.shared.clock.now();
         let topic = self.directory().topic(topic)?;
-        let mut span = producer(&topic.name, batch.messages.iter());
-        let context = span.context();
-        let result = self.append(&topic, batch, context).in_span(&span).await;
-        match &result {
-            Ok((appended, _)) => {
-                let count = appended.iter().map(|appended| appended.count).sum();
-                topic.metrics.sent(count, self.shared.clock.now() - begun);
-                if let [one] = &appended[..] {
-                    span.set("messaging.destination.partition.id", one.partition.to_string());
-                    span.set("messaging.quartet.message.offset", one.first as i64);
-                }
+        let mut span = trace::publish(&topic.name, batch.messages.iter());
+        let creator = Creator::of(&span);
+        let result = span.instrument(self.append(&topic, batch, &creator)).await;
+        if let Ok((appended, _)) = &result {
+            let count = appended.iter().map(|appended| appended.count).sum();
+            topic.metrics.sent(count, self.shared.clock.now() - begun);
+            if let (Some(span), [one]) = (span.recorded(), &appended[..]) {
+                span.set("messaging.destination.partition.id", one.partition.to_string());
+                span.set("messaging.quartet.message.offset", one.first);
             }
-            Err(_) => span.fail("publish-failed"),
         }
+        trace::finish(span, &result);
         let (appended, repeated) = result?;
-        Ok(Receipt { appended, repeated, context })
+        Ok(Receipt { appended, repeated, creator })
     }
 
     /// Says also whether its producer repeats it, as [`Receipt::repeated`] does.
@@ -85,14 +81,13 @@ impl Broker {
         &self,
         topic: &Arc<TopicHandle>,
         batch: Batch,
-        context: TraceContext,
+        creator: &Creator,
     ) -> Result<(Vec<Appended>, Option<u64>), MessageError> {
-        let Batch { messages, idempotency_key, producer, tracestate } = batch;
+        let Batch { messages, idempotency_key, producer } = batch;
         topic.check_keys(&messages)?;
-        let creator = Creator { context, tracestate };
         // What a producer sends without a key stays in order: in the partition that knows it.
         let id = producer.as_ref().map(|producer| producer.id.as_str());
-        let parts = split(topic, messages, id.or(idempotency_key.as_deref()), &creator);
+        let parts = split(topic, messages, id.or(idempotency_key.as_deref()), creator);
         if producer.is_some() && parts.len() != 1 {
             return Err(MessageError::SeveralPartitions);
         }
@@ -222,27 +217,4 @@ fn split(
     }
     parts.retain(|part| !part.records.is_empty());
     parts
-}
-
-/// The span of a publish or send. Messages that bring their own context are linked.
-pub(crate) fn producer<'a>(
-    destination: &Name,
-    messages: impl ExactSizeIterator<Item = &'a NewMessage> + Clone,
-) -> ActiveSpan {
-    // Whoever made the messages is their producer; only for those of nobody it is this span.
-    let is_maker = messages.clone().any(|message| message.creation_context().is_none());
-    let span = if is_maker { Span::producer("publish") } else { Span::internal("publish") };
-    let span = span.subject(destination.as_str());
-    if !span.is_recorded() {
-        return span.start();
-    }
-    let mut span = span
-        .attr("messaging.system", "quartet")
-        .attr("messaging.operation.name", "publish")
-        .attr("messaging.operation.type", "send")
-        .attr("messaging.destination.name", destination.to_string());
-    if 1 < messages.len() {
-        span = span.attr("messaging.batch.message_count", messages.len() as i64);
-    }
-    messages.filter_map(NewMessage::creation_context).fold(span, Span::link).start()
 }

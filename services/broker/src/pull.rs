@@ -15,7 +15,6 @@ use messaging::frame::Record;
 use messaging::ids::{Millis, Name, SubscriptionId, stable_hash};
 use messaging::subscription::{Fed, Pulled};
 use serde::{Deserialize, Serialize};
-use telemetry::trace::InSpan as _;
 
 use crate::broker::Broker;
 use crate::directory::{Part, PartitionHandle, SubscriptionHandle, TopicHandle};
@@ -25,7 +24,7 @@ use crate::log::{self, Places, Published, Want};
 use crate::receive::{Ask, fitting};
 use crate::route::{At, By, Kind, Moment, Op};
 use crate::state_machine::PartitionMachine;
-use crate::trace;
+use crate::trace::{self, Destination};
 use crate::wait::{Looked, Source};
 
 /// How long a partition is asked to wait at a time.
@@ -57,8 +56,8 @@ impl Broker {
     ) -> Result<Vec<Delivered>, MessageError> {
         let topic = self.directory().topic(topic)?;
         let subscription = topic.subscription(subscription)?;
-        let mut span = trace::receive(&topic.name);
-        span.set("messaging.destination.subscription.name", subscription.name.to_string());
+        let from = Destination::subscription(&topic.name, &subscription.name);
+        let mut span = trace::receive(from);
         let source = SubscriptionSource {
             broker: self.clone(),
             topic: topic.clone(),
@@ -67,15 +66,19 @@ impl Broker {
             ask,
         };
         let wait = self.wait_for(&subscription.line, source, ask.patience);
-        let waited: Result<Vec<Delivered>, _> = wait.in_span(&span).await;
-        if matches!(waited, Err(MessageError::Log(..))) {
-            // Deleted while this waited: say that rather than `repeat shortly`.
-            self.directory().topic(&topic.name)?;
+        let mut pulled: Result<Vec<Delivered>, _> = span.instrument(wait).await;
+        if matches!(pulled, Err(MessageError::Log(..)))
+            && let Err(deleted) = self.directory().topic(&topic.name)
+        {
+            // The topic was deleted during the wait, so a retry would not help.
+            pulled = Err(deleted.into());
         }
-        let messages = waited?;
-        let envelopes = messages.iter().map(|message| &message.record.envelope);
-        trace::received(&mut span, self.shared.correlation, &topic.name, envelopes);
-        Ok(messages)
+        if let Ok(messages) = &pulled {
+            let envelopes = messages.iter().map(|message| &message.record.envelope);
+            trace::received(&mut span, self.shared.correlation, from, envelopes);
+        }
+        trace::finish(span, &pulled);
+        pulled
     }
 }
 

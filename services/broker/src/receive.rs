@@ -8,7 +8,6 @@ use messaging::frame::Record;
 use messaging::ids::{Epoch, Name};
 use messaging::queue::{Receipt, Received};
 use serde::{Deserialize, Serialize};
-use telemetry::trace::InSpan as _;
 
 use crate::broker::Broker;
 use crate::directory::QueueHandle;
@@ -17,7 +16,7 @@ use crate::handed::Handed;
 use crate::log;
 use crate::route::{At, By, Kind, Moment, Op};
 use crate::state_machine::QueueMachine;
-use crate::trace;
+use crate::trace::{self, Destination};
 use crate::wait::{Looked, Patience, Source};
 
 /// Bytes of messages that one answer holds; one message is always answered.
@@ -49,18 +48,24 @@ impl Broker {
     /// Takes up to `max` messages. None, when there are none until patience ends.
     pub(crate) async fn receive(&self, queue: &Name, ask: Ask) -> Result<Vec<Job>, MessageError> {
         let queue = self.directory().queue(queue)?;
-        let mut span = trace::receive(&queue.name);
+        let from = Destination::named(&queue.name);
+        let mut span = trace::receive(from);
         let Ask { max, ack_timeout_ms, patience } = ask;
         let receive = |wait_ms| self.run(&queue, Receive { max, ack_timeout_ms, wait_ms });
-        let received = self.patiently(&queue.port.gone, patience, receive).in_span(&span).await;
-        if matches!(received, Err(MessageError::Log(..))) {
-            // Deleted while this waited: say that rather than `repeat shortly`.
-            self.directory().queue(&queue.name)?;
+        let mut received =
+            span.instrument(self.patiently(&queue.port.gone, patience, receive)).await;
+        if matches!(received, Err(MessageError::Log(..)))
+            && let Err(deleted) = self.directory().queue(&queue.name)
+        {
+            // The queue was deleted during the wait, so a retry would not help.
+            received = Err(deleted.into());
         }
-        let jobs = received?;
-        let envelopes = jobs.iter().map(|job| &job.record.envelope);
-        trace::received(&mut span, self.shared.correlation, &queue.name, envelopes);
-        Ok(jobs)
+        if let Ok(jobs) = &received {
+            let envelopes = jobs.iter().map(|job: &Job| &job.record.envelope);
+            trace::received(&mut span, self.shared.correlation, from, envelopes);
+        }
+        trace::finish(span, &received);
+        received
     }
 }
 

@@ -37,6 +37,7 @@ use crate::route::{At, By, Kind, Op, propose_leading};
 use crate::send::{Batch, NewJob};
 use crate::settle::{Act, Outcome};
 use crate::state_machine::QueueMachine;
+use crate::trace::{self, Destination};
 use crate::wait::Patience;
 
 /// Those who wait for answers, at the leader.
@@ -148,7 +149,20 @@ impl Broker {
             let answer = self.run(&queue, Answer { correlation_id, is_kept, wait_ms });
             async { Ok(answer.await?.into_iter().collect()) }
         };
-        Ok(self.patiently(&queue.port.gone, patience, ask).await?.pop())
+        let from = Destination::named(&queue.name);
+        let mut span = trace::receive(from);
+        let replies: Result<Vec<Peeked>, _> =
+            span.instrument(self.patiently(&queue.port.gone, patience, ask)).await;
+        if let Ok(replies) = &replies {
+            let envelopes = replies.iter().map(|reply| &reply.record.envelope);
+            trace::received(&mut span, self.shared.correlation, from, envelopes);
+        }
+        // A correlation ID may be the client's idempotency key.
+        if let Some(span) = span.recorded().filter(|_| telemetry::trace::records_keys()) {
+            span.set("messaging.message.conversation_id", correlation_id);
+        }
+        trace::finish(span, &replies);
+        Ok(replies?.pop())
     }
 
     /// Answers the message of this delivery and settles it. `None`: it asks for no answer.

@@ -7,13 +7,12 @@ use messaging::config::QueueConfig;
 use messaging::frame::{self, Record, Records};
 use messaging::ids::{Name, stable_hash};
 use messaging::queue::{Outgoing, QueueCommand, QueueReply, Refused, SendReply};
-use telemetry::trace::{InSpan as _, TraceContext};
 
 use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
 use crate::message::{Creator, NewMessage};
-use crate::publish::producer;
+use crate::trace;
 
 /// A message for a queue. The key of `message` is its group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,8 +38,6 @@ pub(crate) struct Batch {
     pub jobs: Vec<NewJob>,
     /// A repeat under the same key answers the first result.
     pub idempotency_key: Option<String>,
-    /// The sender's `tracestate`.
-    pub tracestate: Option<String>,
 }
 
 impl Broker {
@@ -49,12 +46,12 @@ impl Broker {
         &self,
         queue: &Name,
         batch: Batch,
-    ) -> Result<(Vec<SendReply>, TraceContext), MessageError> {
+    ) -> Result<(Vec<SendReply>, Creator), MessageError> {
         let begun = self.shared.clock.now();
         let queue = self.directory().queue(queue)?;
-        let Batch { jobs, idempotency_key, tracestate } = batch;
-        let mut span = producer(&queue.name, jobs.iter().map(|job| &job.message));
-        let creator = Creator { context: span.context(), tracestate };
+        let Batch { jobs, idempotency_key } = batch;
+        let mut span = trace::publish(&queue.name, jobs.iter().map(|job| &job.message));
+        let creator = Creator::of(&span);
         let room = jobs.iter().map(|job| job.message.room()).sum();
         let mut records = Records::with_capacity(room);
         let messages = jobs.into_iter().map(|job| outgoing(job, &creator, &mut records)).collect();
@@ -62,16 +59,17 @@ impl Broker {
         let command = QueueCommand::Send { idempotency_key, messages };
         let payload = frame::encode(self.now_ms(), &command, &records);
         let size = (records.sizes.len() as u64, records.len() as u64);
-        let result = propose(self, &queue, (payload, is_keyed)).in_span(&span).await;
+        let result = span.instrument(propose(self, &queue, (payload, is_keyed))).await;
         let result = result.map_err(|error| never(error, size, &queue.entry.config));
-        match &result {
-            Ok(stored) => {
-                let new = stored.iter().filter(|reply| !reply.duplicate).count() as u64;
-                queue.metrics.sent(new, self.shared.clock.now() - begun);
+        if let Ok(stored) = &result {
+            let new = stored.iter().filter(|reply| !reply.duplicate).count() as u64;
+            queue.metrics.sent(new, self.shared.clock.now() - begun);
+            if let (Some(span), [one]) = (span.recorded(), &stored[..]) {
+                span.set("messaging.message.id", one.id.0.to_string());
             }
-            Err(_) => span.fail("send-failed"),
         }
-        Ok((result?, creator.context))
+        trace::finish(span, &result);
+        Ok((result?, creator))
     }
 }
 

@@ -4,6 +4,7 @@
 //! judged good then goes through the log, where it meets everything that happened before it, and
 //! only then is it answered.
 
+use chassis::operation_span::OperationSpan;
 use futures_util::future::join_all;
 use messaging::ack::AckId;
 use messaging::dispatch::{NotLeading, Release, Verdict};
@@ -12,14 +13,14 @@ use messaging::partition::{PartitionCommand, PartitionReply};
 use messaging::queue::{self, QueueCommand, QueueReply};
 use messaging::subscription::{self, Settle, SettleReply};
 use serde::{Deserialize, Serialize};
-use telemetry::trace::InSpan as _;
 
 use crate::broker::Broker;
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::{LogError, MessageError};
 use crate::route::{At, By, Kind, Op, Port, propose_leading};
+use crate::settle_links::{self, LinkLookup};
 use crate::state_machine::{PartitionMachine, QueueMachine};
-use crate::trace;
+use crate::trace::{self, Destination};
 
 /// How long a message is kept for an ack that is on its way to the disk.
 const ACK_GRACE_MS: u64 = 30_000;
@@ -89,15 +90,18 @@ impl Broker {
         let queue = self.directory().queue(queue)?;
         let here = |id: &AckId| id.group == queue.port.id.0 && id.subscription == 0;
         let mine: Vec<(usize, AckId)> = selected(ids, here).collect();
-        let span = trace::settle(act.name(), &queue.name);
-        let settled = match mine.is_empty() {
-            true => Vec::new(),
-            false => {
-                let op = SettleJobs { ids: only_ids(&mine), act: act.clone() };
-                self.run(&queue, op).in_span(&span).await?
-            }
-        };
-        let outcomes = scatter(ids.len(), [(mine, settled)]);
+        let mut span = trace::settle(act.name(), Destination::named(&queue.name), ids.len());
+        let mut settled = Ok(Vec::new());
+        if !mine.is_empty() {
+            let op = SettleJobs { ids: only_ids(&mine), act: act.clone() };
+            let lookup = span.recorded().and_then(|_| op.links(self, &queue));
+            let settle = span.instrument(self.run(&queue, op));
+            let links;
+            (links, settled) = settle_links::alongside(Vec::from_iter(lookup), settle).await;
+            settle_links::link(&mut span, links);
+        }
+        let outcomes = settled.map(|settled| scatter(ids.len(), [(mine, settled)]));
+        let outcomes = finish(span, outcomes)?;
         if act.is_ack() {
             queue.metrics.settled(good(&outcomes), self.shared.clock.now() - begun);
         }
@@ -115,27 +119,46 @@ impl Broker {
         let topic = self.directory().topic(topic)?;
         let subscription = topic.subscription(subscription)?;
         let (id, act) = (subscription.entry.id, &act);
-        let mut span = trace::settle(act.name(), &topic.name);
-        span.set("messaging.destination.subscription.name", subscription.name.to_string());
+        let destination = Destination::subscription(&topic.name, &subscription.name);
+        let mut span = trace::settle(act.name(), destination, ids.len());
+        let (is_recorded, mut lookups) = (span.recorded().is_some(), Vec::new());
         let settles = topic.partitions.iter().filter_map(|partition| {
             let here = |ack: &AckId| ack.group == partition.port.id.0 && ack.subscription == id.0;
             let mine: Vec<(usize, AckId)> = selected(ids, here).collect();
-            (!mine.is_empty()).then_some(async move {
-                let (ids, act) = (only_ids(&mine), act.clone());
-                let op = SettleMessages { subscription: id, ids, act };
-                let settled = self.run(partition, op).await?;
-                Ok::<_, MessageError>((mine, settled))
-            })
+            if mine.is_empty() {
+                return None;
+            }
+            let op = SettleMessages { subscription: id, ids: only_ids(&mine), act: act.clone() };
+            if is_recorded {
+                lookups.extend(op.links(self, partition));
+            }
+            Some(async move { Ok::<_, MessageError>((mine, self.run(partition, op).await?)) })
         });
-        // At once, so that all partitions share an fsync.
-        let settled = join_all(settles).in_span(&span).await;
-        let parts: Vec<_> = settled.into_iter().collect::<Result<_, _>>()?;
-        let outcomes = scatter(ids.len(), parts);
+        // Concurrently, so that all partitions share an fsync.
+        let settles = span.instrument(join_all(settles));
+        let (links, settled) = settle_links::alongside(lookups, settles).await;
+        settle_links::link(&mut span, links);
+        let parts: Result<Vec<_>, _> = settled.into_iter().collect();
+        let outcomes = finish(span, parts.map(|parts| scatter(ids.len(), parts)))?;
         if act.is_ack() {
             subscription.metrics.settled(good(&outcomes), self.shared.clock.now() - begun);
         }
         Ok(outcomes)
     }
+}
+
+/// Ends a settle span, which counts the ack IDs that had no effect.
+fn finish(
+    mut span: OperationSpan,
+    result: Result<Vec<Outcome>, MessageError>,
+) -> Result<Vec<Outcome>, MessageError> {
+    if let (Some(span), Ok(outcomes)) = (span.recorded(), &result) {
+        let count = |outcome| outcomes.iter().filter(|other| **other == outcome).count();
+        span.set("quartet.settle.late", count(Outcome::Late));
+        span.set("quartet.settle.unknown", count(Outcome::Unknown));
+    }
+    trace::finish(span, &result);
+    result
 }
 
 /// Deliveries of a queue, settled by its leader. One outcome for each.
@@ -153,6 +176,10 @@ impl Op for SettleJobs {
 
     async fn run(self, at: At<QueueHandle>) -> Result<Vec<Outcome>, MessageError> {
         Ok(settle_in_queue(&at, self.ids, self.act).await?)
+    }
+
+    fn links(&self, broker: &Broker, queue: &QueueHandle) -> Option<LinkLookup> {
+        settle_links::in_queue(broker, queue, &self.ids)
     }
 }
 
@@ -172,6 +199,10 @@ impl Op for SettleMessages {
 
     async fn run(self, at: At<PartitionHandle>) -> Result<Vec<Outcome>, MessageError> {
         Ok(settle_in_partition(&at, (self.subscription, self.ids), self.act).await?)
+    }
+
+    fn links(&self, _: &Broker, partition: &PartitionHandle) -> Option<LinkLookup> {
+        settle_links::in_partition(partition, &self.ids)
     }
 }
 

@@ -1,79 +1,172 @@
-//! Spans of consumers: what was received, and who made it.
+//! Messaging spans, by the OpenTelemetry semantic conventions.
+//!
+//! Receive and settle spans are internal: the consumer is the client that calls the broker, and
+//! another kind would add a second broker to service graphs.
 
+use chassis::operation_span::{KEY, OperationSpan};
 use messaging::frame::Envelope;
 use messaging::ids::Name;
-use telemetry::trace::{ActiveSpan, MAX_LINKS, Span};
+use telemetry::trace::{self, MAX_LINKS, Span, Value};
 
-use crate::broker::{Correlation, creation_context};
+use crate::broker::{Correlation, creation_context, creation_traceparent};
+use crate::error::MessageError;
+use crate::message::NewMessage;
 
-/// The span of a receive or pull. Internal: the consumer is the one that calls us, and a span of
-/// another kind would invent a second broker in service graphs.
-pub(crate) fn receive(destination: &Name) -> ActiveSpan {
-    described(Span::internal("receive").subject(destination.as_str()), "receive", destination)
-        .start()
+const SYSTEM: &str = "quartet";
+const MESSAGE_COUNT: &str = "messaging.batch.message_count";
+
+/// A topic, a queue, or a subscription of a topic.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Destination<'a> {
+    name: &'a Name,
+    subscription: Option<&'a Name>,
 }
 
-/// The span of a message that is pushed: what its webhook does stands below it, and the publish
-/// is linked, or where configured its parent.
+impl<'a> Destination<'a> {
+    pub(crate) const fn named(name: &'a Name) -> Self {
+        Self { name, subscription: None }
+    }
+
+    pub(crate) const fn subscription(topic: &'a Name, subscription: &'a Name) -> Self {
+        Self { name: topic, subscription: Some(subscription) }
+    }
+
+    /// Adds the destination and the operation's name and type to `span`.
+    fn describe(self, span: Span, operation: &'static str, kind: &'static str) -> Span {
+        let span = span
+            .subject(self.name.as_str())
+            .attr("messaging.system", Value::constant(SYSTEM))
+            .attr("messaging.operation.name", Value::constant(operation))
+            .attr("messaging.operation.type", Value::constant(kind))
+            .attr("messaging.destination.name", self.name.as_str());
+        match self.subscription {
+            Some(name) => span.attr("messaging.destination.subscription.name", name.as_str()),
+            None => span,
+        }
+    }
+}
+
+/// The span of a publish or send. It links the messages that have their own creation context.
+pub(crate) fn publish<'a>(
+    destination: &Name,
+    messages: impl ExactSizeIterator<Item = &'a NewMessage> + Clone,
+) -> OperationSpan {
+    OperationSpan::child(|| {
+        // This span is the producer only of messages without a creation context.
+        let is_producer = messages.clone().any(|message| message.creation_context().is_none());
+        let span = if is_producer { Span::producer("publish") } else { Span::internal("publish") };
+        let mut span = Destination::named(destination).describe(span, "publish", "send");
+        if messages.len() > 1 {
+            span = span.attr(MESSAGE_COUNT, messages.len());
+        } else if trace::records_keys()
+            && let Some(key) = messages.clone().find_map(|message| message.key.as_ref())
+        {
+            span = span.attr(KEY, key);
+        }
+        messages.filter_map(NewMessage::creation_context).fold(span, Span::link)
+    })
+}
+
+/// The span of a receive or pull.
+pub(crate) fn receive(from: Destination<'_>) -> OperationSpan {
+    OperationSpan::child(|| receive_span(Span::internal("receive"), from))
+}
+
+fn receive_span(span: Span, from: Destination<'_>) -> Span {
+    from.describe(span, "receive", "receive")
+}
+
+/// Links a receive span to the creation contexts of its messages. With [`Correlation::Parent`], it
+/// also adds a span to the trace of each publisher.
+pub(crate) fn received<'a>(
+    span: &mut OperationSpan,
+    correlation: Correlation,
+    from: Destination<'_>,
+    envelopes: impl ExactSizeIterator<Item = &'a Envelope>,
+) {
+    let Some(span) = span.recorded() else { return };
+    span.set(MESSAGE_COUNT, envelopes.len());
+    for envelope in envelopes.take(MAX_LINKS) {
+        let Some(context) = creation_context(&envelope.attributes) else { continue };
+        span.link(context);
+        if correlation == Correlation::Parent {
+            let joined = child_of_message(Span::internal("receive"), envelope);
+            receive_span(joined, from).link(span.context()).start().end();
+        }
+    }
+}
+
+/// The span of a webhook delivery. The message's creation context is its link or its parent.
 pub(crate) fn process(
     correlation: Correlation,
-    (topic, subscription): (&Name, &Name),
+    from: Destination<'_>,
     envelope: &Envelope,
-) -> ActiveSpan {
-    let mut span = Span::consumer("process");
-    if let Some(created) = creation_context(&envelope.attributes) {
-        span = match correlation {
-            Correlation::Parent => span.parent(created),
-            Correlation::Link => span.link(created),
-        };
+) -> Span {
+    let span = Span::consumer("process");
+    let span = match correlation {
+        Correlation::Parent => child_of_message(span, envelope),
+        Correlation::Link => {
+            creation_context(&envelope.attributes).into_iter().fold(span, Span::link)
+        }
+    };
+    let span = from.describe(span, "process", "process");
+    match envelope.key.as_ref().filter(|_| trace::records_keys()) {
+        Some(key) => span.attr(KEY, key),
+        None => span,
     }
-    let mut span = described(span.subject(topic.as_str()), "process", topic).start();
-    span.set("messaging.destination.subscription.name", subscription.to_string());
+}
+
+fn child_of_message(span: Span, envelope: &Envelope) -> Span {
+    let Some(traceparent) = creation_traceparent(&envelope.attributes) else { return span };
+    let is_tracestate = |name: &str| matches!(name, api::headers::TRACESTATE | "ce-tracestate");
+    let tracestate = envelope.attributes.iter().find(|(name, _)| is_tracestate(name));
+    span.remote_parent(traceparent, tracestate.map(|(_, value)| value.as_str()))
+}
+
+/// The span of an ack, nack or extend of `count` deliveries.
+pub(crate) fn settle(operation: &'static str, of: Destination<'_>, count: usize) -> OperationSpan {
+    OperationSpan::child(|| {
+        of.describe(Span::internal(operation), operation, "settle").attr(MESSAGE_COUNT, count)
+    })
+}
+
+/// The span of moving messages into a dead-letter queue. No request causes the move, so it has no parent.
+pub(crate) fn dead_letter<'a>(
+    source: &str,
+    target: &Name,
+    envelopes: impl ExactSizeIterator<Item = &'a Envelope>,
+) -> Span {
+    let mut span = Span::internal("dead-letter");
+    if span.is_recorded() {
+        span = Destination::named(target)
+            .describe(span, "dead-letter", "send")
+            .attr("quartet.dead_letter.source", source)
+            .attr(MESSAGE_COUNT, envelopes.len());
+        span = envelopes.filter_map(|it| creation_context(&it.attributes)).fold(span, Span::link);
+    }
     span
 }
 
-/// The span of settling messages.
-pub(crate) fn settle(name: &'static str, destination: &Name) -> ActiveSpan {
-    described(Span::internal(name).subject(destination.as_str()), name, destination).start()
-}
-
-/// Ties received messages to the spans that made them: by links, and where configured also by a
-/// span in the trace of each publisher.
-pub(crate) fn received<'a>(
-    span: &mut ActiveSpan,
-    correlation: Correlation,
-    destination: &Name,
-    envelopes: impl Iterator<Item = &'a Envelope>,
-) {
-    if !span.is_recorded() {
+/// Describes a Durable Streams request on its server span.
+pub(crate) fn stream_request(operation: &'static str, path: &str) {
+    if !trace::is_recorded() {
         return;
     }
-    let mut count = 0_i64;
-    for envelope in envelopes {
-        count += 1;
-        let Some(context) = creation_context(&envelope.attributes) else { continue };
-        if count as usize <= MAX_LINKS {
-            span.link(context);
-            if correlation == Correlation::Parent {
-                let joined = Span::internal("receive").parent(context);
-                let joined = joined.subject(destination.as_str()).link(span.context());
-                described(joined, "receive", destination).start().end();
-            }
-        }
-    }
-    span.set("messaging.batch.message_count", count);
+    trace::annotate_request("messaging.system", Value::constant(SYSTEM));
+    trace::annotate_request("messaging.operation.name", Value::constant(operation));
+    trace::annotate_request("messaging.destination.name", path);
+    let kind = match operation {
+        "append" => "send",
+        "read" => "receive",
+        _ => return,
+    };
+    trace::annotate_request("messaging.operation.type", Value::constant(kind));
 }
 
-fn described(span: Span, operation: &'static str, destination: &Name) -> Span {
-    if !span.is_recorded() {
-        return span;
+/// Ends a span with the outcome of its operation.
+pub(crate) fn finish<T>(span: OperationSpan, result: &Result<T, MessageError>) {
+    match result {
+        Ok(_) => span.succeed(),
+        Err(error) => span.fail(error.code(), error),
     }
-    let kind = match operation {
-        "receive" | "process" => operation,
-        _ => "settle",
-    };
-    span.attr("messaging.system", "quartet")
-        .attr("messaging.operation.name", operation)
-        .attr("messaging.operation.type", kind)
-        .attr("messaging.destination.name", destination.to_string())
 }

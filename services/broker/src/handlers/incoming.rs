@@ -159,12 +159,6 @@ pub(super) fn producer(request: &HeaderMap) -> Result<Option<Producer>, Problem>
     Ok(Some(Producer { id, epoch, seq }))
 }
 
-/// The publisher's `tracestate`, if it can be kept.
-pub(super) fn tracestate(request: &HeaderMap) -> Option<String> {
-    let state = field(request, headers::TRACESTATE)?.to_str().ok()?;
-    (state.len() <= 512).then(|| state.to_owned())
-}
-
 /// What headers say of a message, or of every line that does not say it itself.
 fn defaults(request: &HeaderMap, key: &str) -> Result<NewMessage, Problem> {
     let content_type = text(request, header::CONTENT_TYPE.as_str())?;

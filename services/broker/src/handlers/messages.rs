@@ -20,7 +20,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use messaging::ids::Name;
 use serde::Deserialize;
 
-use super::{incoming, outgoing, position, settings, traceparent};
+use super::{incoming, outgoing, position, settings, trace_headers};
 use crate::broker::Broker;
 use crate::hub::Part;
 use crate::publish::{Batch, Receipt};
@@ -109,9 +109,8 @@ pub(super) async fn publish(
         messages,
         idempotency_key: incoming::idempotency_key(&request)?,
         producer: incoming::producer(&request)?,
-        tracestate: incoming::tracestate(&request),
     };
-    let Receipt { appended, repeated, context } = broker.publish(&topic, batch).await?;
+    let Receipt { appended, repeated, creator } = broker.publish(&topic, batch).await?;
     let appended = appended.into_iter().map(|it| Appended {
         partition: it.partition,
         count: it.count,
@@ -119,7 +118,7 @@ pub(super) async fn publish(
         last: it.first + it.count - 1,
     });
     let appended: Vec<_> = appended.collect();
-    let answer = (traceparent(context), Json(appended));
+    let answer = (trace_headers(creator), Json(appended));
     let Some(newest) = repeated else { return Ok((StatusCode::CREATED, answer).into_response()) };
     let seq = [(HeaderName::from_static(headers::PRODUCER_SEQ), HeaderValue::from(newest))];
     Ok((StatusCode::OK, seq, answer).into_response())

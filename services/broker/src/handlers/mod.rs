@@ -33,19 +33,20 @@ pub(crate) use rules::RULES;
 pub(crate) use snapshot::BOUNDS;
 
 use axum::Router;
+use axum::response::IntoResponseParts;
 use chassis::{Front, RouteTable};
 use http::header::HOST;
 use http::uri::Authority;
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use messaging::catalog::Changed;
 use messaging::ids::Millis;
-use telemetry::trace::TraceContext;
 use tower::layer::layer_fn;
 use utoipa::OpenApi as _;
 use utoipa::openapi::OpenApi;
 use utoipa::openapi::tag::TagBuilder;
 
 use crate::broker::Broker;
+use crate::message::Creator;
 
 /// The introduction of the API reference.
 const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. Any broker accepts \
@@ -133,11 +134,13 @@ const fn created(changed: Changed) -> StatusCode {
     }
 }
 
-/// The creation context of what was published, for who wants to link to it.
-fn traceparent(context: TraceContext) -> [(HeaderName, HeaderValue); 1] {
-    let name = HeaderName::from_static(api::headers::TRACEPARENT);
-    let value = HeaderValue::try_from(context.text());
-    [(name, value.expect("a traceparent is a valid header value"))]
+/// Response headers with the creation context of the published messages, for the client to link to.
+fn trace_headers(creator: Creator) -> impl IntoResponseParts {
+    let header = |name, value: String| {
+        Some([(HeaderName::from_static(name), HeaderValue::try_from(value).ok()?)])
+    };
+    let tracestate = creator.tracestate.and_then(|state| header(api::headers::TRACESTATE, state));
+    (header(api::headers::TRACEPARENT, creator.traceparent), tracestate)
 }
 
 fn age_seconds(broker: &Broker, since: Option<Millis>) -> Option<f64> {

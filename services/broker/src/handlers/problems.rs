@@ -11,22 +11,26 @@ use raft_node::MemberError;
 
 use crate::error::{AdminError, LogError, MessageError, NotFound};
 
-impl From<NotFound> for Problem {
-    fn from(error: NotFound) -> Self {
-        let code = match &error {
-            NotFound::Unsure => Code::Unavailable,
-            NotFound::Topic(_) => Code::TopicNotFound,
-            NotFound::Subscription { .. } => Code::SubscriptionNotFound,
-            NotFound::Queue(_) => Code::QueueNotFound,
-            NotFound::Partition { .. } => Code::PartitionNotFound,
-        };
-        Self::from_error(code, &error)
+impl NotFound {
+    const fn code(&self) -> Code {
+        match self {
+            Self::Unsure => Code::Unavailable,
+            Self::Topic(_) => Code::TopicNotFound,
+            Self::Subscription { .. } => Code::SubscriptionNotFound,
+            Self::Queue(_) => Code::QueueNotFound,
+            Self::Partition { .. } => Code::PartitionNotFound,
+        }
     }
 }
 
-/// The problem for a log error. `prefix` names the partition, the queue or the catalog.
-fn log_problem(error: &LogError, prefix: impl Display) -> Problem {
-    let code = match error {
+impl From<NotFound> for Problem {
+    fn from(error: NotFound) -> Self {
+        Self::from_error(error.code(), &error)
+    }
+}
+
+const fn log_code(error: &LogError) -> Code {
+    match error {
         LogError::Overloaded => Code::Overloaded,
         LogError::TooLarge { .. } => Code::TooLarge,
         LogError::DiskFull => Code::DiskFull,
@@ -39,7 +43,12 @@ fn log_problem(error: &LogError, prefix: impl Display) -> Problem {
         LogError::Outdated { .. } => Code::Conflict,
         LogError::Indeterminate => Code::Indeterminate,
         LogError::Unreadable { .. } | LogError::Misunderstood => Code::Internal,
-    };
+    }
+}
+
+/// The problem for a log error. `prefix` names the partition, the queue or the catalog.
+fn log_problem(error: &LogError, prefix: impl Display) -> Problem {
+    let code = log_code(error);
     if code == Code::Internal {
         tracing::error!(error = format!("{prefix}{}", chain(error)), "request failed");
         return Problem::new(code, format!("{prefix}{error}; the broker's log has the cause"));
@@ -119,55 +128,52 @@ impl From<AdminError> for Problem {
     }
 }
 
+impl MessageError {
+    /// The problem code that the native API returns for this error.
+    pub(crate) const fn code(&self) -> Code {
+        match self {
+            Self::NotFound(error) => error.code(),
+            Self::Log(error, _) => log_code(error),
+            Self::Priority(_) | Self::SeveralPartitions | Self::NoKey(_) => Code::InvalidRequest,
+            Self::TooManyTopics { .. }
+            | Self::TooManyKeys { .. }
+            | Self::Fenced { fenced: Fenced::TooMany, .. } => Code::LimitReached,
+            Self::Fenced { fenced: Fenced::Stale { .. }, .. } => Code::ProducerFenced,
+            Self::Fenced { fenced: Fenced::Gap { .. }, .. } => Code::ProducerGap,
+            Self::Future { .. } => Code::RangeNotSatisfiable,
+            Self::MoveRuns { .. } | Self::Stream(_) | Self::NoSuchPosition => Code::Conflict,
+            Self::NoMove { .. } => Code::NotFound,
+            Self::OtherMessages => Code::IdempotencyMismatch,
+            Self::TooManyWaiting { .. } => Code::Overloaded,
+            Self::QueueFull { .. } => Code::QueueFull,
+            Self::TooMuch { .. } => Code::TooLarge,
+        }
+    }
+}
+
 impl From<MessageError> for Problem {
     fn from(error: MessageError) -> Self {
+        if let MessageError::Log(error, group) = error {
+            return log_problem(&error, group);
+        }
+        let problem = Self::from_error(error.code(), &error);
         match error {
-            MessageError::NotFound(error) => error.into(),
-            MessageError::Log(error, group) => log_problem(&error, group),
-            MessageError::Priority(refused) => Self::from_error(Code::InvalidRequest, &refused),
-            MessageError::TooManyTopics { max } => Self::from_error(Code::LimitReached, &error)
-                .with("limit", "topics")
-                .with("max", max),
-            MessageError::TooManyKeys { max, .. } => {
-                Self::from_error(Code::LimitReached, &error).with("limit", "keys").with("max", max)
-            }
-            MessageError::SeveralPartitions | MessageError::NoKey(_) => {
-                Self::from_error(Code::InvalidRequest, &error)
-            }
+            MessageError::TooManyTopics { max } => problem.with("limit", "topics").with("max", max),
+            MessageError::TooManyKeys { max, .. } => problem.with("limit", "keys").with("max", max),
             MessageError::Fenced { fenced, .. } => match fenced {
-                Fenced::Stale { known } => {
-                    Self::from_error(Code::ProducerFenced, &error).with("epoch", known)
-                }
-                Fenced::Gap { expected } => {
-                    Self::from_error(Code::ProducerGap, &error).with("expected", expected)
-                }
-                Fenced::TooMany => Self::from_error(Code::LimitReached, &error)
-                    .with("limit", "producers")
-                    .with("max", MAX_PRODUCERS),
+                Fenced::Stale { known } => problem.with("epoch", known),
+                Fenced::Gap { expected } => problem.with("expected", expected),
+                Fenced::TooMany => problem.with("limit", "producers").with("max", MAX_PRODUCERS),
             },
             MessageError::Future { partition, next, .. } => {
-                let problem = Self::from_error(Code::RangeNotSatisfiable, &error);
                 problem.with("partition", partition).with("next", next)
             }
-            MessageError::MoveRuns { id, .. } => {
-                Self::from_error(Code::Conflict, &error).with("task", id)
+            MessageError::MoveRuns { id, .. } => problem.with("task", id),
+            MessageError::QueueFull { queue, refused }
+            | MessageError::TooMuch { queue, refused } => {
+                with_limit(problem.with("queue", queue.as_str()), refused)
             }
-            MessageError::NoMove { .. } => Self::from_error(Code::NotFound, &error),
-            MessageError::Stream(_) | MessageError::NoSuchPosition => {
-                Self::from_error(Code::Conflict, &error)
-            }
-            MessageError::OtherMessages => Self::from_error(Code::IdempotencyMismatch, &error),
-            MessageError::TooManyWaiting { .. } => Self::from_error(Code::Overloaded, &error),
-            MessageError::QueueFull { ref queue, refused } => {
-                let problem =
-                    Self::from_error(Code::QueueFull, &error).with("queue", queue.as_str());
-                with_limit(problem, refused)
-            }
-            MessageError::TooMuch { ref queue, refused } => {
-                let problem =
-                    Self::from_error(Code::TooLarge, &error).with("queue", queue.as_str());
-                with_limit(problem, refused)
-            }
+            _ => problem,
         }
     }
 }

@@ -22,7 +22,7 @@ use serde::Deserialize;
 use super::messages::PublishQuery;
 use super::places::places;
 use super::rules::may_send_to;
-use super::{age_seconds, created, incoming, outgoing, settings, traceparent};
+use super::{age_seconds, created, incoming, outgoing, settings, trace_headers};
 use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::send::Batch;
@@ -166,18 +166,14 @@ pub(super) async fn send(
     if dry_run {
         return Ok(Json(broker.would_send(&queue, &jobs)?).into_response());
     }
-    let batch = Batch {
-        jobs,
-        idempotency_key: incoming::idempotency_key(&request)?,
-        tracestate: incoming::tracestate(&request),
-    };
-    let (stored, context) = broker.send(&queue, batch).await?;
+    let batch = Batch { jobs, idempotency_key: incoming::idempotency_key(&request)? };
+    let (stored, creator) = broker.send(&queue, batch).await?;
     let sent = Sent {
         count: stored.len() as u64,
         ids: stored.iter().map(|reply| reply.id.0.to_string()).collect(),
         deduplicated: stored.iter().filter(|reply| reply.duplicate).count() as u64,
     };
-    Ok((StatusCode::CREATED, traceparent(context), Json(sent)).into_response())
+    Ok((StatusCode::CREATED, trace_headers(creator), Json(sent)).into_response())
 }
 
 /// How many messages to look at.

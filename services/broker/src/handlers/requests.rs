@@ -82,8 +82,7 @@ async fn request(
     let idempotency_key = idempotency_key.map(|key| correlation(&queue, &caller, &key));
     let default_ttl = if wait.is_zero() { REPLY_SECONDS * 1_000 } else { wait.as_millis() as u64 };
     job.ttl_ms = Some(job.ttl_ms.unwrap_or(default_ttl));
-    let tracestate = incoming::tracestate(&request);
-    let batch = Batch { jobs: Vec::new(), idempotency_key, tracestate };
+    let batch = Batch { jobs: Vec::new(), idempotency_key };
     let patience = Patience { wait, deadline };
     let found = broker.request(&queue, (job, batch), (patience, is_kept)).await;
     let reply = found.map_err(problem)?.map(|it| outgoing::peeked(it, broker.skew()));

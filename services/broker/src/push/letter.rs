@@ -6,7 +6,6 @@ use client::webhook::{Letter, sign};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use messaging::catalog::{Push, PushFormat};
 use messaging::frame::Envelope;
-use telemetry::trace::{TraceContext, insert_traceparent};
 
 use crate::event::{self, Event};
 use crate::pull::Delivered;
@@ -26,13 +25,8 @@ pub(super) fn id(message: &Delivered) -> String {
     format!("msg_{}_{}", message.ack_id.group, message.taken.id)
 }
 
-/// The call that brings this message.
-pub(super) fn write(
-    subject: &Subject<'_>,
-    (url, push): (&Url, &Push),
-    time: &Time,
-    context: TraceContext,
-) -> Letter {
+/// The webhook request for a message. It carries the context of the current span.
+pub(super) fn write(subject: &Subject<'_>, (url, push): (&Url, &Push), time: &Time) -> Letter {
     let (id, message) = (id(subject.message), subject.message);
     let mut headers = HeaderMap::new();
     let place = |headers: &mut HeaderMap| {
@@ -59,23 +53,22 @@ pub(super) fn write(
             body = event.document(&envelope.content_type, &body);
         }
     }
-    sign_and_seal((headers, body), (url, push), (&id, time), context)
+    sign_and_seal((headers, body), (url, push), (&id, time))
 }
 
 /// A made-up message, to see whether anybody is there.
-pub(super) fn test((url, push): (&Url, &Push), time: &Time, context: TraceContext) -> Letter {
+pub(super) fn test((url, push): (&Url, &Push), time: &Time) -> Letter {
     let mut headers = HeaderMap::new();
     put(&mut headers, header::CONTENT_TYPE.as_str(), "application/json");
     let body = Bytes::from_static(br#"{"type":"quartet.test"}"#);
     let id = format!("msg_test_{}", time.now_ms());
-    sign_and_seal((headers, body), (url, push), (&id, time), context)
+    sign_and_seal((headers, body), (url, push), (&id, time))
 }
 
 fn sign_and_seal(
     (mut headers, body): (HeaderMap, Bytes),
     (url, push): (&Url, &Push),
     (id, time): (&str, &Time),
-    context: TraceContext,
 ) -> Letter {
     let now_ms = time.now_ms();
     let seconds = time.skew().to_wall(now_ms) / 1_000;
@@ -84,7 +77,7 @@ fn sign_and_seal(
     let secrets = push.secrets(now_ms).map(|secret| &secret.0[..]);
     let signature = sign::signature(secrets, (id, seconds), &body);
     put(&mut headers, "webhook-signature", &signature);
-    insert_traceparent(&mut headers, context);
+    telemetry::trace::inject(&mut headers);
     let timeout = std::time::Duration::from_millis(push.timeout_ms);
     Letter { url: url.clone(), headers, body, timeout }
 }

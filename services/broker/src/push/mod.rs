@@ -25,7 +25,6 @@ use client::Url;
 use client::webhook::{Caller, Reach};
 use futures_util::future::join_all;
 use messaging::ids::Name;
-use telemetry::trace::{TraceContext, current};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::broker::Broker;
@@ -150,8 +149,7 @@ impl Broker {
         const SHOWN: usize = 1_024;
         let push = subscription.entry.push.as_ref()?;
         let url: Url = push.url.parse().ok()?;
-        let context = current().unwrap_or_else(TraceContext::random);
-        let letter = letter::test((&url, push), &self.shared.time, context);
+        let letter = letter::test((&url, push), &self.shared.time);
         let called = self.shared.pushing.caller.post(letter).await;
         let (judgement, ..) = judge(&called);
         let detail = match &called {

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::problem::Code;
+use chassis::operation_span::OperationSpan;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use messaging::catalog::Push;
 use messaging::config::Backoff;
 use messaging::dispatch::{PerGroup, Release};
-use telemetry::trace::InSpan as _;
 
 use super::endpoint::{Permit, Slot, Slots, Webhook};
 use super::health::News;
@@ -18,7 +19,7 @@ use crate::directory::{PartitionHandle, SubscriptionHandle};
 use crate::pull::{Delivered, Take};
 use crate::route::{At, Moment, Op as _};
 use crate::settle::{Act, SettleMessages};
-use crate::trace;
+use crate::trace::{self, Destination};
 
 /// Most messages taken at a time.
 const MAX_TAKE: usize = 64;
@@ -156,21 +157,25 @@ impl Pusher {
         let correlation = broker.shared.correlation;
         let subscription = &self.subscription.name;
         let envelope = &message.record.envelope;
-        let mut span = trace::process(correlation, (topic, subscription), envelope);
+        let from = Destination::subscription(topic, subscription);
+        let mut span = OperationSpan::start(trace::process(correlation, from, envelope));
         let subject = Subject {
             topic: topic.as_str(),
             subscription: subscription.as_str(),
             message: &message,
         };
-        let letter = letter::write(
-            &subject,
-            (&self.webhook.url, &self.push),
-            &broker.shared.time,
-            span.context(),
-        );
-        let called = broker.shared.pushing.caller.post(letter).in_span(&span).await;
-        if let Ok(answered) = &called {
-            span.set("http.response.status_code", answered.status);
+        let call = async {
+            let letter =
+                letter::write(&subject, (&self.webhook.url, &self.push), &broker.shared.time);
+            broker.shared.pushing.caller.post(letter).await
+        };
+        let called = span.instrument(call).await;
+        if let Some(span) = span.recorded() {
+            span.set("messaging.message.id", letter::id(&message));
+            span.set("quartet.delivery", message.taken.delivery);
+            if let Ok(answered) = &called {
+                span.set("http.response.status_code", answered.status);
+            }
         }
         let (judgement, outcome, alone) = judge(&called);
         let judgement = self.note(judgement);
@@ -184,10 +189,16 @@ impl Pusher {
         let metrics = &self.subscription.metrics;
         metrics.consumed(1, now - begun);
         metrics.pushed(judgement.name(), now - begun);
-        if judgement != Judgement::Delivered {
-            span.fail(judgement.name());
+        let failure = judgement.reason().map(str::to_owned);
+        let code = match judgement {
+            Judgement::Away { .. } => Code::Unavailable,
+            _ => Code::BadGateway,
+        };
+        span.instrument(self.settle(&message, judgement, alone)).await;
+        match failure {
+            Some(reason) => span.fail(code, reason),
+            None => span.succeed(),
         }
-        self.settle(&message, judgement, alone).in_span(&span).await;
         drop(slot);
     }
 

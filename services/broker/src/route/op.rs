@@ -11,6 +11,7 @@ use super::port::{Led, Port};
 use crate::broker::Broker;
 use crate::directory::{Directory, PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError, NotFound};
+use crate::settle_links::LinkLookup;
 use crate::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
 /// Something that lives in a group.
@@ -141,6 +142,11 @@ pub(crate) trait Op: Serialize + DeserializeOwned + Clone + Send + Sync + 'stati
     /// How long it may wait on purpose, in milliseconds.
     fn wait_ms(&self) -> u64 {
         0
+    }
+
+    /// Reads the messages that the operation's span links to.
+    fn links(&self, _broker: &Broker, _on: &Self::On) -> Option<LinkLookup> {
+        None
     }
 }
 

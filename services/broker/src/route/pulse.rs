@@ -13,7 +13,7 @@ use client::{Trust, Url};
 use http::Method;
 use resilience::retry::Repeat;
 use serde::{Deserialize, Serialize};
-use telemetry::trace::TraceContext;
+use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
 
 use crate::broker::Broker;
@@ -99,11 +99,8 @@ impl Pulse {
     async fn ask(&self, time: &Time, patience: Duration) {
         let Some(client) = &self.client else { return };
         let before = time.now_ms();
-        // Nobody wants to find these among the traces.
-        let quiet = TraceContext { sampled: false, ..TraceContext::random() };
         let call = client.call(Method::GET, PATH).timeout(patience).repeat(Repeat::Unsafe);
-        let call = call.header(api::headers::TRACEPARENT, &quiet.to_string());
-        let (is_heard, said) = match call.send().await {
+        let (is_heard, said) = match call.send().untraced().await {
             Ok(reply) => (true, serde_json::from_slice::<Now>(&reply.body).ok()),
             // One of an earlier version, or one that starts: it lives.
             Err(error) => (error.status.is_some(), None),

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use api::problem::Code;
+use chassis::operation_span::OperationSpan;
 use chassis::problem::{Problem, chain};
 use consensus::GroupId;
+use messaging::catalog::CATALOG;
 use raft_node::Leadership;
+use telemetry::trace::{Span, Value};
 use tokio::sync::watch;
 
 use super::propose::Propose;
@@ -20,7 +23,8 @@ use crate::error::{LogError, MessageError};
 use crate::host::Whole;
 use crate::transfer::HandOver;
 use crate::{
-    admin, hub, moves, pull, push, read, receive, redrive, replies, settle, stats, streams,
+    admin, hub, moves, pull, push, read, receive, redrive, replies, settle, settle_links, stats,
+    streams, trace,
 };
 
 /// So many elections may fail before a copy is taken for one that is cut off.
@@ -103,10 +107,28 @@ fn refused(detail: &'static str) -> Problem {
     Problem::new(Code::InvalidRequest, detail)
 }
 
+/// The span of a peer call. The server span cannot show its error, which is in a 200 response.
+fn peer_span(kind: Kind, group: GroupId) -> OperationSpan {
+    OperationSpan::child(|| {
+        let method = format!("quartet.broker.Peer/{kind:?}");
+        Span::internal(method.clone())
+            .attr("rpc.system.name", Value::constant("quartet"))
+            .attr("rpc.method", method)
+            .attr("quartet.group", group.0)
+    })
+}
+
 /// Nothing, if the operation cannot be read.
 async fn run<O: Op>(broker: &Broker, group: GroupId, op: &[u8]) -> Option<Vec<u8>> {
     let op: O = wire::decode(op)?;
-    let outcome = carry_out(broker, group, op).await;
+    let mut span = peer_span(O::KIND, group);
+    let lookup = span
+        .recorded()
+        .and_then(|_| O::On::find(&broker.directory(), group).and_then(|on| op.links(broker, &on)));
+    let execute = span.instrument(carry_out(broker, group, op));
+    let (links, outcome) = settle_links::alongside(Vec::from_iter(lookup), execute).await;
+    settle_links::link(&mut span, links);
+    trace::finish(span, &outcome);
     if let Err(MessageError::Log(error @ LogError::Unreadable { .. }, _)) = &outcome {
         // The reply cannot carry the file and offset.
         tracing::error!(group = group.0, error = chain(error), "peer request failed");
@@ -116,18 +138,26 @@ async fn run<O: Op>(broker: &Broker, group: GroupId, op: &[u8]) -> Option<Vec<u8
 
 async fn write_catalog(broker: &Broker, write: &[u8]) -> Option<Vec<u8>> {
     let write: CatalogWrite = wire::decode(write)?;
-    Some(wire::encode_answer(&write.execute(broker).await))
+    let span = peer_span(Kind::WriteCatalog, CATALOG);
+    let outcome = span.instrument(write.execute(broker)).await;
+    trace::finish(span, &outcome);
+    Some(wire::encode_answer(&outcome))
 }
 
 async fn backup(broker: &Broker, group: GroupId, request: &[u8]) -> Option<Vec<u8>> {
     let request: SourceRequest = wire::decode(request)?;
-    let reply = Box::pin(request.execute(broker, group)).await;
+    let span = peer_span(Kind::Backup, group);
+    let reply = span.instrument(Box::pin(request.execute(broker, group))).await;
+    span.succeed();
     Some(wire::encode_answer(&Ok::<_, MessageError>(reply)))
 }
 
 async fn recover_replica(broker: &Broker, group: GroupId, request: &[u8]) -> Option<Vec<u8>> {
     let request: RecoverReplica = wire::decode(request)?;
-    Some(wire::encode_answer(&request.execute(broker, group).await))
+    let span = peer_span(Kind::RecoverReplica, group);
+    let outcome = span.instrument(request.execute(broker, group)).await;
+    trace::finish(span, &outcome);
+    Some(wire::encode_answer(&outcome))
 }
 
 async fn carry_out<O: Op>(

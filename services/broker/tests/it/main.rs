@@ -30,5 +30,6 @@ mod subjects;
 mod tls;
 mod topics;
 mod trace;
+mod trace_details;
 mod trio;
 mod webhook;

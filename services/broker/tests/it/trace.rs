@@ -12,13 +12,13 @@ use crate::server::{Broker, read};
 use crate::trio::Trio;
 use crate::webhook::{Endpoint, OK};
 
-fn trace_of(response: &reqwest::Response) -> TraceId {
+pub(crate) fn trace_of(response: &reqwest::Response) -> TraceId {
     let text = response.headers()["x-trace-id"].to_str().unwrap();
     let text = format!("00-{text}-00f067aa0ba902b7-01");
     TraceContext::parse(text.as_bytes()).unwrap().trace_id
 }
 
-fn named<'a>(spans: &'a [RecordedSpan], name: &str) -> &'a RecordedSpan {
+pub(crate) fn named<'a>(spans: &'a [RecordedSpan], name: &str) -> &'a RecordedSpan {
     let found = spans.iter().find(|span| span.name == name);
     found.unwrap_or_else(|| panic!("no `{name}` among {spans:?}"))
 }
@@ -84,16 +84,19 @@ async fn where_configured_a_delivery_also_shows_in_the_publishers_trace() {
 }
 
 #[tokio::test]
-async fn settling_has_a_span_of_its_own() {
+async fn settle_span_links_to_creation_context() {
     let recorder = record();
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
     broker.put("/v1/topics/t/subscriptions/s", json!({})).await;
     broker.put("/v1/queues/t", json!({})).await;
-    broker.raw("/v1/topics/t/messages", &[], "x").await;
-    broker.send("t", &["x"]).await;
-    let takes = [("/v1/topics/t/subscriptions/s", "pull"), ("/v1/queues/t", "receive")];
-    for (base, take) in takes {
+    let takes = [
+        ("/v1/topics/t/messages", "/v1/topics/t/subscriptions/s", "pull"),
+        ("/v1/queues/t/messages", "/v1/queues/t", "receive"),
+    ];
+    for (messages, base, take) in takes {
+        let published = broker.raw(messages, &[], "x").await;
+        let producer = named(&recorder.trace(trace_of(&published)), "publish t").context;
         let taken = broker.take(&format!("{base}/{take}"), 1, 20.0).await;
         let ids = json!({ "ack_ids": [taken[0]["ack_id"]] }).to_string();
         for act in ["extend", "nack", "ack"] {
@@ -102,6 +105,7 @@ async fn settling_has_a_span_of_its_own() {
             let spans = recorder.trace(trace_of(&settled));
             let span = named(&spans, &format!("{act} t"));
             assert_eq!(span.kind, "internal");
+            assert_eq!(span.links, [producer], "{base}/{act}");
             assert_eq!(span.attributes["messaging.operation.name"], act);
             assert_eq!(span.attributes["messaging.operation.type"], "settle");
             assert_eq!(span.attributes["messaging.destination.name"], "t");
@@ -176,5 +180,30 @@ async fn a_hop_to_another_broker_is_in_the_same_trace() {
         hops += usize::from(!is_here);
     }
     assert_eq!(hops, 2);
+
+    // Two of the brokers have no replica, so the leader adds the link.
+    for node in 0..3 {
+        let received = trio.post(node, "/v1/queues/q/receive", json!({ "max": 1 })).await;
+        let message = &received["messages"][0];
+        let created = message["attributes"]["traceparent"].as_str().unwrap().parse().unwrap();
+        let ack = trio.request(node, reqwest::Method::POST, "/v1/queues/q/ack");
+        let acked = ack.json(&json!({ "ack_ids": [message["ack_id"]] })).send().await.unwrap();
+        let spans = recorder.trace(trace_of(&acked));
+        assert!(spans.iter().any(|span| span.links == [created]), "{spans:?}");
+    }
+
+    trio.put(0, "/v1/queues/replicated", json!({ "replicas": 3 })).await;
+    let sent = trio.send(0, "/v1/queues/replicated/messages", "x").await;
+    let ended = async {
+        // The leader's span may end after a follower has responded.
+        while !recorder.trace(trace_of(&sent)).iter().any(|span| span.name == "append") {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), ended).await.expect("it ends");
+    let spans = recorder.trace(trace_of(&sent));
+    let members = &named(&spans, "append").attributes["quartet.replication.acknowledged"];
+    let is_member = |node: &&crate::trio::Node| members.split(',').any(|name| name == node.name);
+    assert!(trio.nodes.iter().filter(is_member).count() >= 2, "{members}");
     trio.stop().await;
 }

@@ -1,6 +1,7 @@
 //! Answers in the form of the JSON protocol.
 
 use api::problem::ProblemDetails;
+use axum::Extension;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
@@ -35,7 +36,8 @@ pub(super) fn fault(fault: &Fault) -> Response {
         "__type": format!("{SHAPES}#{}", fault.code.shape()),
         "message": fault.message,
     });
-    (status, headers, body.to_string()).into_response()
+    let failure = telemetry::Failure::new(fault.code.shape(), &fault.message);
+    (status, headers, Extension(failure), body.to_string()).into_response()
 }
 
 /// What is refused before a handler runs, or by the layers around it.
@@ -67,6 +69,9 @@ pub(super) fn query_protocol() -> Response {
     *response.status_mut() = StatusCode::BAD_REQUEST;
     let xml = HeaderValue::from_static("text/xml");
     response.headers_mut().insert(header::CONTENT_TYPE, xml);
+    let (code, message) =
+        (Code::UnsupportedOperation.shape(), "the query protocol is not supported");
+    response.extensions_mut().insert(telemetry::Failure::new(code, message));
     response
 }
 

@@ -62,6 +62,7 @@ impl Call {
     pub(super) fn queue(&self, url: Option<&str>) -> Result<Arc<QueueHandle>, Fault> {
         let url = url.filter(|url| !url.is_empty()).ok_or_else(|| Fault::missing("QueueUrl"))?;
         let name = self.home.queue_of_url(url)?;
+        telemetry::trace::annotate_request("messaging.destination.name", name.as_str());
         self.allow(&name)?;
         Ok(self.broker.directory().queue(&name)?)
     }

@@ -28,6 +28,7 @@ use chassis::extract::Body;
 use chassis::problem::Problem;
 use http::{Method, header};
 use serde_json::Value;
+use telemetry::trace;
 
 use crate::broker::Broker;
 use crate::sqs::{Attempts, Code, Fault};
@@ -39,6 +40,33 @@ pub(crate) use answer::render;
 pub(crate) const TARGET: &str = "x-amz-target";
 /// Before the action in it.
 const SERVICE: &str = "AmazonSQS.";
+
+/// The supported actions. Only these appear in span names.
+const ACTIONS: [&str; 23] = [
+    "AddPermission",
+    "CancelMessageMoveTask",
+    "ChangeMessageVisibility",
+    "ChangeMessageVisibilityBatch",
+    "CreateQueue",
+    "DeleteMessage",
+    "DeleteMessageBatch",
+    "DeleteQueue",
+    "GetQueueAttributes",
+    "GetQueueUrl",
+    "ListDeadLetterSourceQueues",
+    "ListMessageMoveTasks",
+    "ListQueueTags",
+    "ListQueues",
+    "PurgeQueue",
+    "ReceiveMessage",
+    "RemovePermission",
+    "SendMessage",
+    "SendMessageBatch",
+    "SetQueueAttributes",
+    "StartMessageMoveTask",
+    "TagQueue",
+    "UntagQueue",
+];
 
 pub(super) fn router() -> Router<Broker> {
     let attempts: Arc<Mutex<Attempts>> = Arc::default();
@@ -78,6 +106,9 @@ async fn serve(
         };
     };
     let action = target.strip_prefix(SERVICE);
+    if let Some(action) = action {
+        describe_span(&target, action);
+    }
     let caller = (Caller::of(request.extensions()), action.and_then(role));
     let call = Call::new(broker, attempts, deadline, caller, &request);
     let Body(body) = Body::from_request(request, &()).await?;
@@ -89,6 +120,20 @@ async fn serve(
         Ok(value) => answer::success(&value),
         Err(fault) => answer::fault(&fault).into_response(),
     })
+}
+
+/// Names the server span after the action, because all actions have the same method and path.
+fn describe_span(target: &str, action: &str) {
+    if !trace::is_recorded() {
+        return;
+    }
+    trace::annotate_request("rpc.system.name", "aws-api");
+    if ACTIONS.contains(&action) {
+        telemetry::found_route(&Method::POST, || target.to_owned());
+        trace::annotate_request("rpc.method", format!("AmazonSQS/{action}"));
+    } else {
+        trace::annotate_request("rpc.method", "_OTHER");
+    }
 }
 
 /// What SDKs spoke until the end of 2023.

@@ -51,6 +51,7 @@ pub(super) async fn append(
     Body(body): Body,
 ) -> Result<Response, Failure> {
     let path = request::path(&path)?;
+    crate::trace::stream_request("append", path.as_str());
     let (close, producer) = (request::closes(&headers), request::producer(&headers)?);
     let seq = request::value(&headers, &SEQ)?.map(str::to_owned);
     let (content_type, content) = content(&headers, body, close)?;

@@ -51,6 +51,7 @@ pub(super) async fn create(
 ) -> Result<Response, Failure> {
     let Parts { headers, uri, extensions, .. } = &parts;
     let path = request::path(&path)?;
+    crate::trace::stream_request("create", path.as_str());
     request::no_fork(headers)?;
     let content_type = request::content_type(headers)?.unwrap_or_else(|| BYTES.to_owned());
     let lifetime = match request::lifetime(headers)? {

@@ -1,6 +1,7 @@
 //! Failures in the form of the protocol: a status, headers, and `{"error":{"code","message"}}`.
 
 use api::problem::{Code, ProblemDetails};
+use axum::Extension;
 use axum::response::{IntoResponse, Response};
 use chassis::problem::Problem;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
@@ -50,7 +51,8 @@ impl IntoResponse for Failure {
         }
         secure(&mut headers);
         let body = json!({ "error": { "code": code, "message": message } });
-        (status, headers, body.to_string()).into_response()
+        let failure = telemetry::Failure::new(code, message);
+        (status, headers, Extension(failure), body.to_string()).into_response()
     }
 }
 

@@ -75,6 +75,7 @@ fn secure(headers: &mut HeaderMap) {
         (status = 404, description = "The stream does not exist.")))]
 async fn head(State(broker): State<Broker>, Path(path): Path<String>) -> Result<Response, Failure> {
     let path = request::path(&path)?;
+    crate::trace::stream_request("head", path.as_str());
     let (_, view) = broker.look_at_stream(&path, Start::Tail).await?;
     let mut headers = state(view.tail, view.closed);
     headers.insert(CONTENT_TYPE, text(&view.config.content_type));
@@ -106,6 +107,7 @@ async fn delete(
     Path(path): Path<String>,
 ) -> Result<StatusCode, Failure> {
     let path = request::path(&path)?;
+    crate::trace::stream_request("delete", path.as_str());
     let command = StreamCommand::Delete { path: path.clone() };
     broker.change_stream(&path, &command, &[]).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -53,6 +53,7 @@ pub(super) async fn read(
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
     let path = request::path(&path)?;
+    crate::trace::stream_request("read", path.as_str());
     let wanted = request::wanted(&parameters)?;
     match wanted.mode {
         Mode::CatchUp => {
