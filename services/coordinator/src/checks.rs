@@ -193,7 +193,10 @@ fn start_due(
 }
 
 async fn check(client: HttpClient, target: Target) -> Outcome {
-    let asked = client.get(target.url);
+    let mut request = http::Request::default();
+    *request.uri_mut() = target.url;
+    telemetry::trace::inject_untraced(request.headers_mut());
+    let asked = client.request(request);
     let answer = tokio::time::timeout(TIMEOUT.min(target.interval), asked).await;
     let passed = matches!(answer, Ok(Ok(response)) if response.status().is_success());
     Outcome { key: target.key, passed }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use consensus::{Index, NodeId};
 use raft_node::{Group, Leadership, ProposeError, QueryError};
-use telemetry::trace::{InSpan as _, Span};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::capacity::Capacity;
@@ -19,6 +18,7 @@ use crate::store::{
     RevisionError, Revoked, Snapshot, Stamp, Store, TokenDigest, Txn, TxnError, TxnResult,
 };
 use crate::time::Time;
+use crate::trace;
 
 /// How long a command may take. After that its outcome is unknown.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -353,10 +353,6 @@ impl Coordinator {
     }
 
     async fn propose(&self, command: Command) -> Result<Reply, Failure> {
-        let mut span = Span::internal(command.name())
-            .attr("db.system.name", "quartet.coordinator")
-            .attr("db.operation.name", command.name())
-            .start();
         let stamp = Stamp { now_ms: self.now_ms(), quota_bytes: self.inner.capacity.quota_bytes };
         let caller = match &self.actor {
             Actor::Caller(caller) => *caller,
@@ -374,14 +370,15 @@ impl Coordinator {
                 false => group.propose(encoded).await,
             }
         };
-        let outcome = match tokio::time::timeout(COMMAND_TIMEOUT, proposed.in_span(&span)).await {
+        let span = trace::command(&command);
+        let outcome = match tokio::time::timeout(COMMAND_TIMEOUT, span.instrument(proposed)).await {
             Ok(outcome) => outcome.map_err(Failure::from),
             Err(_elapsed) => Err(Failure::Indeterminate),
         };
-        if let Err(failure) = &outcome {
+        if outcome.is_err() {
             self.inner.metrics.proposals_failed.inc();
-            span.fail(failure.name());
         }
+        trace::finish(span, outcome.as_ref().map(|applied| &applied.reply).map_err(|it| *it));
         match outcome?.reply {
             Reply::Denied(denied) => Err(Failure::Denied(denied)),
             reply => Ok(reply),
@@ -517,22 +514,6 @@ impl<'a> Change<'a> {
 /// The store answers each command in its own variant.
 fn unexpected(reply: &Reply) -> ! {
     unreachable!("the reply does not match the command: {reply:?}")
-}
-
-impl Failure {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Overloaded => "overloaded",
-            Self::TooLarge { .. } => "too-large",
-            Self::DiskFull => "disk-full",
-            Self::NoLeader => "no-leader",
-            Self::Stopped => "stopped",
-            Self::Outdated { .. } => "outdated",
-            Self::Indeterminate => "indeterminate",
-            Self::NotRepeated(_) => "not-repeated",
-            Self::Denied(_) => "denied",
-        }
-    }
 }
 
 impl From<ProposeError> for Failure {

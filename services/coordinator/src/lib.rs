@@ -45,6 +45,7 @@ mod ready;
 mod runs;
 mod state_machine;
 mod time;
+mod trace;
 mod upkeep;
 mod watching;
 

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use chassis::deadline::Deadline;
 use chassis::long_poll;
 use telemetry::metrics::Gauge;
+use telemetry::trace::WithContext as _;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -105,6 +106,25 @@ impl Line {
         ask: Enqueue,
         patience: Patience,
     ) -> Result<Turn, TurnError> {
+        let mut span = crate::trace::acquire(&ask.name);
+        let turn = span.instrument(self.acquire(request, ask, patience)).await;
+        if let (Some(span), Ok(turn)) = (span.recorded(), &turn) {
+            span.set("quartet.lease.id", turn.place.lease.to_string());
+            span.set("quartet.fencing_token", turn.place.token.0);
+        }
+        match &turn {
+            Ok(_) => span.succeed(),
+            Err(error) => span.fail(error.code(), error),
+        }
+        turn
+    }
+
+    async fn acquire(
+        &self,
+        request: Option<Request>,
+        ask: Enqueue,
+        patience: Patience,
+    ) -> Result<Turn, TurnError> {
         let mut ended = None;
         loop {
             let mut guard = self.enqueue(request.clone(), ask.clone()).await?;
@@ -149,12 +169,13 @@ impl Line {
     async fn enqueue(&self, request: Option<Request>, ask: Enqueue) -> Result<Guard, TurnError> {
         let (reply, placed) = oneshot::channel();
         let line = self.clone();
-        self.tasks.spawn(async move {
+        let enqueue = async move {
             let key = request.as_ref().map(|request| request.key.clone());
             let place = line.coordinator.once(request).enqueue(ask).await;
             let guarded = place.map(|place| Guard { line, request: key, place: Some(place) });
             let _ = reply.send(guarded);
-        });
+        };
+        self.tasks.spawn(enqueue.with_current_context());
         match placed.await {
             Ok(Ok(guard)) => Ok(guard),
             Ok(Err(CommandError::Refused(refusal))) => Err(TurnError::Refused(refusal)),
@@ -373,7 +394,8 @@ impl Guard {
     fn begin_leaving(&mut self) -> Option<JoinHandle<()>> {
         let place = self.place.take()?;
         let (coordinator, request) = (self.line.node(), self.request.take());
-        Some(self.line.tasks.spawn(async move { leave(&coordinator, place, request).await }))
+        let leave = async move { leave(&coordinator, place, request).await };
+        Some(self.line.tasks.spawn(leave.with_current_context()))
     }
 }
 

@@ -68,8 +68,10 @@ pub(super) async fn read(State(app): State<App>, request: Request) -> Result<Res
     let key = key(request.uri())?;
     let params = Params::parse(request.uri().query(), &["meta", "revision", "consistency"])?;
     let (meta, revision) = (params.flag("meta")?, revision(&params)?);
+    let range = KeyRange::One(key.clone());
+    crate::trace::read(&range);
     let store = app.read(is_serializable(&params)?).await?;
-    app.coordinator().may_read(&store, &KeyRange::One(key.clone()))?;
+    app.coordinator().may_read(&store, &range)?;
     app.coordinator().metrics().ranges.inc();
     store.mvcc.check_revision(revision).map_err(|error| error.problem())?;
     let record = match revision {
@@ -262,6 +264,7 @@ pub(super) async fn list(State(app): State<App>, request: Request) -> Result<Res
         return Err(invalid(format!("limit must be between 1 and {PAGE_MAX}")));
     };
     let range = page_range(params.bytes("prefix").unwrap_or_default(), params.bytes("start"));
+    crate::trace::read(&range);
     let store = app.read(is_serializable(&params)?).await?;
     app.coordinator().may_read(&store, &range)?;
     app.coordinator().metrics().ranges.inc();

@@ -14,8 +14,7 @@ use super::wire;
 use crate::line::{Patience, TurnError};
 use crate::store::Request;
 use crate::store::{
-    Delete, EnqueueError, KeyRange, LeaseId, MAX_TTL_SECONDS, Op, OpResult, Revision, Txn,
-    place_key,
+    Delete, KeyRange, LeaseId, MAX_TTL_SECONDS, Op, OpResult, Revision, Txn, place_key,
 };
 
 /// What a lease that is made lasts, unless the caller says.
@@ -90,8 +89,7 @@ pub(super) async fn release(
 pub(super) fn problem(kind: &str, name: &str, error: &TurnError) -> Problem {
     let subject = format!("{kind} {}", quoted(name.as_bytes()));
     match error {
-        TurnError::Refused(EnqueueError::LeaseNotFound(error)) => error.problem(),
-        TurnError::Refused(EnqueueError::Grant(error)) => error.problem(),
+        TurnError::Refused(error) => error.problem(),
         TurnError::Failed(failure) => (*failure).into(),
         TurnError::Held { holder: Some(record) } if !record.value.is_empty() => {
             let holder = quoted(&record.value);

@@ -6,10 +6,11 @@ use chassis::problem::Problem;
 use raft_node::MemberError;
 
 use crate::coordinator::{CommandError, Failure};
+use crate::line::TurnError;
 use crate::registry::RegistryError;
 use crate::store::{
-    Denied, GrantError, HistoryCompacted, LeaseNotFound, NoSpace, RepeatError, RevisionError,
-    TxnError, TxnInvalid,
+    Denied, EnqueueError, GrantError, HistoryCompacted, LeaseNotFound, NoSpace, RepeatError, Reply,
+    RevisionError, TxnError, TxnInvalid,
 };
 
 impl From<Failure> for Problem {
@@ -148,5 +149,43 @@ impl From<RegistryError> for Problem {
             RegistryError::Write(error) => error.problem(),
             RegistryError::Failed(failure) => (*failure).into(),
         }
+    }
+}
+
+impl Refusal for EnqueueError {
+    fn problem(&self) -> Problem {
+        match self {
+            Self::LeaseNotFound(error) => error.problem(),
+            Self::Grant(error) => error.problem(),
+        }
+    }
+}
+
+impl TurnError {
+    /// The problem code of a failed wait for a lock or an election.
+    pub(crate) fn code(&self) -> Code {
+        match self {
+            Self::Refused(error) => error.problem().code(),
+            Self::Failed(failure) => Problem::from(*failure).code(),
+            Self::Held { .. } => Code::Held,
+            Self::Ended(_) => Code::LeaseNotFound,
+        }
+    }
+}
+
+impl Reply {
+    /// The problem for a command that the store rejected. Its detail has no key or value.
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        Some(match self {
+            Self::Txn(Err(error)) => error.problem(),
+            Self::Compact(Err(error)) => error.problem(),
+            Self::Grant(Err(error)) | Self::Register(Err(error)) => error.problem(),
+            Self::Revoke(Err(error)) | Self::KeepAlive(Err(error)) => error.problem(),
+            Self::Enqueue(Err(error)) => error.problem(),
+            Self::Auth(Err(error)) => Problem::from_error(Code::InvalidRequest, error),
+            Self::NotRepeated(error) => Failure::from(*error).into(),
+            Self::Denied(denied) => Failure::Denied(*denied).into(),
+            _ => return None,
+        })
     }
 }

@@ -31,4 +31,5 @@ mod restore;
 mod server;
 mod services;
 mod stream;
+mod trace;
 mod watch;

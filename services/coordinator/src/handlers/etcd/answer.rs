@@ -1,5 +1,6 @@
 //! Requests in, replies and errors out, as the gateway does it.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use chassis::sse::Endless;
 use futures_util::{Stream, StreamExt as _, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use telemetry::trace;
 
 use super::super::App;
 use super::cors;
@@ -69,6 +71,14 @@ impl IntoResponse for EtcdError {
         *response.status_mut() =
             StatusCode::from_u16(self.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         response.headers_mut().insert(header::CONTENT_TYPE, JSON);
+        if trace::is_recorded() {
+            // etcd's fixed messages identify the error. The others may quote the request.
+            if let Cow::Borrowed(message) = self.message {
+                trace::annotate_request("quartet.etcd.error", message);
+            }
+            let failure = telemetry::Failure::new(format!("{:?}", self.code), self.message);
+            response.extensions_mut().insert(failure);
+        }
         cors::open(response)
     }
 }

@@ -16,6 +16,7 @@ pub(super) async fn range(
 ) -> Result<Reply<RangeResponse>, EtcdError> {
     let serializable = request.serializable;
     let query = request.query()?;
+    crate::trace::read(&query.range);
     let store = app.read(serializable).await?;
     app.coordinator().may_read(&store, &query.range)?;
     app.coordinator().metrics().ranges.inc();
