@@ -22,6 +22,7 @@ mod handlers;
 mod replica;
 
 mod backup;
+mod follower_spans;
 mod forward;
 mod lease;
 mod promotion;
@@ -60,6 +61,7 @@ use std::sync::Arc;
 
 use chassis::clock_file::ClockFile;
 use chassis::{Context, Given, Service, StartError};
+use telemetry::trace::WithContext as _;
 use tokio::sync::{oneshot, watch};
 
 pub use config::{Config, Failover, Group, Member, Replication, Role, Store};
@@ -120,7 +122,7 @@ pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> 
     let comparison = Comparison::new(&replica, members, generations, ways);
     context.tasks.spawn(comparison.clone().run(context.stop.clone()));
     if replica.shared.groups.is_some() {
-        context.tasks.spawn(slots::look_after(replica.clone(), context.stop.clone()));
+        context.tasks.spawn(slots::look_after(replica.clone(), context.stop.clone()).untraced());
     }
     let server = Server::new(&replica, recent, context.draining.clone());
     let others = handlers::groups(replica.clone(), context.tasks.clone());
@@ -206,7 +208,7 @@ fn look_after_the_primary(
     led: bool,
 ) {
     if let Some(keeper) = keeper {
-        context.tasks.spawn(keeper.run(context.draining.clone()));
+        context.tasks.spawn(keeper.run(context.draining.clone()).untraced());
     } else if promotion.elects() {
         let offers = led || context.config.replication.role == Role::Primary;
         context.tasks.spawn(promotion.clone().resume(offers, context.stop.clone()));

@@ -76,8 +76,8 @@ impl Writes {
         }
     }
 
-    pub(crate) fn took(&self, ack: AckLevel, seconds: f64, context: TraceContext) {
-        self.seconds[ack as usize].observe_for(seconds, Some(context));
+    pub(crate) fn took(&self, ack: AckLevel, seconds: f64, context: Option<TraceContext>) {
+        self.seconds[ack as usize].observe_for(seconds, context);
     }
 }
 

@@ -13,11 +13,12 @@ use tokio::time::timeout_at;
 use crate::apply::Digests;
 use crate::config::Config;
 use crate::driver::{Input, Placing};
+use crate::follower_spans::FollowerSpans;
 use crate::forward::Forward;
 use crate::log::Log;
 use crate::marks::Marks;
 use crate::view::{Urgent, View};
-use crate::write::{Acked, Outcome, Refusal, Write, WriteError, Writer, Written};
+use crate::write::{Acked, Answer, Outcome, Refusal, Write, WriteError, Writer, Written};
 
 /// A running node of the store. Clones share it.
 #[derive(Clone)]
@@ -95,6 +96,37 @@ impl ReplicaHandle {
                 mpsc::error::TrySendError::Closed(_) => WriteError::Stopped,
             },
         )?;
+        if telemetry::trace::is_recorded() && self.shared.config.replication.members.len() > 1 {
+            // Boxed, to keep the future of an unrecorded write small.
+            return Box::pin(self.traced_outcome(answer, ack, until)).await;
+        }
+        self.outcome(answer, ack, until).await
+    }
+
+    /// Like [`Self::outcome`], with a span for each follower.
+    async fn traced_outcome(
+        &self,
+        answer: Answer,
+        ack: AckLevel,
+        until: Instant,
+    ) -> Result<Written, WriteError> {
+        let accepted = Arc::clone(&answer.accepted);
+        let mut followers = FollowerSpans::new(self, ack, &accepted);
+        let result = tokio::select! {
+            result = self.outcome(answer, ack, until) => result,
+            never = followers.watch() => match never {},
+        };
+        followers.finish(&result);
+        result
+    }
+
+    /// Waits until a submitted write reaches its ack level.
+    async fn outcome(
+        &self,
+        answer: Answer,
+        ack: AckLevel,
+        until: Instant,
+    ) -> Result<Written, WriteError> {
         let acked = timeout_at(until.into(), answer.acked).await.map(Result::ok).ok().flatten();
         let acked = acked.transpose()?;
         let Some(accepted) = answer.accepted.get() else {

@@ -22,14 +22,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use replication::command::{Change, Record, Space};
 use replication::slots::{Mark, SlotSet};
 use serde::Deserialize;
-use telemetry::trace::{InSpan as _, Span};
 
 use super::described::{
     PageAnswer, ReadHeaders, ReadProblems, WriteHeaders, WriteProblems, WrittenAnswer,
 };
 use super::input::{self, Head, Key, ReadQuery, WriteQuery};
 use super::passing::{is_elsewhere, is_worth_waiting, pass_on, pause};
-use super::{everywhere, groups};
+use super::{everywhere, groups, spans};
 use crate::config::Role;
 use crate::forward::Forward;
 use crate::read::{Found, Freshness};
@@ -208,34 +207,18 @@ async fn write_here(
     until: Instant,
 ) -> Result<Response, Problem> {
     let started = replica.shared.clock.now();
-    let mut span = operation(replica, parts).attr("quartet.ack", query.ack.as_str()).start();
-    let written = replica.write(write, until).in_span(&span).await.map_err(Problem::from);
+    let mut span = spans::write(replica, &parts.method, &write, query.ack);
+    let written = span.instrument(replica.write(write, until)).await.map_err(Problem::from);
     let metrics = &replica.shared.metrics.writes;
     let error = written.as_ref().err().map(|problem| problem.code().as_str());
     metrics.count(query.ack, error);
     let seconds = (replica.shared.clock.now() - started).as_secs_f64();
-    metrics.took(query.ack, seconds, span.context());
-    match &written {
-        Ok(written) => span.set("quartet.quorum.acks", written.acked_by),
-        Err(problem) => span.fail(problem.code().as_str()),
+    metrics.took(query.ack, seconds, telemetry::trace::current());
+    if let (Some(span), Ok(written)) = (span.recorded(), &written) {
+        span.set("quartet.quorum.acks", written.acked_by);
     }
+    spans::finish(span, &written);
     Ok(accepted(replica, query, written?, &parts.headers))
-}
-
-/// The span of one operation on the store. Neither keys nor values are in it.
-fn operation(replica: &ReplicaHandle, parts: &Parts) -> Span {
-    let name = match parts.method {
-        Method::PUT => "PUT",
-        Method::DELETE => "DELETE",
-        Method::POST => "BATCH",
-        _ => "GET",
-    };
-    Span::internal(name)
-        .subject(&replica.shared.config.replication.group)
-        .attr("db.system.name", "quartet")
-        .attr("db.operation.name", name)
-        .attr("db.collection.name", &replica.shared.config.replication.group)
-        .attr("quartet.node.id", &replica.shared.node)
 }
 
 fn accepted(
@@ -360,10 +343,11 @@ async fn get_here(
     (key, freshness, known): (&Key, Freshness, &Known),
     until: Instant,
 ) -> Result<Response, Problem> {
-    let mut span = operation(replica, parts).start();
-    let read = replica.get(&Space::User.key(&key.0), freshness, until).in_span(&span).await;
-    let found = counted(replica, freshness, read.map_err(Problem::from))
-        .inspect_err(|problem| span.fail(problem.code().as_str()))?;
+    let span = spans::read(replica, "GET", &key.0);
+    let read = span.instrument(replica.get(&Space::User.key(&key.0), freshness, until)).await;
+    let found = counted(replica, freshness, read.map_err(Problem::from));
+    spans::finish(span, &found);
+    let found = found?;
     let mut response = match &found.value {
         None => {
             let name = input::encode(&key.0);
@@ -520,7 +504,10 @@ pub(super) async fn page_here(
     until: Instant,
 ) -> Result<Listed, Problem> {
     let before = replica.view().slots.clone();
-    let listed = replica.list(range, freshness, until).await.map_err(Problem::from);
+    let span = spans::read(replica, "LIST", range.prefix.get(1..).unwrap_or_default());
+    let listed =
+        span.instrument(replica.list(range, freshness, until)).await.map_err(Problem::from);
+    spans::finish(span, &listed);
     let Found { value, position, lag_ms, role, committed } = counted(replica, freshness, listed)?;
     let last = value.records.last().filter(|_| value.more);
     let next = last.map(|(key, _)| input::cursor(key.get(1..).unwrap_or_default()));

@@ -16,6 +16,7 @@ mod replication;
 mod rules;
 mod slots;
 mod snapshot;
+mod spans;
 mod verify;
 
 pub(crate) use input::decode;

@@ -25,3 +25,4 @@ mod static_primary;
 mod streams;
 mod support;
 mod time;
+mod trace;
