@@ -60,6 +60,15 @@ struct Span {
     start_ns: u64,
     end_ns: u64,
     failed: bool,
+    node: String,
+    /// The problem code, or else the error type. A span with a 4xx response has a code but has not failed.
+    code: Option<String>,
+    /// The status message of a failed span.
+    message: Option<String>,
+    /// The follower that a `replicate` span waits for.
+    follower: Option<String>,
+    /// The members that had not acknowledged a write when it failed.
+    missing: Vec<String>,
 }
 
 impl Span {
@@ -72,8 +81,29 @@ impl Span {
             "start_ns": self.start_ns,
             "duration_ns": self.end_ns.saturating_sub(self.start_ns),
             "error": self.failed,
+            "node": self.node,
+            "error_code": self.code,
+            "error_message": self.message,
+            "follower": self.follower,
+            "missing": self.missing,
         })
     }
+
+    /// The code and the status message, which usually starts with the code already.
+    fn error(&self) -> Option<String> {
+        match (&self.code, &self.message) {
+            (Some(code), Some(message)) if !message.starts_with(code) => {
+                Some(format!("{code}: {message}"))
+            }
+            (code, message) => message.as_ref().or(code.as_ref()).cloned(),
+        }
+    }
+}
+
+/// A text attribute of a span or resource.
+fn attribute(owner: &Value, key: &str) -> Option<String> {
+    let found = owner["attributes"].as_array()?.iter().find(|attribute| attribute["key"] == key)?;
+    found["value"]["stringValue"].as_str().map(str::to_owned)
 }
 
 /// Reads `{"result":{"resourceSpans":[…]}}`: OTLP as JSON, where 64-bit numbers are strings.
@@ -84,13 +114,11 @@ fn spans(answer: &Value) -> Vec<Span> {
         |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok()).unwrap_or_default();
     let mut spans = Vec::new();
     for resource in list(&answer["result"]["resourceSpans"]) {
-        let attributes = list(&resource["resource"]["attributes"]);
-        let service = attributes
-            .iter()
-            .find(|attribute| attribute["key"] == "service.name")
-            .map(|attribute| text(&attribute["value"]["stringValue"]))
-            .unwrap_or_default();
+        let service = attribute(&resource["resource"], "service.name").unwrap_or_default();
+        let node = attribute(&resource["resource"], "service.instance.id").unwrap_or_default();
         for span in list(&resource["scopeSpans"]).iter().flat_map(|scope| list(&scope["spans"])) {
+            let status = &span["status"];
+            let missing = attribute(&span, "quartet.replication.missing").unwrap_or_default();
             spans.push(Span {
                 id: text(&span["spanId"]),
                 parent: text(&span["parentSpanId"]),
@@ -98,7 +126,13 @@ fn spans(answer: &Value) -> Vec<Span> {
                 name: text(&span["name"]),
                 start_ns: number(&span["startTimeUnixNano"]),
                 end_ns: number(&span["endTimeUnixNano"]),
-                failed: number(&span["status"]["code"]) == 2,
+                failed: number(&status["code"]) == 2 || status["code"] == "STATUS_CODE_ERROR",
+                node: node.clone(),
+                code: attribute(&span, "quartet.problem.code")
+                    .or_else(|| attribute(&span, "error.type")),
+                message: Some(text(&status["message"])).filter(|message| !message.is_empty()),
+                follower: attribute(&span, "quartet.follower"),
+                missing: missing.split_terminator(',').map(str::to_owned).collect(),
             });
         }
     }
@@ -106,7 +140,7 @@ fn spans(answer: &Value) -> Vec<Span> {
     spans
 }
 
-/// One line a span, children below their parent. A span whose parent is not there is a root.
+/// Renders each span below its parent. A span whose parent is absent is a root.
 fn tree(spans: &[Span]) -> String {
     let mut children: BTreeMap<&str, Vec<&Span>> = BTreeMap::new();
     let mut waiting = Vec::new();
@@ -121,21 +155,44 @@ fn tree(spans: &[Span]) -> String {
     let begin = spans.first().map_or(0, |span| span.start_ns);
     let mut lines = Vec::new();
     while let Some((depth, span)) = waiting.pop() {
-        lines.push(line(depth, span, begin));
+        lines.extend(span_lines(depth, span, begin));
         let below = children.remove(span.id.as_str()).unwrap_or_default();
         waiting.extend(below.into_iter().rev().map(|child| (depth + 1, child)));
     }
     lines.join("\n")
 }
 
-fn line(depth: usize, span: &Span, begin: u64) -> String {
-    let name = format!("{}{} {}", "  ".repeat(depth), span.service, span.name);
+/// The line of a span, followed by its error and its missing members if it has any.
+fn span_lines(depth: usize, span: &Span, begin: u64) -> Vec<String> {
+    let indent = "  ".repeat(depth);
+    let follower = span.follower.as_ref().map(|name| format!(" to {name}")).unwrap_or_default();
+    let name = escape(&format!("{indent}{} {}{follower}", span.service, span.name));
+    let node = escape(&span.node);
     let (start, took) = (
         micros(span.start_ns.saturating_sub(begin)),
         micros(span.end_ns.saturating_sub(span.start_ns)),
     );
     let failed = if span.failed { "  FAILED" } else { "" };
-    format!("{name:<70} +{start:>9}  {took:>9}{failed}")
+    let mut lines = vec![format!("{name:<70} {node:<14} +{start:>9}  {took:>9}{failed}")];
+    lines.extend(span.error().map(|error| format!("{indent}  ! {}", escape(&error))));
+    if !span.missing.is_empty() {
+        lines.push(format!("{indent}  ! missing: {}", escape(&span.missing.join(", "))));
+    }
+    lines
+}
+
+/// Escapes control and bidirectional formatting characters. Any process can export a span to Jaeger, so
+/// its text must not control the terminal.
+fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            escaped.extend(c.escape_default());
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
 }
 
 /// Nanoseconds as milliseconds with a microsecond's precision.
@@ -147,6 +204,55 @@ fn micros(nanoseconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn attributes(pairs: &[(&str, &str)]) -> Value {
+        let pair =
+            |(key, value): &(&str, &str)| json!({"key": key, "value": {"stringValue": value}});
+        pairs.iter().map(pair).collect()
+    }
+
+    fn replica_trace(spans: &Value) -> Vec<Span> {
+        let resource = [("service.name", "quartet-replica"), ("service.instance.id", "replica-1")];
+        super::spans(&json!({"result": {"resourceSpans": [
+            {"resource": {"attributes": attributes(&resource)}, "scopeSpans": [{"spans": spans}]}
+        ]}}))
+    }
+
+    #[test]
+    fn timed_out_write_shows_node_error_and_missing_followers() {
+        let write = [
+            ("quartet.problem.code", "indeterminate"),
+            ("quartet.replication.missing", "replica-2,replica-3"),
+        ];
+        let spans = replica_trace(&json!([
+            {"spanId": "a", "name": "PUT kv", "attributes": attributes(&write),
+             "status": {"code": 2, "message": "indeterminate: no quorum"}},
+            {"spanId": "b", "parentSpanId": "a", "name": "replicate",
+             "attributes": attributes(&[("quartet.follower", "replica-2"), ("error.type", "io")]),
+             "status": {"code": "STATUS_CODE_ERROR", "message": "reset"}},
+        ]));
+        let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert_eq!(
+            tree(&spans).lines().map(words).collect::<Vec<_>>(),
+            [
+                "quartet-replica PUT kv replica-1 + 0.000 ms 0.000 ms FAILED",
+                "! indeterminate: no quorum",
+                "! missing: replica-2, replica-3",
+                "quartet-replica replicate to replica-2 replica-1 + 0.000 ms 0.000 ms FAILED",
+                "! io: reset",
+            ]
+        );
+        assert_eq!(spans[0].json()["missing"], json!(["replica-2", "replica-3"]));
+    }
+
+    #[test]
+    fn control_characters_in_spans_are_escaped() {
+        let span =
+            json!({"spanId": "a", "name": "x\u{1b}[2J", "status": {"message": "a\nb\u{202e}"}});
+        let text = tree(&replica_trace(&json!([span])));
+        assert!(text.starts_with(r"quartet-replica x\u{1b}[2J "), "{text}");
+        assert!(text.ends_with(r"! a\nb\u{202e}"), "{text}");
+    }
 
     #[test]
     fn an_answer_of_jaeger_becomes_a_tree() {
