@@ -1,0 +1,181 @@
+"""Measures the request rate and CPU time of the hot paths at several sampling ratios."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from statistics import median
+
+from qa.servers import Node, start, succeed, wait_until_ready
+
+PORT = 21200
+UPSTREAM_PORT = 21210
+CONNECTIONS = 64
+BODY = "x" * 256
+SAMPLING = {"off": None, "1%": 0.01, "100%": 1.0}
+
+
+@dataclass
+class Workload:
+    service: str
+    method: str
+    path: str
+    create: str | None = None
+    """A resource to create with `PUT` before the run."""
+    settings: str = ""
+
+
+WORKLOADS = {
+    "publish": Workload("broker", "POST", "/v1/topics/bench/messages", create="/v1/topics/bench"),
+    "put": Workload("coordinator", "PUT", "/v1/kv/bench"),
+    "read": Workload("replica", "GET", "/v1/kv/bench", create="/v1/kv/bench"),
+    "proxy": Workload(
+        "gateway",
+        "GET",
+        "/broker/v1/topics",
+        settings=f'upstreams.broker.endpoints = ["http://127.0.0.1:{UPSTREAM_PORT}"]\n',
+    ),
+}
+
+
+@dataclass
+class Sample:
+    rate: float
+    cpu_microseconds: float
+    dropped_share: float
+    """The share of spans that the service dropped. Dropping makes a run look faster."""
+
+
+class Collector(BaseHTTPRequestHandler):
+    """An OTLP/HTTP endpoint that discards what it receives."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["content-length"]))
+        self.send_response(200)
+        self.send_header("content-length", "0")
+        self.end_headers()
+
+    def log_message(self, format: str, *args: object) -> None:
+        pass
+
+
+class QuietServer(ThreadingHTTPServer):
+    def handle_error(self, request: object, client_address: object) -> None:
+        """Every run ends with SIGKILL, which resets the exporter's connection."""
+
+
+@contextmanager
+def upstream(directory: Path) -> Iterator[None]:
+    (directory / "nginx.conf").write_text(
+        "daemon off; master_process off; pid nginx.pid; events {} http { access_log off; keepalive_requests 100000000;"
+        + "".join(f" {kind}_temp_path .;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+        + f' server {{ listen 127.0.0.1:{UPSTREAM_PORT}; return 200 "{BODY}"; }} }}'
+    )
+    with subprocess.Popen(["nginx", "-p", str(directory), "-c", "nginx.conf", "-e", "stderr"]) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def load(workload: Workload, seconds: int, directory: Path) -> tuple[int, float]:
+    """Returns the number of requests and their rate. Fails if any request failed."""
+    body = "" if workload.method == "GET" else f'wrk.body = "{BODY}"'
+    script = directory / "request.lua"
+    script.write_text(f'wrk.method = "{workload.method}"\n{body}\n')
+    url = f"http://127.0.0.1:{PORT}{workload.path}"
+    command = ["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}", "--timeout", "30", "-s", str(script), url]
+    output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
+    result = re.search(r"(\d+) requests in .*Requests/sec:\s*([\d.]+)", output, re.DOTALL)
+    if result is None or "Non-2xx" in output or "Socket errors" in output:
+        raise RuntimeError(f"requests failed:\n{output}")
+    return int(result[1]), float(result[2])
+
+
+def cpu_seconds(pid: int) -> float:
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def dropped_share() -> float:
+    metrics = succeed(PORT, "GET", "/metrics").body.decode()
+    dropped, exported = (
+        sum(map(float, re.findall(rf"^telemetry_spans_{name}_total\S* (\S+)", metrics, re.MULTILINE)))
+        for name in ("dropped", "exported")
+    )
+    return dropped / max(dropped + exported, 1)
+
+
+def measure(workload: Workload, telemetry: str, seconds: int, directory: Path) -> Sample:
+    node = Node(workload.service, "node", PORT, workload.settings + telemetry)
+    with start(node, directory) as process:
+        try:
+            wait_until_ready(node, process, directory)
+            if workload.create:
+                succeed(PORT, "PUT", workload.create, {})
+            load(workload, 1, directory)
+            before = cpu_seconds(process.pid)
+            requests, rate = load(workload, seconds, directory)
+            return Sample(rate, (cpu_seconds(process.pid) - before) * 1e6 / requests, dropped_share())
+        finally:
+            process.kill()
+
+
+def report(samples: dict[tuple[str, str, str], list[Sample]]) -> None:
+    """Prints medians. Ratios compare with the workload's first row."""
+    print("| Workload | Sampling | Build | Requests/s | Ratio | CPU per request | Spans dropped |")
+    print("| --- | --- | --- | --- | --- | --- | --- |")
+    references: dict[str, float] = {}
+    for (workload, sampling, build), runs in samples.items():
+        rate = median(run.rate for run in runs)
+        ratio = rate / references.setdefault(workload, rate)
+        cpu, dropped = median(run.cpu_microseconds for run in runs), median(run.dropped_share for run in runs)
+        print(f"| {workload} | {sampling} | {build} | {rate:,.0f} | {ratio:.2f} | {cpu:.1f} µs | {dropped:.0%} |")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="scripts/bench-tracing", description=__doc__)
+    parser.add_argument("--baseline", type=Path, help="directory with the programs of a build to compare with")
+    parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="workloads to run")
+    parser.add_argument("--sampling", nargs="+", choices=SAMPLING, default=list(SAMPLING), metavar="MODE")
+    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--seconds", type=int, default=3, help="duration of each run")
+    arguments = parser.parse_args()
+    paths = {"current": os.environ["PATH"]}
+    if arguments.baseline:
+        if not (arguments.baseline / "quartet-broker").is_file():
+            parser.error(f"{arguments.baseline} does not contain quartet-broker")
+        paths = {"baseline": f"{arguments.baseline.resolve()}:{paths['current']}", **paths}
+
+    collector = QuietServer(("127.0.0.1", 0), Collector)
+    threading.Thread(target=collector.serve_forever, daemon=True).start()
+    endpoint = f'telemetry.otlp_endpoint = "http://127.0.0.1:{collector.server_port}"\n'
+    samples: dict[tuple[str, str, str], list[Sample]] = defaultdict(list)
+    cases = [(name, mode, build) for name in arguments.only for mode in arguments.sampling for build in paths]
+    with tempfile.TemporaryDirectory() as root, upstream(Path(root)):
+        # The cases alternate, so that a change in the machine's speed affects all of them.
+        for name, mode, build in cases * arguments.runs:
+            os.environ["PATH"] = paths[build]
+            telemetry = "" if SAMPLING[mode] is None else f"{endpoint}telemetry.sample_ratio = {SAMPLING[mode]}\n"
+            with tempfile.TemporaryDirectory(dir=root) as directory:
+                sample = measure(WORKLOADS[name], telemetry, arguments.seconds, Path(directory))
+            samples[name, mode, build].append(sample)
+    report(samples)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
