@@ -112,7 +112,7 @@ pub(crate) fn store(
     identity: Identity,
 ) -> Result<(), OpenError> {
     let path = data_dir.join(FILE);
-    let written = write(file_system, data_dir, &path, identity);
+    let written = write(file_system, &path, identity);
     written.map_err(|source| OpenError::Identity { path, source })
 }
 
@@ -133,18 +133,12 @@ pub(crate) fn draw() -> NodeId {
 
 fn write(
     file_system: &dyn FileSystem,
-    data_dir: &Path,
     path: &Path,
     Identity { node, joined }: Identity,
 ) -> io::Result<()> {
     let on_disk = OnDisk { node: format!("{:016x}", node.0), joined };
     let bytes = serde_json::to_vec(&on_disk).expect("serializing a node ID cannot fail");
-    let temporary = path.with_extension("new");
-    let file = file_system.create(&temporary)?;
-    file.write_at(&bytes, 0)?;
-    file.sync_data()?;
-    file_system.rename(&temporary, path)?;
-    file_system.sync_dir(data_dir)
+    file_system.replace_file(path, &bytes)
 }
 
 #[cfg(test)]

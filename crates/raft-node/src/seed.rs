@@ -111,16 +111,8 @@ pub fn plant(
     store.save(group, &Snapshot { index, term, bytes: snapshot })?;
     let seed = Seed { name, founders, digest };
     let bytes = serde_json::to_vec(&seed).expect("serializing the initial members cannot fail");
-    let write = || {
-        let temporary = path.with_extension("new");
-        let file = RealFileSystem.create(&temporary)?;
-        file.write_at(&bytes, 0)?;
-        file.sync_data()?;
-        RealFileSystem.rename(&temporary, &path)?;
-        RealFileSystem.sync_dir(&dir)?;
-        RealFileSystem.sync_dir(data_dir)
-    };
-    write().map_err(failed)
+    RealFileSystem.replace_file(&path, &bytes).map_err(failed)?;
+    RealFileSystem.sync_dir(data_dir).map_err(failed)
 }
 
 impl Seed {

@@ -51,6 +51,18 @@ pub trait FileSystem: Send + Sync + 'static {
     /// into checksums, so that neither the former content of a recycled file nor a payload that
     /// imitates the format is ever taken for a record.
     fn nonce(&self) -> u64;
+
+    /// Replaces the file at `path` atomically and durably, through a temporary file with the
+    /// extension `new`.
+    fn replace_file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let temporary = path.with_extension("new");
+        let file = self.create(&temporary)?;
+        file.write_at(bytes, 0)?;
+        file.sync_data()?;
+        self.rename(&temporary, path)?;
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        self.sync_dir(parent.unwrap_or(Path::new(".")))
+    }
 }
 
 /// An open file. Positions are in bytes from its start.

@@ -78,15 +78,7 @@ impl MembershipRecord {
     /// Replaces the file atomically and durably.
     pub(super) fn store(&self, dir: &Path) -> Result<(), DirectoryError> {
         let path = dir.join(MEMBERSHIP);
-        let write = || {
-            let temporary = path.with_extension("new");
-            let file = RealFileSystem.create(&temporary)?;
-            file.write_at(&encode(self), 0)?;
-            file.sync_data()?;
-            RealFileSystem.rename(&temporary, &path)?;
-            RealFileSystem.sync_dir(dir)
-        };
-        write().map_err(io_error("write", &path))
+        RealFileSystem.replace_file(&path, &encode(self)).map_err(io_error("write", &path))
     }
 
     /// Records `membership` as the current one, unless it is empty because the log is.

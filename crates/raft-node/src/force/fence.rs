@@ -11,9 +11,9 @@ use std::time::Duration;
 use consensus::{GroupId, NodeId, Status};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use storage::{FileSystem as _, RealFileSystem};
 
 use super::ForceError;
-use super::record::replace_file;
 use crate::entrance::Entrance;
 use crate::groups::Groups;
 use crate::members::{Envelope, info_of};
@@ -61,7 +61,9 @@ impl Entrance {
                 tokio::time::sleep(POLL_INTERVAL).await;
             };
             let dir = groups.data_dir().to_owned();
-            if let Err(error) = replace_file(&dir, MARKER, format!("{survivor}\n").as_bytes()) {
+            if let Err(error) =
+                RealFileSystem.replace_file(&dir.join(MARKER), format!("{survivor}\n").as_bytes())
+            {
                 tracing::warn!(%error, "cannot mark the data directory as fenced");
             }
             Fenced { survivor, dir }

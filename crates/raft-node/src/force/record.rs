@@ -55,20 +55,10 @@ impl Record {
 
     pub(super) fn store(&self, dir: &Path) -> Result<(), ForceError> {
         let bytes = serde_json::to_vec(self).expect("a record is always serializable");
-        replace_file(dir, FILE, &bytes)
+        RealFileSystem
+            .replace_file(&dir.join(FILE), &bytes)
             .map_err(|source| ForceError::Record { path: dir.join(FILE), source })
     }
-}
-
-/// Replaces the file `name` in `dir` atomically and durably.
-pub(super) fn replace_file(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let path = dir.join(name);
-    let temporary = path.with_extension("new");
-    let file = RealFileSystem.create(&temporary)?;
-    file.write_at(bytes, 0)?;
-    file.sync_data()?;
-    RealFileSystem.rename(&temporary, &path)?;
-    RealFileSystem.sync_dir(dir)
 }
 
 #[cfg(test)]

@@ -117,15 +117,7 @@ impl Manifest {
         if std::fs::read(&path).is_ok_and(|stored| stored == bytes) {
             return Ok(());
         }
-        let write = || {
-            let temporary = path.with_extension("new");
-            let file = RealFileSystem.create(&temporary)?;
-            file.write_at(&bytes, 0)?;
-            file.sync_data()?;
-            RealFileSystem.rename(&temporary, &path)?;
-            RealFileSystem.sync_dir(dir)
-        };
-        write().map_err(DataDirError::io("write", &path))
+        RealFileSystem.replace_file(&path, &bytes).map_err(DataDirError::io("write", &path))
     }
 }
 
