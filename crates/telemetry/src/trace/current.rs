@@ -64,6 +64,11 @@ impl Scope {
             && self.state().is_some_and(|state| state.exported.get(UNTRACED.0) == Some(UNTRACED.1))
     }
 
+    /// Whether a `tracestate` header consists of the marker of untraced work.
+    pub(crate) fn is_untraced_marker(tracestate: &http::HeaderValue) -> bool {
+        tracestate.to_str().is_ok_and(|text| text.split_once('=') == Some(UNTRACED))
+    }
+
     /// The `tracestate` of the trace.
     pub(crate) fn state(&self) -> Option<&VendorState> {
         self.carried.as_ref()?.state.as_ref()

@@ -133,11 +133,18 @@ pub(super) fn remote_scope(
 
 /// Reads the caller's scope from request headers.
 pub(crate) fn extract(headers: &HeaderMap) -> Scope {
+    extract_with(Propagators::installed(), headers)
+}
+
+fn extract_with(propagators: Propagators, headers: &HeaderMap) -> Scope {
+    if !propagators.trace_context && headers.get(TRACESTATE).is_some_and(Scope::is_untraced_marker)
+    {
+        return Scope::untraced();
+    }
     // Most requests have neither header, and one scan is cheaper than two hash lookups.
     if !headers.keys().any(|name| matches!(name.as_str(), "traceparent" | "baggage")) {
         return Scope::default();
     }
-    let propagators = Propagators::installed();
     let mut traceparents = headers.get_all(TRACEPARENT).iter();
     let caller = match (traceparents.next(), traceparents.next()) {
         (Some(only), None) if propagators.trace_context => {
@@ -203,7 +210,10 @@ pub fn inject_untraced(headers: &mut HeaderMap) {
 }
 
 fn write(scope: &Scope, headers: &mut HeaderMap) {
-    let propagators = Propagators::installed();
+    write_with(Propagators::installed(), scope, headers);
+}
+
+fn write_with(propagators: Propagators, scope: &Scope, headers: &mut HeaderMap) {
     if propagators.trace_context
         && let Some(Fields { traceparent }) = format(scope)
     {
@@ -213,6 +223,10 @@ fn write(scope: &Scope, headers: &mut HeaderMap) {
             Some(state) => headers.insert(TRACESTATE, state.header.clone()),
             None => headers.remove(TRACESTATE),
         };
+    } else if let Some(marker) = scope.state().filter(|_| scope.is_untraced()) {
+        // Background work stays untraced without propagation. Other systems ignore a `tracestate`
+        // that has no `traceparent`.
+        headers.insert(TRACESTATE, marker.header.clone());
     }
     if propagators.baggage
         && let Some(baggage) = scope.carried.as_ref().and_then(|carried| carried.baggage.clone())
@@ -300,6 +314,15 @@ mod tests {
     fn oversized_baggage_loses_whole_entries() {
         let list = format!("a=1,b={}", "x".repeat(MAX_BAGGAGE_BYTES));
         assert_eq!(forwarded(&[(BAGGAGE, &list)])[BAGGAGE], "a=1");
+    }
+
+    #[test]
+    fn untraced_marker_reaches_callee_without_propagators() {
+        let none = Propagators { trace_context: false, baggage: false };
+        let mut sent = HeaderMap::new();
+        write_with(none, &Scope::untraced(), &mut sent);
+        assert_eq!(sent, headers(&[(TRACESTATE, "quartet=untraced")]));
+        assert!(extract_with(none, &sent).is_untraced());
     }
 
     #[test]
