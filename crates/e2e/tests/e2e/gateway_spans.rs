@@ -23,8 +23,10 @@ async fn gateway_spans_name_every_documented_operation() {
             let keys = operations.as_object().unwrap().keys();
             for method in keys.filter(|key| *key != "parameters").map(|key| key.to_uppercase()) {
                 let request = gateway.client().request(method.parse::<Method>().unwrap(), &url);
-                let response = request.send().await.unwrap();
-                let trace_id = response.headers()["x-trace-id"].to_str().unwrap().to_owned();
+                // Keepalives and heartbeats are recorded only for a sampled caller.
+                let trace_id = format!("{:032x}", expected.len() + 1);
+                let traceparent = format!("00-{trace_id}-00f067aa0ba902b7-01");
+                request.header("traceparent", traceparent).send().await.unwrap();
                 expected.insert(trace_id, format!("{method} /{service}{route}"));
             }
         }

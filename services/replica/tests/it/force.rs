@@ -29,6 +29,11 @@ async fn forced_survivor_serves_fences_old_members_and_grows() {
     let (survivor, other) = ((old + 1) % 3, (old + 2) % 3);
     let kept = cluster.put(old, "kept?ack=all", "1").await;
     let old_id = cluster.status(old).await["cluster_id"].clone();
+    // A member writes the cluster ID to its manifest shortly after it has joined.
+    let manifest = cluster.dir(other).join("manifest.json");
+    let is_recorded =
+        || std::fs::read_to_string(&manifest).unwrap().contains(old_id.as_str().unwrap());
+    until("identified", async || is_recorded()).await;
     cluster.kill(survivor).await;
     let lost = cluster.put(old, "lost", "1").await;
     assert_eq!(lost.status, StatusCode::OK);
