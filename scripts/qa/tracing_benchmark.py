@@ -11,6 +11,7 @@ import tempfile
 import threading
 from collections import defaultdict
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -91,12 +92,12 @@ def upstream(directory: Path) -> Iterator[None]:
             process.kill()
 
 
-def load(workload: Workload, seconds: int, directory: Path) -> tuple[int, float]:
+def load(workload: Workload, port: int, seconds: int, directory: Path) -> tuple[int, float]:
     """Returns the number of requests and their rate. Fails if any request failed."""
     body = "" if workload.method == "GET" else f'wrk.body = "{BODY}"'
     script = directory / "request.lua"
     script.write_text(f'wrk.method = "{workload.method}"\n{body}\n')
-    url = f"http://127.0.0.1:{PORT}{workload.path}"
+    url = f"http://127.0.0.1:{port}{workload.path}"
     command = ["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}", "--timeout", "30", "-s", str(script), url]
     output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
     result = re.search(r"(\d+) requests in .*Requests/sec:\s*([\d.]+)", output, re.DOTALL)
@@ -110,8 +111,8 @@ def cpu_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def dropped_share() -> float:
-    metrics = succeed(PORT, "GET", "/metrics").body.decode()
+def dropped_share(port: int) -> float:
+    metrics = succeed(port, "GET", "/metrics").body.decode()
     dropped, exported = (
         sum(map(float, re.findall(rf"^telemetry_spans_{name}_total\S* (\S+)", metrics, re.MULTILINE)))
         for name in ("dropped", "exported")
@@ -119,19 +120,41 @@ def dropped_share() -> float:
     return dropped / max(dropped + exported, 1)
 
 
-def measure(workload: Workload, telemetry: str, seconds: int, directory: Path) -> Sample:
-    node = Node(workload.service, "node", PORT, workload.settings + telemetry)
-    with start(node, directory) as process:
+@dataclass
+class Server:
+    workload: Workload
+    port: int
+    pid: int
+    directory: Path
+
+    def measure(self, seconds: int) -> Sample:
+        before = cpu_seconds(self.pid)
+        requests, rate = load(self.workload, self.port, seconds, self.directory)
+        return Sample(rate, (cpu_seconds(self.pid) - before) * 1e6 / requests, dropped_share(self.port))
+
+
+@contextmanager
+def serving(workload: Workload, search_path: str, telemetry: str, port: int) -> Iterator[Server]:
+    """Starts the workload's service from `search_path`, and warms it up."""
+    node = Node(workload.service, "node", port, workload.settings + telemetry)
+    os.environ["PATH"] = search_path
+    with tempfile.TemporaryDirectory() as directory, start(node, Path(directory)) as process:
         try:
-            wait_until_ready(node, process, directory)
+            wait_until_ready(node, process, Path(directory))
             if workload.create:
-                succeed(PORT, "PUT", workload.create, {})
-            load(workload, 1, directory)
-            before = cpu_seconds(process.pid)
-            requests, rate = load(workload, seconds, directory)
-            return Sample(rate, (cpu_seconds(process.pid) - before) * 1e6 / requests, dropped_share())
+                succeed(port, "PUT", workload.create, {})
+            server = Server(workload, port, process.pid, Path(directory))
+            server.measure(1)
+            yield server
         finally:
             process.kill()
+
+
+def cpu_ratios(reference: Server, candidate: Server, runs: int, seconds: int) -> list[float]:
+    """Loads both servers at the same time, so that changes in the machine's speed affect both alike."""
+    with ThreadPoolExecutor(2) as pool:
+        pairs = [list(pool.map(lambda server: server.measure(seconds), (reference, candidate))) for _ in range(runs)]
+    return [second.cpu_microseconds / first.cpu_microseconds for first, second in pairs]
 
 
 def report(samples: dict[tuple[str, str, str], list[Sample]]) -> None:
@@ -146,6 +169,29 @@ def report(samples: dict[tuple[str, str, str], list[Sample]]) -> None:
         print(f"| {workload} | {sampling} | {build} | {rate:,.0f} | {ratio:.2f} | {cpu:.1f} µs | {dropped:.0%} |")
 
 
+def compare_in_turn(arguments: argparse.Namespace, paths: dict[str, str], settings: dict[str, str]) -> None:
+    samples: dict[tuple[str, str, str], list[Sample]] = defaultdict(list)
+    cases = [(name, mode, build) for name in arguments.only for mode in arguments.sampling for build in paths]
+    # The cases alternate, so that a slow change in the machine's speed affects all of them.
+    for name, mode, build in cases * arguments.runs:
+        with serving(WORKLOADS[name], paths[build], settings[mode], PORT) as server:
+            samples[name, mode, build].append(server.measure(arguments.seconds))
+    report(samples)
+
+
+def compare_paired(arguments: argparse.Namespace, paths: dict[str, str], settings: dict[str, str]) -> None:
+    print("| Workload | Sampling | CPU per request, relative | Range |")
+    print("| --- | --- | --- | --- |")
+    for name in arguments.only:
+        for mode in arguments.sampling:
+            with (
+                serving(WORKLOADS[name], paths.get("baseline", paths["current"]), "", PORT) as reference,
+                serving(WORKLOADS[name], paths["current"], settings[mode], PORT + 2) as candidate,
+            ):
+                ratios = cpu_ratios(reference, candidate, arguments.runs, arguments.seconds)
+            print(f"| {name} | {mode} | {median(ratios):.2f} | {min(ratios):.2f} to {max(ratios):.2f} |", flush=True)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench-tracing", description=__doc__)
     parser.add_argument("--baseline", type=Path, help="directory with the programs of a build to compare with")
@@ -153,6 +199,11 @@ def main() -> int:
     parser.add_argument("--sampling", nargs="+", choices=SAMPLING, default=list(SAMPLING), metavar="MODE")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=3, help="duration of each run")
+    parser.add_argument(
+        "--paired",
+        action="store_true",
+        help="compare CPU per request with an untraced server that runs at the same time",
+    )
     arguments = parser.parse_args()
     paths = {"current": os.environ["PATH"]}
     if arguments.baseline:
@@ -163,17 +214,11 @@ def main() -> int:
     collector = QuietServer(("127.0.0.1", 0), Collector)
     threading.Thread(target=collector.serve_forever, daemon=True).start()
     endpoint = f'telemetry.otlp_endpoint = "http://127.0.0.1:{collector.server_port}"\n'
-    samples: dict[tuple[str, str, str], list[Sample]] = defaultdict(list)
-    cases = [(name, mode, build) for name in arguments.only for mode in arguments.sampling for build in paths]
-    with tempfile.TemporaryDirectory() as root, upstream(Path(root)):
-        # The cases alternate, so that a change in the machine's speed affects all of them.
-        for name, mode, build in cases * arguments.runs:
-            os.environ["PATH"] = paths[build]
-            telemetry = "" if SAMPLING[mode] is None else f"{endpoint}telemetry.sample_ratio = {SAMPLING[mode]}\n"
-            with tempfile.TemporaryDirectory(dir=root) as directory:
-                sample = measure(WORKLOADS[name], telemetry, arguments.seconds, Path(directory))
-            samples[name, mode, build].append(sample)
-    report(samples)
+    settings = {
+        mode: f"{endpoint}telemetry.sample_ratio = {ratio}\n" if ratio else "" for mode, ratio in SAMPLING.items()
+    }
+    with tempfile.TemporaryDirectory() as directory, upstream(Path(directory)):
+        (compare_paired if arguments.paired else compare_in_turn)(arguments, paths, settings)
     return 0
 
 
