@@ -8,18 +8,20 @@ use serde_json::json;
 use crate::cluster_fixture::{send, three_nodes, until};
 use crate::server::Server;
 
+/// The time that the only lease has left according to the log, from which a restart continues.
+async fn logged_remaining_ms(server: &Server) -> u64 {
+    let store = coordinator::backup::read(&server.get("/v1/snapshot").await.body).unwrap();
+    store.leases.first_deadline_ms().unwrap() - store.now_ms()
+}
+
 #[tokio::test]
 async fn lease_expires_across_repeated_restarts() {
     let mut server = Server::start().await;
     let lease = server.post("/v1/leases", json!({ "ttl_seconds": 5 })).await.json();
     let path = format!("/v1/leases/{}", lease["id"].as_str().unwrap());
     for remaining_seconds in [3, 1] {
-        let applied = async || {
-            server.post("/v3/maintenance/status", json!({})).await.json()["raftAppliedIndex"].take()
-        };
-        let before = applied().await;
         server.clock.advance(Duration::from_secs(2));
-        until(async || applied().await != before).await;
+        until(async || logged_remaining_ms(&server).await == remaining_seconds * 1000).await;
         server.restart().await;
         assert_eq!(server.get(&path).await.json()["remaining_seconds"], remaining_seconds);
     }
