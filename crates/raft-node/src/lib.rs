@@ -79,6 +79,7 @@ mod replay;
 mod restore;
 mod seed;
 mod snapshots;
+mod timed_id;
 mod versions;
 
 mod identity;
@@ -107,5 +108,6 @@ pub use member::MemberInfo;
 pub use members::{Changed, MemberEntry, MemberError, MemberList, MemberRequest, Members, Removed};
 pub use seed::{PrepareSnapshot, Seed, SeedError, plant, seed};
 pub use storage::{Entry, ReadError, WriteError};
+pub use timed_id::{assign_timed_id, time_of_id};
 pub use transport::{BodyError, PeerBody, PeerService};
 pub use versions::Commands;

@@ -29,13 +29,16 @@ pub(crate) async fn initialize(groups: &Groups, beginning: &Beginning) -> Result
     groups.initialize(GROUP, members.clone(), store.encode().into()).await
 }
 
-/// Gives the snapshot of a restored cluster IDs that no other restore of the same backup has.
+/// Gives the snapshot of a restored cluster IDs and revisions that no other restore of the same
+/// backup has.
 pub(crate) fn renew_restored(snapshot: Bytes, members: &Membership) -> Bytes {
     let Some(salt) = salt(members) else { return snapshot };
     // Starting the group reports a snapshot that cannot be decoded.
     let Ok(mut store) = Store::decode(&snapshot) else { return snapshot };
     drop(snapshot);
     store.renew_ids(xxh3_64_with_seed(&store.cluster_id().to_le_bytes(), salt).max(1));
+    let restored_ms = members.voters.iter().map(|node| raft_node::time_of_id(*node)).max();
+    store.extend_revision_gap(restored_ms.unwrap_or(0));
     store.encode().into()
 }
 

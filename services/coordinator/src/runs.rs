@@ -113,7 +113,7 @@ impl Runs {
     }
 
     fn find(&self, form: &Arc<Form>, from: Revision, store: &Store) -> Option<Read<Bytes>> {
-        if from < store.mvcc.compacted() {
+        if store.mvcc.check_watch(from).is_err() {
             return None;
         }
         let kept = self.lock();

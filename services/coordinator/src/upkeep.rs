@@ -221,7 +221,7 @@ fn compaction(store: &Store, history: u64, quota_bytes: u64) -> Option<Revision>
         history
     };
     let due = keep + keep / 10 < store.mvcc.history_len();
-    due.then(|| Revision(store.revision().0 - keep))
+    due.then(|| store.mvcc.revision_before(keep))
 }
 
 #[cfg(test)]

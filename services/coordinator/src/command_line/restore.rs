@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use chassis::clock::Clock;
 use clap::{CommandFactory as _, Parser};
 use sha2::{Digest as _, Sha256};
 use storage::data_dir::{DataDirError, RestoreTarget};
@@ -29,11 +30,11 @@ struct Options {
     /// Data directory to create; it must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Add N to the revision, so that no revision or fencing token is issued twice. Choose more
-    /// than the number of writes since the backup, such as 1000000000, and a larger N each time
-    /// you restore the same backup. Implies --mark-compacted
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    bump_revision: u64,
+    /// Add exactly N to the revision, as etcd does. The result must exceed every revision issued
+    /// since the backup. Implies --mark-compacted unless N is 0. Default: keep the revision and the
+    /// history, and let the first write skip all revisions that may have been issued
+    #[arg(long, value_name = "N")]
+    bump_revision: Option<u64>,
     /// Name of this member in the new cluster
     #[arg(long, value_name = "NAME", requires = "initial_cluster")]
     name: Option<String>,
@@ -130,19 +131,28 @@ fn restore(options: &Options) -> Result<(Store, Revision), RestoreError> {
     let checksum = Sha256::digest(&file);
     drop(file);
     let from = backup.revision();
-    if options.bump_revision > MAX_REVISION.saturating_sub(from.0) {
+    let bump_revision = options.bump_revision.unwrap_or(0);
+    if bump_revision > MAX_REVISION.saturating_sub(from.0) {
         return Err(RestoreError::Bump);
     }
-    let store = backup.restored(Restoring {
+    let mut store = backup.restored(Restoring {
         cluster_id: cluster_id(options, founders.as_ref(), &checksum),
-        bump_revision: options.bump_revision,
+        bump_revision,
         mark_compacted: options.mark_compacted,
     });
+    if options.bump_revision.is_none() {
+        store.open_revision_gap();
+    }
+    let now_ms = Clock::system().unix_ms();
     let failed = |source| RestoreError::Seed { dir: dir.clone(), source };
-    let snapshot = store.encode().into();
     if let Some(founders) = founders {
+        // The members must agree on the time, so they extend the gap when they first start.
+        raft_node::assign_timed_id(target.path(), now_ms).map_err(|error| failed(error.into()))?;
+        let snapshot = store.encode().into();
         raft_node::plant(target.path(), GROUP, founders, snapshot).map_err(failed)?;
     } else {
+        store.extend_revision_gap(now_ms);
+        let snapshot = store.encode().into();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(RestoreError::Runtime)?;
         runtime.block_on(raft_node::seed(target.path(), GROUP, snapshot)).map_err(failed)?;
@@ -170,11 +180,11 @@ impl Options {
     /// Warnings about a successful restore of a backup at revision `from`.
     fn warnings(&self, from: Revision) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.bump_revision == 0 {
+        if self.bump_revision == Some(0) {
             warnings.push(format!(
-                "without --bump-revision, the new cluster issues the revisions and fencing tokens \
+                "with --bump-revision 0, the new cluster issues the revisions and fencing tokens \
                  after {from} again. If the old cluster accepted writes after this backup, restore \
-                 into a new directory with --bump-revision 1000000000"
+                 into a new directory without that option"
             ));
         }
         match &self.initial_cluster {
@@ -198,7 +208,7 @@ fn cluster_id(options: &Options, founders: Option<&Founders>, backup: &[u8]) -> 
     for (name, url) in founders {
         hash.update(format!("{name}={url}\n"));
     }
-    hash.update(options.bump_revision.to_le_bytes());
+    hash.update(options.bump_revision.unwrap_or(0).to_le_bytes());
     hash.update([u8::from(options.mark_compacted)]);
     let digest: [u8; 32] = hash.finalize().into();
     let [a, b, c, d, e, f, g, h, ..] = digest;

@@ -19,7 +19,7 @@ use super::refusal::Refusal as _;
 use super::wire::{attached, key_value};
 use super::{App, State, quorum_loss};
 use crate::runs::{Crowd, Encoding, Form};
-use crate::store::{self, Denied, HistoryCompacted, KeyRange, Revision, Store, WatchFilter};
+use crate::store::{self, Denied, KeyRange, Revision, Store, WatchFilter};
 use crate::watching::{Reader, Seen, Watching};
 
 /// How often a quiet watch hears where the store is, if the store has moved.
@@ -108,11 +108,8 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> Told<E> {
         quorum_loss::check(app)?;
         let store = app.coordinator().snapshot().await?;
         app.coordinator().may_read(&store, &self.form.filter.range)?;
-        let (now, compacted) = (store.revision(), store.mvcc.compacted());
-        let from = from.unwrap_or(now.next());
-        if from < compacted {
-            return Err(HistoryCompacted { oldest: compacted }.problem());
-        }
+        let from = from.unwrap_or(store.revision().next());
+        store.mvcc.check_watch(from).map_err(|gone| gone.problem())?;
         Ok(self.stream(app, &store, Some(from)))
     }
 

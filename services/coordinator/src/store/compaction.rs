@@ -35,6 +35,7 @@ impl Mvcc {
         }
         drop(log);
         self.log.drop_before(at);
+        self.log.gaps.drop_before(at, self.revision);
         self.compacted = at;
         Ok(())
     }
@@ -61,7 +62,14 @@ impl Mvcc {
     /// How many revisions can still be read besides the newest.
     #[must_use]
     pub fn history_len(&self) -> u64 {
-        self.revision.0.saturating_sub(self.compacted.0.max(Revision::FIRST.0))
+        let gaps = &self.log.gaps;
+        gaps.ordinal(self.revision)
+            .saturating_sub(gaps.ordinal(self.compacted.max(Revision::FIRST)))
+    }
+
+    /// The revision that precedes the current one by `count` writes.
+    pub(crate) fn revision_before(&self, count: u64) -> Revision {
+        self.log.gaps.revision(self.log.gaps.ordinal(self.revision).saturating_sub(count))
     }
 
     /// Every change held, of live and of deleted keys.

@@ -1,73 +1,74 @@
-//! The changes by revision, to be watched.
+//! Index of the changes by revision, from which watches read.
 //!
-//! Revisions follow each other, so their number is their place: a persistent vector, which takes a
-//! third of what a map takes.
+//! Revisions are consecutive except for the [`Gaps`] that restores leave, so the index is a
+//! persistent vector. It needs a third of the memory of a map.
 
 use std::sync::Arc;
 
 use imbl::Vector;
 
+use super::gaps::Gaps;
 use super::ids::Revision;
 use super::mvcc::Record;
 use super::records::Records;
 
 #[derive(Clone, Debug)]
 pub(super) struct Log {
-    /// Of the first changes, if there are any.
+    /// The revision of the first element of `changes`, if there is one.
     first: Revision,
     changes: Vector<Records>,
+    pub(super) gaps: Gaps,
 }
 
 impl Log {
     pub(super) fn new() -> Self {
-        Self { first: Revision::FIRST, changes: Vector::new() }
+        Self { first: Revision::FIRST, changes: Vector::new(), gaps: Gaps::default() }
     }
 
-    /// Room for the changes of these revisions, both included, in any order.
-    pub(super) fn spanning(first: Revision, last: Revision) -> Self {
-        let revisions = first.0..=last.0;
-        Self { first, changes: revisions.map(|_| Records::None).collect() }
+    /// A log with an empty element for each revision from `first` to `last`, both included.
+    pub(super) fn spanning(first: Revision, last: Revision, gaps: Gaps) -> Self {
+        let ordinals = gaps.ordinal(first)..=gaps.ordinal(last);
+        let first = gaps.revision(*ordinals.start());
+        Self { first, changes: ordinals.map(|_| Records::None).collect(), gaps }
     }
 
-    /// The changes of the next revision.
+    /// Appends the changes of the next revision.
     pub(super) fn push(&mut self, revision: Revision, changes: Records) {
         if self.changes.is_empty() {
             self.first = revision;
         }
-        debug_assert_eq!(
-            revision.0,
-            self.first.0 + self.changes.len() as u64,
-            "revisions are contiguous"
-        );
+        debug_assert_eq!(self.position(revision), Some(self.changes.len()));
         self.changes.push_back(changes);
     }
 
-    /// Puts back one change. Those of revisions out of the span are left out.
+    /// Adds a change from a snapshot, unless its revision is outside the log.
     pub(super) fn insert(&mut self, record: Arc<Record>) {
-        let changes = self.place(record.mod_revision).and_then(|at| self.changes.get_mut(at));
+        let changes = self.position(record.mod_revision).and_then(|at| self.changes.get_mut(at));
         if let Some(changes) = changes {
             changes.insert_in_order(record);
         }
     }
 
-    /// By revision, from this one on.
+    /// The changes of `from` and all later revisions.
     pub(super) fn since(&self, from: Revision) -> impl Iterator<Item = (Revision, &Records)> {
         let from = from.max(self.first);
         let len = self.changes.len();
-        let skipped = self.place(from).map_or(len, |at| at.min(len));
+        let skipped = self.position(from).map_or(len, |at| at.min(len));
         let changes = self.changes.focus().narrow(skipped..).into_iter();
-        changes.zip(from.0..).map(|(changes, revision)| (Revision(revision), changes))
+        let ordinals = self.gaps.ordinal(from)..;
+        changes.zip(ordinals).map(|(changes, ordinal)| (self.gaps.revision(ordinal), changes))
     }
 
-    /// Forgets the changes before a revision.
+    /// Removes the changes before `revision`.
     pub(super) fn drop_before(&mut self, revision: Revision) {
         while self.first < revision && self.changes.pop_front().is_some() {
-            self.first = self.first.next();
+            self.first = self.gaps.next(self.first);
         }
     }
 
-    fn place(&self, revision: Revision) -> Option<usize> {
-        usize::try_from(revision.0.checked_sub(self.first.0)?).ok()
+    fn position(&self, revision: Revision) -> Option<usize> {
+        let distance = self.gaps.ordinal(revision).checked_sub(self.gaps.ordinal(self.first))?;
+        usize::try_from(distance).ok()
     }
 }
 
@@ -127,7 +128,7 @@ mod tests {
 
     #[test]
     fn changes_are_put_back_in_any_order() {
-        let mut log = Log::spanning(Revision(5), Revision(7));
+        let mut log = Log::spanning(Revision(5), Revision(7), Gaps::default());
         for (revision, order) in [(7, 0), (5, 1), (4, 0), (5, 0), (6, 0), (8, 0)] {
             log.insert(record(revision, order));
         }

@@ -13,6 +13,7 @@ mod auth;
 mod check;
 mod command;
 mod compaction;
+mod gaps;
 mod hash;
 mod ids;
 mod key;

@@ -5,7 +5,8 @@
 //! never hold up a write.
 //!
 //! **Invariant:** a key changes at most once per revision.
-//! **Invariant:** the log holds every revision from the compacted one to now, without a hole.
+//! **Invariant:** the log holds every revision from the compacted one to now, except those
+//! that a restore skipped (see [`Gaps`]).
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::gaps::Gaps;
 use super::ids::{KeyRange, LeaseId, Revision};
 use super::key::Key;
 use super::log::Log;
@@ -56,7 +58,9 @@ pub(super) const fn record_cost(key: usize, value: usize) -> u64 {
 /// The revision asked for cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RevisionError {
-    #[error("the history before revision {oldest} has been compacted; read at {oldest} or later")]
+    #[error(
+        "the requested revision was compacted, or lost in a restore; read at {oldest} or later"
+    )]
     Compacted { oldest: Revision },
     #[error("revision {asked} does not exist yet; the current revision is {newest}")]
     Future { asked: Revision, newest: Revision },
@@ -119,7 +123,11 @@ impl Mvcc {
             Some(asked) if asked < self.compacted => {
                 Err(RevisionError::Compacted { oldest: self.compacted })
             }
-            _ => Ok(()),
+            Some(asked) => match self.log.gaps.lost(asked, self.revision) {
+                Some(oldest) => Err(RevisionError::Compacted { oldest }),
+                None => Ok(()),
+            },
+            None => Ok(()),
         }
     }
 
@@ -147,17 +155,22 @@ impl Mvcc {
 
     /// Begins the changes of the next revision.
     pub(super) fn write(&mut self) -> Writer<'_> {
-        let revision = self.revision.next();
+        let revision = self.log.gaps.next(self.revision);
         Writer { mvcc: self, revision, changes: Records::default() }
     }
 
     /// Without records yet: those from a snapshot follow, `count` of them. `None` if they cannot
     /// be so many as there have been revisions.
-    pub(super) fn between(compacted: Revision, revision: Revision, count: u64) -> Option<Self> {
+    pub(super) fn between(
+        compacted: Revision,
+        revision: Revision,
+        gaps: Gaps,
+        count: u64,
+    ) -> Option<Self> {
         let first = compacted.max(Revision::FIRST.next());
         // The one that was compacted may have no changes any more.
-        let is_plausible = revision.0.saturating_sub(first.0) <= count;
-        let log = is_plausible.then(|| Log::spanning(first, revision))?;
+        let is_plausible = gaps.ordinal(revision).saturating_sub(gaps.ordinal(first)) <= count;
+        let log = is_plausible.then(|| Log::spanning(first, revision, gaps))?;
         Some(Self { revision, compacted, log, ..Self::new() })
     }
 

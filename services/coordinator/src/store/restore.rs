@@ -1,4 +1,4 @@
-//! What becomes of a store that is brought back from a backup.
+//! Changes to a store that is restored from a backup or recovered from a single member.
 
 use imbl::OrdSet;
 
@@ -29,6 +29,19 @@ impl Store {
         self.auth.forget_tokens();
     }
 
+    /// Marks this store as restored with a revision gap, which is empty until
+    /// [`extend_revision_gap`](Self::extend_revision_gap) is called.
+    pub(crate) fn open_revision_gap(&mut self) {
+        self.mvcc.log.gaps.open(self.mvcc.revision);
+    }
+
+    /// Makes the first write skip every revision and fencing token that a lost history may have
+    /// issued before `unix_ms`. The current revision and the history do not change. Has no effect
+    /// without an open gap.
+    pub(crate) fn extend_revision_gap(&mut self, unix_ms: u64) {
+        self.mvcc.log.gaps.extend(self.mvcc.revision, unix_ms);
+    }
+
     /// The same keys and users in a new cluster, with [renewed IDs](Self::renew_ids) and without
     /// alarms. Leases continue with the time they had left.
     #[must_use]
@@ -39,6 +52,7 @@ impl Store {
         self.space_wanted = None;
         // The old cluster may have carried out what came after the backup: it was not here.
         self.requests = super::Requests::default();
+        self.mvcc.log.gaps.bump(self.mvcc.revision, bump_revision);
         self.mvcc.revision = Revision(self.mvcc.revision.0.saturating_add(bump_revision));
         // A jump leaves no history that could be read through.
         if mark_compacted || 0 < bump_revision {
@@ -95,6 +109,68 @@ mod tests {
         assert_eq!((store.cluster_id(), store.alarms().count()), (2, 0));
         assert_eq!((store.revision(), store.mvcc.live_keys()), (Revision(3), 2));
         assert_eq!(store.mvcc.get_at(b"a", Revision(2)).unwrap().value, "v");
+    }
+
+    const RESUME: u64 = 1_800_000_000_000_000;
+
+    /// The revisions of the events from `from` on, or the revision at which a watch can start.
+    fn watch(store: &Store, from: u64) -> Result<Vec<u64>, u64> {
+        let filter =
+            WatchFilter { range: KeyRange::all(), puts: true, deletes: true, previous: true };
+        let batch = store.mvcc.events(Revision(from), &filter, 1000).map_err(|it| it.oldest.0)?;
+        Ok(batch.events.iter().map(|event| event.record.mod_revision.0).collect())
+    }
+
+    fn with_gap() -> Store {
+        let mut store = restore(0, false);
+        store.open_revision_gap();
+        store.extend_revision_gap(RESUME / 1000);
+        store
+    }
+
+    #[test]
+    fn gap_keeps_history_and_rejects_lost_revisions() {
+        let mut store = with_gap();
+        assert_eq!((store.revision(), watch(&store, 2)), (Revision(3), Ok(vec![2, 3])));
+        assert_eq!((watch(&store, 4), watch(&store, 5)), (Ok(vec![]), Err(4)));
+        store.apply(STAMP, put("a"));
+        store.apply(STAMP, put("c"));
+        for store in [Store::decode(&store.encode()).unwrap(), store] {
+            assert_eq!(watch(&store, 3), Ok(vec![3, RESUME, RESUME + 1]));
+            assert_eq!(watch(&store, 4), watch(&store, RESUME));
+            assert_eq!(watch(&store, 5), Err(RESUME));
+            let is_readable = |at| store.mvcc.check_revision(Some(Revision(at))).is_ok();
+            assert_eq!([3, 4, RESUME - 1].map(is_readable), [true, false, true]);
+            assert_eq!((store.mvcc.history_len(), store.mvcc.revision_before(2).0), (4, 3));
+        }
+    }
+
+    #[test]
+    fn compaction_before_inside_or_after_gap_keeps_later_events() {
+        for (at, version) in [(3, 3), (1000, 3), (RESUME, 2)] {
+            let mut store = with_gap();
+            store.apply(STAMP, put("a"));
+            store.mvcc.compact(Revision(at)).unwrap();
+            assert_eq!(store.encode()[0], version);
+            for mut store in [Store::decode(&store.encode()).unwrap(), store] {
+                store.apply(STAMP, put("c"));
+                assert_eq!(watch(&store, RESUME), Ok(vec![RESUME, RESUME + 1]));
+                assert_eq!(store.mvcc.live_keys(), 3);
+            }
+        }
+    }
+
+    #[test]
+    fn open_gap_survives_snapshot_compaction_and_second_restore() {
+        for (bump_revision, mark_compacted) in [(0, false), (0, true), (1000, false)] {
+            let store =
+                with_gap().restored(Restoring { cluster_id: 3, bump_revision, mark_compacted });
+            for mut store in [Store::decode(&store.encode()).unwrap(), store] {
+                store.apply(STAMP, put("c"));
+                assert_eq!(watch(&store, 4 + bump_revision), Ok(vec![RESUME + bump_revision]));
+                assert_eq!(Store::decode(&store.encode()).unwrap().encode(), store.encode());
+            }
+        }
     }
 
     #[test]

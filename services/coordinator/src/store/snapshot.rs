@@ -1,6 +1,7 @@
 //! The whole store as bytes, and back.
 //!
-//! Layout: one byte version, then postcard of [`Head`], the number of records, each record (by
+//! Layout: one byte version, then postcard of [`Head`], the revision [`Gaps`] (version 3 only, which
+//! is written only while there are any), the number of records, each record (by
 //! key, the changes of one key oldest first), and (from version 2 on) postcard of a list of
 //! [`Section`]s. The log by revision and the keys of each lease are not written; they follow from
 //! the records. What the store learns to hold gets a section of its own, left out while it is
@@ -16,12 +17,15 @@ use serde::{Deserialize, Serialize};
 use super::Store;
 use super::auth::Auth;
 use super::command::AlarmKind;
+use super::gaps::Gaps;
 use super::ids::{LeaseId, Revision};
 use super::lease::{Lease, Leases};
 use super::mvcc::{Mvcc, Record};
 use super::requests::Requests;
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
+/// The version of a store without revision gaps. Every release reads it.
+const WITHOUT_GAPS: u8 = 2;
 /// Snapshots of this version end behind the records.
 const WITHOUT_SECTIONS: u8 = 1;
 
@@ -89,7 +93,12 @@ impl Store {
 
     /// As [`Store::encode`], a record at a time, so that nobody holds all of it.
     pub fn encode_to<E>(&self, mut sink: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        let mut buffer = write(&self.head(), vec![VERSION]);
+        let gaps = &self.mvcc.log.gaps;
+        let mut buffer = if gaps.is_empty() {
+            write(&self.head(), vec![WITHOUT_GAPS])
+        } else {
+            write(&(self.head(), gaps), vec![VERSION])
+        };
         buffer = write(&(self.mvcc.record_count() as u64), buffer);
         sink(&buffer)?;
         for record in self.mvcc.records() {
@@ -154,7 +163,14 @@ impl Store {
             None => return Err(SnapshotError::Empty),
         };
         let (head, rest) = postcard::take_from_bytes::<Head>(body)?;
-        let (mut store, rest) = Self::from_head(head, rest)?;
+        let (gaps, rest) = match version {
+            VERSION => postcard::take_from_bytes::<Gaps>(rest)?,
+            _ => (Gaps::default(), rest),
+        };
+        if !gaps.is_valid(head.revision) {
+            return Err(SnapshotError::Inconsistent("the revision gaps are out of order"));
+        }
+        let (mut store, rest) = Self::from_head(head, gaps, rest)?;
         if version != WITHOUT_SECTIONS {
             let sections: Vec<Section> = read(rest)?;
             sections.iter().try_for_each(|section| store.read_section(section))?;
@@ -163,9 +179,9 @@ impl Store {
     }
 
     /// The store with its records, and what follows them.
-    fn from_head(head: Head, rest: &[u8]) -> Result<(Self, &[u8]), SnapshotError> {
+    fn from_head(head: Head, gaps: Gaps, rest: &[u8]) -> Result<(Self, &[u8]), SnapshotError> {
         let (count, mut rest) = postcard::take_from_bytes::<u64>(rest)?;
-        let mvcc = Mvcc::between(head.compacted, head.revision, count);
+        let mvcc = Mvcc::between(head.compacted, head.revision, gaps, count);
         let mut mvcc = mvcc.ok_or(SnapshotError::Inconsistent("there are too few records"))?;
         for _ in 0..count {
             let (record, behind) = postcard::take_from_bytes::<Record>(rest)?;
@@ -267,6 +283,20 @@ mod tests {
         assert_eq!(Store::decode(&encoded).unwrap().encode(), encoded);
     }
 
+    /// The fixture of version 3: revisions 2 and 2^32 + 3, with the gap between them.
+    #[test]
+    fn version_3_encoding_is_stable() {
+        let fixture = include_bytes!("../../tests/fixtures/snapshot-v3.bin");
+        let mut store = Store::default();
+        store.apply(STAMP, put("a"));
+        store.open_revision_gap();
+        store.extend_revision_gap(0);
+        store.apply(STAMP, put("b"));
+        assert_eq!(hex(&store.encode()), hex(fixture));
+        let store = Store::decode(fixture).unwrap();
+        assert_eq!((store.revision(), store.mvcc.history_len()), (Revision((1 << 32) + 3), 2));
+    }
+
     #[test]
     fn what_cannot_be_read_is_an_error() {
         let encoded = Store::default().encode();
@@ -275,9 +305,9 @@ mod tests {
             assert!(matches!(cut, Err(SnapshotError::Malformed(_))), "{len}");
         }
         assert!(matches!(Store::decode(&[]), Err(SnapshotError::Empty)));
-        assert!(matches!(Store::decode(&[3]), Err(SnapshotError::Version(3))));
+        assert!(matches!(Store::decode(&[4]), Err(SnapshotError::Version(4))));
         let head = Head { revision: Revision(u64::MAX), ..Store::default().head() };
-        let endless = write(&(head, 0u64), vec![VERSION]);
+        let endless = write(&(head, 0u64), vec![WITHOUT_GAPS]);
         assert!(matches!(Store::decode(&endless), Err(SnapshotError::Inconsistent(_))));
         let unknown = [&encoded[..encoded.len() - 1], &[1, 99, 0]].concat();
         assert!(matches!(Store::decode(&unknown), Err(SnapshotError::Section(99))));

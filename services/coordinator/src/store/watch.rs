@@ -42,7 +42,8 @@ pub struct Batch {
 /// The history the watcher needs is gone; it must read the keys anew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the history before revision {oldest} has been compacted; read the keys again and watch from there"
+    "the requested history was compacted, or lost in a restore; read the keys again, or watch from \
+     revision {oldest}"
 )]
 pub struct HistoryCompacted {
     /// A watch can start here.
@@ -58,9 +59,7 @@ impl Mvcc {
         filter: &WatchFilter,
         max_bytes: usize,
     ) -> Result<Batch, HistoryCompacted> {
-        if from < self.compacted {
-            return Err(HistoryCompacted { oldest: self.compacted });
-        }
+        self.check_watch(from)?;
         let mut batch = Batch { events: Vec::new(), next: from, bytes: 0 };
         let mut log = self.log.since(from);
         for (revision, changes) in log.by_ref().take(SCAN_MAX) {
@@ -80,6 +79,14 @@ impl Mvcc {
             batch.next = batch.next.max(self.revision.next());
         }
         Ok(batch)
+    }
+
+    /// Checks that a watch can start at `from`. It cannot if that history is compacted, or if the
+    /// client has seen revisions that a restore lost.
+    pub(crate) fn check_watch(&self, from: Revision) -> Result<(), HistoryCompacted> {
+        let lost = self.log.gaps.lost(Revision(from.0.saturating_sub(1)), self.revision);
+        let compacted = (from < self.compacted).then_some(self.compacted);
+        lost.max(compacted).map_or(Ok(()), |oldest| Err(HistoryCompacted { oldest }))
     }
 
     /// The first change of a revision that can still be read.

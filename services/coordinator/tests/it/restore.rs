@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use raft_node::InitialState;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cluster_fixture::{Node, peers, send, start_all, until};
 use crate::process;
 use crate::server::Server;
+use crate::stream::Lines;
 
 /// Saves the backup of a store with one key as `backup` in `dir`.
 async fn save_backup(dir: &Path) -> Server {
@@ -27,7 +28,7 @@ fn restore(dir: &Path, data_dir: &Path, arguments: &[&str]) -> (bool, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_and_restored_clusters_never_share_first_lease_id() {
+async fn restored_clusters_never_reuse_lease_id_or_fencing_token() {
     let dir = tempfile::tempdir().unwrap();
     let mut ids = BTreeSet::new();
     for server in [save_backup(dir.path()).await, Server::start().await] {
@@ -37,6 +38,7 @@ async fn new_and_restored_clusters_never_share_first_lease_id() {
     let mut nodes = ["a", "b"].map(Node::new);
     let list: Vec<_> = peers(&nodes).iter().map(|(name, url)| format!("{name}={url}")).collect();
     let list = list.join(",");
+    let mut last_token = 1_000_000;
     for (attempt, size) in [1, 1, 2, 2].into_iter().enumerate() {
         let nodes = &mut nodes[..size];
         for node in &mut *nodes {
@@ -45,12 +47,26 @@ async fn new_and_restored_clusters_never_share_first_lease_id() {
             let cluster = ["--name", &base.node, "--initial-cluster", &list];
             let (is_ok, text) =
                 restore(dir.path(), &base.data_dir, if size > 1 { &cluster } else { &[] });
-            assert!(is_ok && text.contains("without --bump-revision"), "{text}");
+            assert!(is_ok && !text.contains("warning"), "{text}");
         }
         start_all(nodes).await;
         let id = nodes[0].grant(60).await;
         assert_eq!(send(nodes[size - 1].get(&format!("/v1/leases/{id}"))).await.0, 200);
         assert!(ids.insert(id), "restore {attempt}");
+        // A client that saw the lost history must read the keys again, before and after a write.
+        let lost_watch = format!("/v1/watch?prefix=&from_revision={}", last_token + 1);
+        assert_eq!(send(nodes[0].get(&lost_watch)).await.0, 410);
+        let etcd_watch = json!({ "create_request": { "key": "AA==", "start_revision": 4 } });
+        let mut lines = Lines::open(nodes[0].post("/v3/watch", &etcd_watch)).await;
+        assert_eq!(lines.message().await["created"], true);
+        assert_eq!(lines.message().await["compact_revision"], "3");
+        let (_, lock) = send(nodes[0].post("/v1/locks/job", &json!({ "ttl_seconds": 60 }))).await;
+        let token =
+            serde_json::from_str::<Value>(&lock).unwrap()["fencing_token"].as_u64().unwrap();
+        assert!(token > last_token, "restore {attempt}: {token} after {last_token}");
+        assert_eq!(send(nodes[size - 1].get(&lost_watch)).await.0, 410);
+        assert_eq!(send(nodes[size - 1].get("/v1/kv/key?revision=2")).await, (200, "v".into()));
+        last_token = token;
         for node in nodes {
             node.abort().await;
         }
@@ -91,8 +107,9 @@ async fn options_are_validated_and_each_cause_is_printed_once() {
         assert!(!is_ok && text.matches(cause).count() == 1, "{text}");
         assert!(!dir.path().join("new").exists());
     }
-    let (is_ok, text) = run("--name a --initial-cluster a=https://a:1,b=https://b:1");
-    assert!(is_ok, "{text}");
+    let (is_ok, text) =
+        run("--name a --initial-cluster a=https://a:1,b=https://b:1 --bump-revision 0");
+    assert!(is_ok && text.contains("fencing tokens after 2 again"), "{text}");
     std::fs::remove_file(dir.path().join("backup")).unwrap();
     std::fs::create_dir(dir.path().join("backup")).unwrap();
     let (is_ok, text) = run("--mark-compacted");

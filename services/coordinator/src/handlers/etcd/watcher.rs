@@ -66,9 +66,10 @@ impl Watcher {
         &self.form.filter.range
     }
 
-    /// Whether everything in `store` has been looked at.
+    /// Returns whether the watch has read all of `store`. A watch that starts in a lost history has
+    /// not, so that its next read cancels it.
     pub(super) fn has_seen(&self, store: &Store) -> bool {
-        store.revision() < self.next
+        store.revision() < self.next && store.mvcc.check_watch(self.next).is_ok()
     }
 
     /// The messages for the next events, if there are any.
