@@ -1,9 +1,7 @@
 //! The state of one group as a backup stores it.
 //!
 //! An [`Export`] is encoded as a sequence of [`StatePart`]s. A restore concatenates them into an
-//! ordinary snapshot, so neither side holds the whole encoding in memory. The counters from which a
-//! queue assigns ids are parts of their own, which lets a restore advance them without decoding the
-//! queue.
+//! ordinary snapshot, so neither side holds the whole encoding in memory.
 
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
@@ -12,12 +10,12 @@ use bytes::Bytes;
 use consensus::Index;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{MessageId, Millis};
+use crate::ids::MessageId;
 use crate::queue::MoveTask;
 
 /// Maximum size of a [`StatePart::Encoded`].
 const PART_BYTES: usize = 256 << 10;
-/// Minimum distance by which a restore advances a counter.
+/// Minimum distance by which a restore or forced recovery advances a counter.
 pub(crate) const ID_GAP: u64 = 1 << 32;
 
 /// A part of a group's snapshot. The order of the variants is part of the backup format.
@@ -32,17 +30,13 @@ pub enum StatePart {
 }
 
 impl StatePart {
-    /// The snapshot bytes of this part in a cluster that is restored at `now`.
-    ///
-    /// Counters continue at the time in microseconds or later. That is above every id that the
-    /// original cluster, or one that was restored earlier from the same backup, has assigned.
+    /// The snapshot bytes of this part.
     #[must_use]
-    pub fn into_restored(self, now: Millis) -> Bytes {
-        let advance = |id: u64| id.saturating_add(ID_GAP).max(now.saturating_mul(1_000));
+    pub fn into_bytes(self) -> Bytes {
         let encoded = match self {
             Self::Encoded(bytes) => return bytes,
-            Self::NextMessageId(next) => postcard::to_stdvec(&MessageId(advance(next.0))),
-            Self::RedriveTasks(tasks) => postcard::to_stdvec(&MoveTask::skip_ids(tasks, advance)),
+            Self::NextMessageId(next) => postcard::to_stdvec(&next),
+            Self::RedriveTasks(tasks) => postcard::to_stdvec(&tasks),
         };
         encoded.expect("encoding state into a Vec cannot fail").into()
     }
@@ -127,10 +121,10 @@ impl Write for PartWriter<'_> {
 
 #[cfg(test)]
 impl Export {
-    /// The snapshot that a restore at `now` writes.
-    pub(crate) fn restored(self, now: Millis) -> Vec<u8> {
+    /// The snapshot that a restore writes.
+    pub(crate) fn restored(self) -> Vec<u8> {
         let mut snapshot = Vec::new();
-        self.encode(&mut |part| snapshot.write_all(&part.into_restored(now))).unwrap();
+        self.encode(&mut |part| snapshot.write_all(&part.into_bytes())).unwrap();
         snapshot
     }
 }

@@ -22,9 +22,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Millis;
 
-/// The newest version of commands that this code writes and applies. The next one is 6: brokers
-/// announce 5 for a peer protocol feature that adds no command.
-pub const VERSION: u8 = 4;
+/// The newest version of commands that this code writes and applies. No command has version 5,
+/// which brokers announced for a peer protocol feature.
+pub const VERSION: u8 = 6;
 /// The oldest that is still read.
 pub const OLDEST: u8 = 3;
 /// Where the command begins: after version and stamp.

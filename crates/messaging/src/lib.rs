@@ -76,4 +76,5 @@ pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
 pub mod ranges;
+pub mod skip;
 pub mod snapshot;

@@ -8,6 +8,9 @@ pub(crate) const VERSION: u8 = 4;
 /// The same, and behind the state is what only some have. Programs that know nothing of it refuse
 /// the snapshot; without it they read it as ever.
 pub(crate) const WITH_MORE: u8 = VERSION + 1;
+/// A partition or stream group that has applied a [`SkipIds`](crate::skip::SkipIds). Earlier
+/// releases would take its offsets for contiguous.
+pub(crate) const WITH_GAPS: u8 = 6;
 
 pub(crate) fn encode(state: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(state, vec![VERSION]).expect("encoding state into a Vec cannot fail")
@@ -21,6 +24,18 @@ pub(crate) fn encode_with(state: &impl Serialize, more: Option<&impl Serialize>)
             postcard::to_extend(more, snapshot).expect("encoding state into a Vec cannot fail");
     }
     snapshot
+}
+
+pub(crate) fn encode_with_gaps(state: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(state, vec![WITH_GAPS]).expect("encoding state into a Vec cannot fail")
+}
+
+/// Returns `None` if the snapshot has another version than [`WITH_GAPS`].
+pub(crate) fn decode_with_gaps<S: DeserializeOwned>(
+    snapshot: &[u8],
+) -> Result<Option<S>, SnapshotError> {
+    let Some((&WITH_GAPS, state)) = snapshot.split_first() else { return Ok(None) };
+    postcard::from_bytes(state).map(Some).map_err(|source| SnapshotError::Malformed { source })
 }
 
 pub(crate) fn decode_with<S, M>(snapshot: &[u8]) -> Result<(S, Option<M>), SnapshotError>
@@ -50,8 +65,8 @@ pub(crate) fn decode<S: DeserializeOwned>(snapshot: &[u8]) -> Result<S, Snapshot
 pub enum SnapshotError {
     /// Written by another version.
     #[error(
-        "unsupported snapshot version {version}: this release reads version {VERSION}; run the \
-         release that wrote the data directory"
+        "unsupported snapshot version {version}: this release reads versions {VERSION} to \
+         {WITH_GAPS}; run the release that wrote the data directory"
     )]
     Version {
         /// As written.

@@ -371,7 +371,21 @@ impl<M: StateMachine> Group<M> {
     ///
     /// Fails if the group does not run on this node.
     pub async fn force_sole_voter(&self, min_generation: u64) -> Result<(), ControlError> {
-        self.control(|done| Control::Force(min_generation, done)).await
+        self.control(|done| Control::Force(min_generation, None, done)).await
+    }
+
+    /// Like [`force_sole_voter`](Self::force_sole_voter), and applies `command` before any later
+    /// proposal. The caller must make sure that all nodes can apply it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the group does not run on this node.
+    pub async fn force_sole_voter_with(
+        &self,
+        min_generation: u64,
+        command: Bytes,
+    ) -> Result<(), ControlError> {
+        self.control(|done| Control::Force(min_generation, Some(command), done)).await
     }
 
     async fn control<T>(

@@ -104,6 +104,25 @@ impl Importer {
         self.submit(vec![Write::Filled { group }]).await
     }
 
+    /// Appends a command to a complete group, which applies it when it starts. `index` must follow
+    /// that of the snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the index is wrong, or if the disk is full.
+    pub async fn append(
+        &mut self,
+        group: GroupId,
+        index: Index,
+        payload: Bytes,
+    ) -> Result<(), SeedError> {
+        let term = self.term;
+        let entries = vec![Entry { term, index, kind: EntryKind::Command, payload }];
+        let hard_state = HardState { term, commit: index, ..HardState::default() };
+        self.submit(vec![Write::Append { group, entries }, Write::HardState { group, hard_state }])
+            .await
+    }
+
     /// Waits until everything is durable, and releases the directory.
     ///
     /// # Errors

@@ -93,7 +93,8 @@ pub struct PartitionView {
     pub earliest: u64,
     /// Offset that the next message will get.
     pub next: u64,
-    /// Number of stored messages. In a compacted topic, it can be less than `next - earliest`.
+    /// Number of stored messages. After compaction, a restore or a forced recovery, it can be less
+    /// than `next - earliest`.
     pub messages: u64,
     /// Total size in bytes, including attributes.
     pub bytes: u64,

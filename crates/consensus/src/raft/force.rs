@@ -35,12 +35,22 @@ impl Raft {
     /// this node does not know to be committed. Entries that never reached this node are lost. The
     /// caller must not force more than one member of a group.
     pub fn force_sole_voter(&mut self, min_generation: u64) {
+        self.force_sole_voter_with(min_generation, None);
+    }
+
+    /// Like [`force_sole_voter`](Self::force_sole_voter), with a command that starts the new
+    /// generation. It precedes the new membership in the log, so no proposal and no crash can come
+    /// between them.
+    pub fn force_sole_voter_with(&mut self, min_generation: u64, command: Option<bytes::Bytes>) {
         if self.poisoned {
             return;
         }
         let node = self.node();
         let info = self.membership().info.get(&node).cloned().unwrap_or_default();
         self.become_follower(self.term().next_generation(min_generation), None);
+        if let Some(command) = command {
+            self.append_own(EntryKind::Command, command);
+        }
         self.append_own(EntryKind::Membership, Membership::of([(node, info)]).encode());
         self.campaign_first();
     }

@@ -34,8 +34,8 @@ impl Catalog {
     /// Converts a catalog from a backup into that of a new cluster whose only broker is `node`.
     ///
     /// Partitions and stream groups get new ids, because ack ids, webhook ids, ETags and the
-    /// deduplication keys of dead letters combine the group id with an offset, and offsets are
-    /// reused. Queues keep their ids, to which dead letters refer, and skip message ids instead.
+    /// deduplication keys of dead letters combine the group id with an offset. Queues keep their
+    /// ids, to which dead letters refer.
     #[must_use]
     pub fn into_restored(mut self, node: NodeId, now: Millis) -> RestoredCatalog {
         let state = &mut self.state;

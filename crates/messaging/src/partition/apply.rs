@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::producers::{Fenced, Judgement, Producer};
 use super::spans::{self, Entry, Grain};
-use super::{IDEMPOTENCY_WINDOW_MS, KeyedRecord, Offsets, Partition, PartitionCommand, State};
+use super::{
+    IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition, PartitionCommand, State,
+};
 use crate::config::{Retention, SubscriptionConfig};
 use crate::dedup::Answered;
 use crate::frame::{self, Decoded, RecordSize};
@@ -66,7 +68,7 @@ impl Partition {
     /// Applies one log entry. The same entries in the same order always make the same state.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> PartitionReply {
         let Ok(Decoded { stamp, command, records: at }) = frame::decode(payload) else {
-            return PartitionReply::NotUnderstood;
+            return self.skip_ids(payload);
         };
         self.state.now = self.state.now.max(stamp);
         match command {
@@ -196,14 +198,25 @@ impl Partition {
             Batch::Plain(sizes) if self.keyed.is_none() => {
                 return Ok(self.state.append(index, sizes));
             }
-            Batch::Keyed(records, at) if self.state.spans.next() == Offset(0) => (records, at),
+            Batch::Keyed(records, at) if self.accepts_keyed() => (records, at),
             Batch::Plain(_) | Batch::Keyed(..) => return Err(PartitionReply::NotUnderstood),
         };
-        let keyed = self.keyed.get_or_insert_default();
+        let first = self.state.spans.next();
+        let keyed = self.keyed.get_or_insert_with(|| {
+            let mut keyed = Box::<Keyed>::default();
+            keyed.skip_to(first);
+            keyed
+        });
         if !keyed.has_room(records) {
             return Err(PartitionReply::TooManyKeys);
         }
         Ok(keyed.append((index, at), records, self.state.now))
+    }
+
+    /// Whether the partition is compacted, or can still become so.
+    fn accepts_keyed(&self) -> bool {
+        let spans = &self.state.spans;
+        spans.next() == Offset(0) || (self.has_skipped && spans.is_empty())
     }
 
     fn configure(&mut self, version: u64, retention: Retention) -> PartitionReply {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::Partition;
 use crate::export::Export;
-use crate::ids::{Offset, SubscriptionId};
-use crate::snapshot::{VERSION, WITH_MORE};
+use crate::ids::SubscriptionId;
+use crate::snapshot::{VERSION, WITH_GAPS, WITH_MORE};
 use crate::subscription::Subscription;
 
 /// The subscriptions of a partition when an export started.
@@ -33,12 +33,13 @@ impl Partition {
         let entries = match &keyed {
             Some(_) => self.retained(),
             None => {
-                let last = state.spans.at(Offset(state.spans.next().0.saturating_sub(1)));
-                let ends = state.spans.first_index().zip(last);
-                ends.map(|(first, last)| first..=last.last_index).into_iter().collect()
+                let ends = state.spans.first_index().zip(state.spans.last_index());
+                ends.map(|(first, last)| first..=last).into_iter().collect()
             }
         };
+        let has_skipped = self.has_skipped;
         Export::new(entries, move |writer| match keyed {
+            keyed if has_skipped => writer.serialize(&(WITH_GAPS, state, keyed)),
             Some(keyed) => writer.serialize(&(WITH_MORE, state, keyed)),
             None => writer.serialize(&(VERSION, state)),
         })
@@ -82,7 +83,7 @@ mod tests {
         let export = partition.export(draft);
         assert_eq!(export.entries(), [Index(2)..=Index(3)]);
         let mut restored = Partition::new();
-        restored.restore(&export.restored(1)).unwrap();
+        restored.restore(&export.restored()).unwrap();
         assert_eq!((restored.messages(), restored.lag(id)), (2, Some(2)));
     }
 }

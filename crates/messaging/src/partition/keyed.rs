@@ -173,6 +173,11 @@ impl Keyed {
         self.messages.clone()
     }
 
+    /// Continues at `next`, which is not below the current one.
+    pub(super) fn skip_to(&mut self, next: Offset) {
+        self.messages.next = next.0;
+    }
+
     /// Whether these bring no more keys than there may be.
     pub(super) fn has_room(&self, records: &[KeyedRecord]) -> bool {
         let is_new = |record: &&KeyedRecord| !self.newest.contains_key(&record.key);

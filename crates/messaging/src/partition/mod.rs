@@ -9,6 +9,7 @@ mod export;
 pub mod keyed;
 mod offsets;
 mod producers;
+mod skip;
 pub mod spans;
 
 use std::collections::BTreeMap;
@@ -150,6 +151,8 @@ pub struct Partition {
     state: State,
     /// Its messages, if it is compacted; then it has no spans.
     keyed: Option<Box<Keyed>>,
+    /// Set once a restore or forced recovery has skipped offsets. It selects the snapshot version.
+    has_skipped: bool,
     /// The life in which this node leads, if it does.
     epoch: Option<Epoch>,
 }
@@ -173,7 +176,7 @@ impl Partition {
             subscriptions: BTreeMap::new(),
             producers: Producers::default(),
         };
-        Self { state, keyed: None, epoch: None }
+        Self { state, keyed: None, has_skipped: false, epoch: None }
     }
 
     /// From now on this node hands out messages, and `epoch` names this life of it. Call it once
@@ -224,8 +227,11 @@ impl Partition {
     /// How many messages it holds.
     #[must_use]
     pub fn messages(&self) -> u64 {
-        let Offsets { earliest, next, .. } = self.offsets();
-        self.keyed.as_ref().map_or(next - earliest, |keyed| keyed.len() as u64)
+        let offsets = self.offsets();
+        match &self.keyed {
+            Some(keyed) => keyed.len() as u64,
+            None => offsets.count(offsets.earliest, offsets.next),
+        }
     }
 
     /// Their bytes.
@@ -295,7 +301,7 @@ impl Partition {
 
     /// A subscription, for what only the leader keeps of it: hand out, give back, hold longer.
     pub fn subscription_mut(&mut self, id: SubscriptionId) -> Option<Leading<'_>> {
-        let Self { state: State { subscriptions, spans, .. }, keyed, epoch } = self;
+        let Self { state: State { subscriptions, spans, .. }, keyed, epoch, .. } = self;
         let subscription = subscriptions.get_mut(&id)?;
         let offsets = Offsets::new(spans, keyed.as_deref());
         Some(Leading { subscription, offsets, epoch: *epoch })
@@ -315,13 +321,22 @@ impl Partition {
     /// A copy of the replicated state, to be encoded later and elsewhere.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let (state, keyed) = (self.state.clone(), self.keyed.as_ref().map(|it| it.messages()));
-        move || crate::snapshot::encode_with(&state, keyed.as_ref())
+        let has_skipped = self.has_skipped;
+        move || match has_skipped {
+            true => crate::snapshot::encode_with_gaps(&(state, keyed)),
+            false => crate::snapshot::encode_with(&state, keyed.as_ref()),
+        }
     }
 
     /// Takes the place of everything so far. What later leaders are not told starts anew.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
-        let (state, keyed) = crate::snapshot::decode_with(snapshot)?;
+        let with_gaps = crate::snapshot::decode_with_gaps(snapshot)?;
+        let has_skipped = with_gaps.is_some();
+        let (state, keyed) =
+            with_gaps.map_or_else(|| crate::snapshot::decode_with(snapshot), Ok)?;
         self.state = state;
+        self.state.spans.find_gaps();
+        self.has_skipped = has_skipped;
         self.keyed = keyed.map(|messages: keyed::Messages| Box::new(messages.into()));
         if mutants::is(Mutant::ResultsForgotten) {
             self.state.results = Window::new(MAX_IDEMPOTENCY_KEYS);

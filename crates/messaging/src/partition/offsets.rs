@@ -1,4 +1,7 @@
-//! At which offsets a partition has messages: without gaps, unless it is compacted.
+//! The offsets at which a partition has messages. Compaction, restores and forced recoveries leave
+//! gaps.
+
+use std::ops::Range;
 
 use super::{Keyed, Spans};
 use crate::ids::Offset;
@@ -9,15 +12,17 @@ pub(crate) struct Offsets<'a> {
     pub(crate) earliest: u64,
     pub(crate) next: u64,
     keyed: Option<&'a Keyed>,
+    /// The gaps of a partition that is not compacted, ascending.
+    skipped: &'a [Range<u64>],
 }
 
 impl<'a> Offsets<'a> {
-    pub(super) fn new(spans: &Spans, keyed: Option<&'a Keyed>) -> Self {
+    pub(super) fn new(spans: &'a Spans, keyed: Option<&'a Keyed>) -> Self {
         let (earliest, next) = match keyed {
             Some(keyed) => (keyed.earliest(), keyed.next()),
             None => (spans.earliest(), spans.next()),
         };
-        Self { earliest: earliest.0, next: next.0, keyed }
+        Self { earliest: earliest.0, next: next.0, keyed, skipped: spans.gaps() }
     }
 
     /// Whether there is a message at this offset, which is not below the earliest.
@@ -27,20 +32,32 @@ impl<'a> Offsets<'a> {
 
     /// This offset, or behind a gap the next message. The end, if there is none.
     pub(crate) fn at_or_after(self, offset: u64) -> u64 {
-        self.keyed.map_or(offset, |keyed| keyed.at_or_after(offset))
+        match self.keyed {
+            Some(keyed) => keyed.at_or_after(offset),
+            None => {
+                self.skipped.iter().find(|gap| gap.contains(&offset)).map_or(offset, |gap| gap.end)
+            }
+        }
     }
 
     /// The offset behind so many messages from this one on, or the end.
     pub(crate) fn behind(self, offset: u64, count: u64) -> u64 {
         let Some(keyed) = self.keyed else {
-            return offset.saturating_add(count).min(self.next);
+            let mut end = offset.saturating_add(count);
+            for gap in self.skipped {
+                let start = gap.start.max(offset);
+                if end > start {
+                    end = end.saturating_add(gap.end.saturating_sub(start));
+                }
+            }
+            return end.min(self.next);
         };
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let last = keyed.from(Offset(offset)).take(count).last();
         last.map_or(if count == 0 { offset } else { self.next }, |(last, _)| last.0 + 1)
     }
 
-    /// These offsets with the gaps on both sides, for there is nobody who waits for those.
+    /// These offsets with the gaps that compaction has left on both sides, which count as settled.
     pub(crate) fn with_gaps(self, first: u64, last: u64) -> (u64, u64) {
         let Some(keyed) = self.keyed else { return (first, last) };
         let before = keyed.before(first).map_or(0, |before| before + 1);
@@ -49,12 +66,15 @@ impl<'a> Offsets<'a> {
 
     /// Whether there may be offsets without a message.
     pub(crate) fn has_gaps(self) -> bool {
-        self.keyed.is_some()
+        self.keyed.is_some() || !self.skipped.is_empty()
     }
 
     /// How many messages there are from `from` on, up to but without `to`. Looks at each.
     pub(crate) fn count(self, from: u64, to: u64) -> u64 {
-        let Some(keyed) = self.keyed else { return to.saturating_sub(from) };
+        let Some(keyed) = self.keyed else {
+            let overlap = |gap: &Range<u64>| gap.end.min(to).saturating_sub(gap.start.max(from));
+            return to.saturating_sub(from) - self.skipped.iter().map(overlap).sum::<u64>();
+        };
         keyed.from(Offset(from)).take_while(|(offset, _)| offset.0 < to).count() as u64
     }
 }

@@ -6,6 +6,7 @@
 //! idempotency key) ends the span before it, so that within a span every publish counts.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use consensus::Index;
 use serde::{Deserialize, Serialize};
@@ -46,7 +47,8 @@ impl Span {
     }
 }
 
-/// The spans of a partition, oldest first, without gaps between them.
+/// The spans of a partition, oldest first. Only a restore or forced recovery leaves a gap
+/// between them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spans {
     spans: VecDeque<Span>,
@@ -54,6 +56,9 @@ pub struct Spans {
     bytes: u64,
     /// The last span takes no further publish.
     closed: bool,
+    /// The skipped offsets between `earliest` and `next`, ascending. Follows from the spans.
+    #[serde(skip)]
+    gaps: Vec<Range<u64>>,
 }
 
 /// One publish.
@@ -144,6 +149,11 @@ impl Spans {
         Some(self.spans.front()?.first_index)
     }
 
+    /// The log index of the last message.
+    pub(super) fn last_index(&self) -> Option<Index> {
+        Some(self.spans.back()?.last_index)
+    }
+
     /// When the oldest message was published.
     #[must_use]
     pub fn oldest_ms(&self) -> Option<Millis> {
@@ -195,12 +205,32 @@ impl Spans {
         self.closed = true;
     }
 
+    /// Continues at `next`, which is above the current one.
+    pub(super) fn skip_to(&mut self, next: Offset) {
+        self.next = next;
+        self.close();
+        self.find_gaps();
+    }
+
+    pub(super) fn gaps(&self) -> &[Range<u64>] {
+        &self.gaps
+    }
+
+    /// Derives the gaps from the spans.
+    pub(super) fn find_gaps(&mut self) {
+        let starts = self.spans.iter().skip(1).map(|span| span.first).chain([self.next]);
+        let between = self.spans.iter().zip(starts).map(|(span, start)| span.end()..start.0);
+        self.gaps = between.filter(|gap| !gap.is_empty()).collect();
+    }
+
     /// Drops spans from the oldest on while `drop` says so.
     pub(super) fn trim(&mut self, mut drop: impl FnMut(&Span, u64) -> bool) {
         while let Some(span) = self.spans.front()
             && drop(span, self.bytes)
         {
             self.bytes -= span.bytes;
+            let end = span.end();
+            self.gaps.retain(|gap| gap.start > end);
             self.spans.pop_front();
         }
     }

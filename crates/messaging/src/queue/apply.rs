@@ -20,6 +20,7 @@ use crate::dispatch::{Progress, Spec};
 use crate::frame::{self, Decoded};
 use crate::ids::{MessageId, Millis};
 use crate::mutants::{self, Mutant};
+use crate::skip::Skip;
 use crate::subscription::SettleReply;
 
 /// What became of one message of a send.
@@ -92,7 +93,7 @@ impl Queue {
     /// Applies one log entry. The same entries in the same order always make the same state.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> QueueReply {
         let Ok(Decoded { stamp, command, records }) = frame::decode(payload) else {
-            return QueueReply::NotUnderstood;
+            return self.skip_ids(payload);
         };
         self.state.now = self.state.now.max(stamp);
         self.answered.clear();
@@ -111,6 +112,18 @@ impl Queue {
             QueueCommand::CancelMove(id) => self.cancel_move(id),
             QueueCommand::AdvanceMove(step) => self.advance_move(step),
         }
+    }
+
+    /// Applies an entry that is not a [`QueueCommand`].
+    #[cold]
+    fn skip_ids(&mut self, payload: &[u8]) -> QueueReply {
+        let state = &mut self.state;
+        let Some(skip) = Skip::decode(payload, &mut state.now) else {
+            return QueueReply::NotUnderstood;
+        };
+        state.next = MessageId(skip.advance(state.next.0));
+        state.tasks = MoveTask::skip_ids(std::mem::take(&mut state.tasks), |id| skip.advance(id));
+        QueueReply::Done
     }
 
     /// The key comes with a digest of the messages.

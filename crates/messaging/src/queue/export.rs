@@ -40,8 +40,9 @@ impl QueueDraft {
         let first = queue.state.next;
         queue.state.now = queue.state.now.max(stamp);
         for (message, reply) in messages.iter().zip(replies) {
-            // The reply to a duplicate names an earlier message.
-            if reply.id == queue.state.next {
+            // The reply to a duplicate names an earlier message. A forced recovery skips ids.
+            if reply.id >= queue.state.next {
+                queue.state.next = reply.id;
                 queue.store_one(Place { index, at }, message);
             }
             at += usize::try_from(message.size.total()).expect("a record fits into an entry");
@@ -93,6 +94,7 @@ mod tests {
     use crate::frame::{Envelope, Records};
     use crate::ids::MessageId;
     use crate::queue::{MoveOrder, Outgoing, SendReply, Why};
+    use crate::skip::SkipIds;
 
     const RESTORED_MS: u64 = 1_800_000_000_000;
 
@@ -117,7 +119,8 @@ mod tests {
 
     fn restored(draft: QueueDraft) -> Queue {
         let mut queue = Queue::new();
-        queue.restore(&draft.finish().restored(RESTORED_MS)).unwrap();
+        queue.restore(&draft.finish().restored()).unwrap();
+        queue.apply(Index(9), &SkipIds::payload(1, RESTORED_MS));
         queue
     }
 
@@ -136,6 +139,18 @@ mod tests {
         assert_eq!(draft.entries(), entries);
         let restored = restored(draft);
         assert_eq!((restored.len(), restored.retained()), (2, entries.to_vec()));
+    }
+
+    #[test]
+    fn draft_gains_sends_that_follow_forced_recovery() {
+        let mut queue = configured();
+        let mut draft = queue.draft();
+        for (index, payload) in (2..).zip([SkipIds::payload(1, RESTORED_MS), send("a")]) {
+            let reply = queue.apply(Index(index), &payload);
+            draft.observe(Index(index), &payload, &reply);
+        }
+        let stored = restored(draft).get(MessageId(RESTORED_MS * 1_000));
+        assert_eq!(stored.map(|stored| stored.index), Some(Index(3)));
     }
 
     #[test]

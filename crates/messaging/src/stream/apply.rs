@@ -141,7 +141,7 @@ impl Streams {
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> StreamReply {
         self.touched.clear();
         let Ok(Decoded { stamp, command, records }) = frame::decode(payload) else {
-            return Err(StreamRefused::NotUnderstood);
+            return self.skip_ids(payload);
         };
         let bytes = (payload.len() - records) as u64;
         self.state.now = self.state.now.max(stamp);
@@ -185,7 +185,7 @@ impl Streams {
         let mut stream = Stream {
             id: StreamId(self.state.next_id),
             config: Arc::new(config),
-            tail: Position::default(),
+            tail: Position { appends: self.first_append, bytes: 0 },
             closed: closed.then_some(Closed { by: None }),
             pieces: Vector::new(),
             seq: None,

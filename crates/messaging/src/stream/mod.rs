@@ -18,6 +18,7 @@ mod due;
 mod path;
 mod position;
 mod producers;
+mod skip;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -233,6 +234,9 @@ struct State {
 #[derive(Clone, Debug, Default)]
 pub struct Streams {
     state: State,
+    /// The append number at which a new stream starts: 0 until a restore or forced recovery.
+    /// Replicated, but stored only in the snapshots of such a group.
+    first_append: u64,
     /// Follows from the state: the entries that are still read.
     live: Ranges,
     /// When streams expire, as this node knows it.
@@ -302,20 +306,29 @@ impl Streams {
 
     /// A copy of the replicated state, to be encoded later and elsewhere.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
-        let state = self.state.clone();
-        move || crate::snapshot::encode(&state)
+        let (state, first_append) = (self.state.clone(), self.first_append);
+        move || match first_append {
+            0 => crate::snapshot::encode(&state),
+            _ => crate::snapshot::encode_with_gaps(&(state, first_append)),
+        }
     }
 
     /// The current state, for a backup.
     #[must_use]
     pub fn export(&self) -> Export {
-        let snapshot = (crate::snapshot::VERSION, self.state.clone());
-        Export::new(self.retained(), move |writer| writer.serialize(&snapshot))
+        let (state, first_append) = (self.state.clone(), self.first_append);
+        Export::new(self.retained(), move |writer| match first_append {
+            0 => writer.serialize(&(crate::snapshot::VERSION, state)),
+            _ => writer.serialize(&(crate::snapshot::WITH_GAPS, state, first_append)),
+        })
     }
 
     /// Takes the place of everything so far.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
-        self.state = crate::snapshot::decode(snapshot)?;
+        (self.state, self.first_append) = match crate::snapshot::decode_with_gaps(snapshot)? {
+            Some(with_gaps) => with_gaps,
+            None => (crate::snapshot::decode(snapshot)?, 0),
+        };
         self.live = Ranges::default();
         self.due = Due::default();
         for (path, stream) in &self.state.streams {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// `<16 digits: appends before it>_<16 digits: bytes before it>`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// Appends before it.
+    /// Appends before it, plus the numbers that restores and forced recoveries have skipped.
     pub appends: u64,
     /// Bytes before it, as they are stored.
     pub bytes: u64,

@@ -314,7 +314,8 @@ impl Subscription {
         self.raise_floor(earliest, offsets);
     }
 
-    /// Forgets the messages that retention or compaction has removed since this clone was made.
+    /// Forgets the messages that retention or compaction has removed since this clone was made,
+    /// and lifts the floor over offsets that have no message.
     pub(crate) fn drop_missing(&mut self, offsets: Offsets<'_>) {
         self.progress.retain(|offset, _| *offset >= offsets.earliest && offsets.has(*offset));
         self.raise_floor(offsets.earliest, offsets);

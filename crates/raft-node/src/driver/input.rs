@@ -106,8 +106,8 @@ pub(crate) enum Control {
     Members(Box<(MemberRequest, Index, Rules)>, oneshot::Sender<Result<Begun, MemberError>>),
     Transfer(NodeId, oneshot::Sender<Result<(), TransferRefused>>),
     Resign,
-    /// Makes this node the only member, in at least this generation.
-    Force(u64, oneshot::Sender<()>),
+    /// Makes this node the only member, in at least this generation, which the command starts.
+    Force(u64, Option<Bytes>, oneshot::Sender<()>),
 }
 
 pub(crate) struct Snapshotted {

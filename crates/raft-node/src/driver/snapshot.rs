@@ -162,8 +162,8 @@ impl Driver {
             }
             Control::Transfer(to, done) => drop(done.send(raft.transfer(to))),
             Control::Resign => raft.resign(),
-            Control::Force(min_generation, done) => {
-                raft.force_sole_voter(min_generation);
+            Control::Force(min_generation, command, done) => {
+                raft.force_sole_voter_with(min_generation, command);
                 // The caller may have left.
                 let _ = done.send(());
             }

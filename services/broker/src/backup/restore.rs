@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use api::broker::BackupSummary;
+use bytes::Bytes;
 use chassis::clock::Clock;
 use chassis::clock_file::{ClockFile, Skew};
 use chassis::problem::chain;
@@ -14,6 +15,7 @@ use clap::{CommandFactory as _, Parser};
 use consensus::{GroupId, Index, Membership, Term};
 use messaging::catalog::{CATALOG, Catalog};
 use messaging::ids::Millis;
+use messaging::skip::SkipIds;
 use raft_node::{Importer, MemberInfo, SeedError};
 use storage::data_dir::{DataDirError, RestoreTarget};
 
@@ -106,8 +108,9 @@ fn restore(from: &Path, data_dir: &Path) -> Result<BackupSummary, RestoreError> 
     let target = RestoreTarget::prepare(data_dir)?;
     // Ack ids name the term of their delivery. No earlier cluster has reached this one.
     let importer = Importer::open(target.path(), Term(now))?;
-    runtime.block_on(Restore { reader, importer, now }.run())?;
     let cluster_ms = Skew::from_ms(summary.clock_skew_ms).to_service(now);
+    let skip_ids = SkipIds::payload(cluster_ms, now);
+    runtime.block_on(Restore { reader, importer, now, skip_ids }.run())?;
     ClockFile::new(target.path(), Clock::system())
         .create(cluster_ms)
         .map_err(RestoreError::Clock)?;
@@ -119,6 +122,8 @@ struct Restore {
     reader: Reader<BufReader<File>>,
     importer: Importer,
     now: Millis,
+    /// The first command that each restored group applies.
+    skip_ids: Bytes,
 }
 
 impl Restore {
@@ -145,7 +150,7 @@ impl Restore {
         };
         let mut snapshot = Vec::new();
         while let Some(part) = self.reader.next_state()? {
-            snapshot.extend_from_slice(&part.into_restored(self.now));
+            snapshot.extend_from_slice(&part.into_bytes());
         }
         let mut catalog = Catalog::default();
         catalog.restore(&snapshot).map_err(|_| FormatError::Version)?;
@@ -165,7 +170,7 @@ impl Restore {
         let mut read = Ok(());
         let encode = |file: &mut dyn Write| loop {
             match self.reader.next_state() {
-                Ok(Some(part)) => file.write_all(&part.into_restored(self.now))?,
+                Ok(Some(part)) => file.write_all(&part.into_bytes())?,
                 ended => {
                     read = ended.map(drop);
                     return Ok(());
@@ -177,6 +182,7 @@ impl Restore {
         while let Some(entries) = self.reader.next_entries()? {
             self.importer.add_entries(id, entries).await?;
         }
-        Ok(self.importer.end(id).await?)
+        self.importer.end(id).await?;
+        Ok(self.importer.append(id, last_index.next(), self.skip_ids.clone()).await?)
     }
 }

@@ -15,7 +15,7 @@ use raft_node::{
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::{catalog, force, sequencer};
+use super::{catalog, force};
 use crate::broker::Broker;
 use crate::config::Config;
 use crate::route::Late;
@@ -175,7 +175,7 @@ fn settings(context: &Context<Config>, time: Time) -> raft_node::Config {
     let mut settings = raft_node::Config::new(config.base.data_dir.clone());
     settings.join(&config.cluster.members);
     settings.max_learners = MAX_BROKERS;
-    settings.commands = Commands { newest: sequencer::VERSION, needed: frame::needed };
+    settings.commands = Commands { newest: frame::VERSION.into(), needed: frame::needed };
     settings.copy_bytes_per_second = config.cluster.move_mib_per_second << 20;
     settings.trust = Arc::clone(&context.peer_trust);
     settings.adopt = Adopt::new(move |command| frame::restamp(command, time.now_ms()));

@@ -13,6 +13,7 @@ use std::time::Duration;
 use api::broker::{RecoverRequest, RecoverResponse};
 use consensus::{GroupId, NodeId, VoteResult};
 use messaging::catalog::{CATALOG, Catalog, CatalogCommand, Placement};
+use messaging::skip::SkipIds;
 use raft_node::{MemberError, MemberRequest};
 use tokio::time::Instant;
 
@@ -65,6 +66,7 @@ impl Broker {
         let catalog = self.current_catalog().await?;
         let lost = request.lost.iter().map(|name| self.find_down_broker(&catalog, name));
         let lost = lost.collect::<Result<Vec<_>, _>>()?;
+        self.check_upgraded(&lost).await?;
         // The planner must not count on any of them when it starts to move their replicas.
         for node in &lost {
             self.propose_recovery(&CatalogCommand::SetUp { node: *node, up: false }).await?;
@@ -94,6 +96,16 @@ impl Broker {
             list.push(title);
         }
         Ok(response)
+    }
+
+    /// Fails if a remaining broker could not apply the command that skips the lost ids.
+    async fn check_upgraded(&self, lost: &[NodeId]) -> Result<(), AdminError> {
+        let members = self.shared.groups.members(CATALOG).list().await?.members;
+        let outdated = members.into_iter().find(|member| {
+            let remains = member.node != self.node() && !lost.contains(&member.node);
+            remains && !member.info.is_awaited && member.info.commands < SkipIds::VERSION.into()
+        });
+        outdated.map_or(Ok(()), |member| Err(AdminError::Outdated { broker: member.info.name }))
     }
 
     async fn current_catalog(&self) -> Result<Catalog, AdminError> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use consensus::{GroupId, Index, Membership, Term};
+use messaging::skip::SkipIds;
 use serde::{Deserialize, Serialize};
 
 use crate::broker::Broker;
@@ -19,7 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) enum RecoverReplica {
     /// Only reports the replica's state.
     Inspect,
-    /// Makes the replica the only member of its group, and waits until that is durable.
+    /// Makes the replica the only member of its group, skips the offsets and ids that the lost
+    /// replicas may have assigned, and waits until that is durable.
     Force,
 }
 
@@ -72,7 +74,11 @@ impl RecoverReplica {
             // Every recovery advances the placement's generation, so that is an upper bound.
             let is_empty = !broker.shared.groups.has(port.id);
             let min_generation = if is_empty { placement.generation } else { 0 };
-            group.force_sole_voter(min_generation).await.map_err(|_| LogError::Stopped)?;
+            let skip_ids = SkipIds::payload(broker.now_ms(), broker.shared.time.wall_ms());
+            group
+                .force_sole_voter_with(min_generation, skip_ids)
+                .await
+                .map_err(|_| LogError::Stopped)?;
             while group.barrier().await.is_err() {
                 group.status().await.map_err(|_| LogError::Stopped)?;
                 tokio::time::sleep(POLL_INTERVAL).await;

@@ -27,10 +27,8 @@ use crate::broker::Broker;
 use crate::error::{AdminError, LogError, MessageError, Rejection};
 use crate::route::{Call, Kind, propose_leading};
 
-/// The command version that a broker announces to show that it uses the sequencer. No log entry has
-/// this version.
-pub(super) const VERSION: u32 = 5;
-const _: () = assert!(VERSION > messaging::frame::VERSION as u32, "announce the newer version");
+/// The first command version whose brokers use the sequencer. No log entry has this version.
+const VERSION: u32 = 5;
 
 /// Maximum time to wait for a reachable catalog leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -44,10 +44,13 @@ impl Places {
             return Self::Single(page.map(single).collect());
         }
         let spans = machine.0.spans().from(Offset(from), PAGE_SPANS);
-        // A position that retention has passed goes on with the oldest message.
-        let from = spans.first().map_or(from, |span| span.first.0.max(from));
-        let enough = from.saturating_add(max as u64);
-        let page = spans.into_iter().take_while(|span| span.first.0 < enough && fits(span.bytes));
+        // Counts messages instead of offsets, because retention and restores leave gaps.
+        let mut count = 0;
+        let page = spans.into_iter().take_while(|span| {
+            let is_needed = count < max as u64;
+            count += span.end() - span.first.0.max(from);
+            is_needed && fits(span.bytes)
+        });
         Self::Spans(page.collect())
     }
 

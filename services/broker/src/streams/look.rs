@@ -139,7 +139,7 @@ impl Op for Look {
                 id: stream.id,
                 config: stream.config.clone(),
                 start,
-                next,
+                next: stream.skip_gap(next),
                 tail: stream.tail,
                 closed: stream.is_closed(),
                 appends,
@@ -162,6 +162,7 @@ impl Look {
                 Start::Tail => stream.tail,
                 Start::At(position) => position,
             };
+            let start = stream.skip_gap(start);
             let is_within = start.appends < stream.tail.appends || start == stream.tail;
             let pieces = stream.from(start, MAX_ANSWER_BYTES);
             let plan = Plan { stream, start, pieces };

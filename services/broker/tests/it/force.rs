@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 use crate::server::data;
 use crate::trio::{Trio, all_up};
 
+const STREAM: &str = "/streams/s";
+
 fn replicas(queue: &Value) -> Vec<usize> {
     let names = queue["placement"]["replicas"].as_array().unwrap().iter();
     names.map(|name| name.as_str().unwrap()[1..].parse::<usize>().unwrap() - 1).collect()
@@ -31,6 +33,27 @@ async fn receive(trio: &Trio, node: usize, queue: &str) -> Vec<Value> {
     serde_json::from_value(received["messages"].take()).unwrap()
 }
 
+/// Checks the payloads, and that the last message has an id behind the gap.
+fn assert_skips_ids(messages: &[Value], expected: &[&str]) {
+    assert_eq!(data(messages), expected);
+    let id: u64 = messages.last().unwrap()["id"].as_str().unwrap().parse().unwrap();
+    assert!((1 << 32..1 << 53).contains(&id), "{id}");
+}
+
+async fn write_topic_and_stream(trio: &Trio, node: usize, body: &'static str) {
+    trio.send_surely(node, "/v1/topics/t/messages", body).await;
+    // The producer headers make the retries idempotent.
+    let headers = [("producer-id", body), ("producer-epoch", "0"), ("producer-seq", "0")];
+    for _ in 0..100 {
+        let request = trio.request(node, Method::POST, STREAM).header("content-type", "text/plain");
+        let request = headers.iter().fold(request, |it, (name, value)| it.header(*name, *value));
+        if request.body(body).send().await.unwrap().status().is_success() {
+            return;
+        }
+    }
+    panic!("cannot append to {STREAM}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn forced_broker_keeps_its_groups_names_lost_ones_and_fences_old_members() {
     let mut trio = Trio::start().await;
@@ -39,8 +62,15 @@ async fn forced_broker_keeps_its_groups_names_lost_ones_and_fences_old_members()
     let survivor = (lost_host + 1) % 3;
     let others = [lost_host, (lost_host + 2) % 3];
     trio.until(survivor, "/v1/queues/lost", |_| true).await;
+    trio.put(survivor, "/v1/topics/t", json!({})).await;
+    let stream = trio.request(survivor, Method::PUT, STREAM).header("content-type", "text/plain");
+    assert_eq!(stream.send().await.unwrap().status(), 201);
+    write_topic_and_stream(&trio, survivor, "kept").await;
     trio.nodes[survivor].kill().await;
-    // The lost history gives this message the id that the survivor's next message gets.
+    // Only the lost history has these messages.
+    write_topic_and_stream(&trio, lost_host, "lost").await;
+    let stream = trio.request(lost_host, Method::GET, STREAM).send().await.unwrap();
+    let lost_offset = stream.headers()["stream-next-offset"].to_str().unwrap().to_owned();
     trio.send_surely(lost_host, "/v1/queues/kept/messages", "unreplicated").await;
     let stale_ack = receive(&trio, lost_host, "kept").await[1]["ack_id"].clone();
     for node in others {
@@ -50,16 +80,21 @@ async fn forced_broker_keeps_its_groups_names_lost_ones_and_fences_old_members()
     trio.nodes[survivor].start_forced().await;
     assert!(all_up(&trio.get(survivor, "/v1/cluster").await, 1));
     trio.send_surely(survivor, "/v1/queues/kept/messages", "new").await;
-    assert_eq!(data(&receive(&trio, survivor, "kept").await), ["kept", "new"]);
+    assert_skips_ids(&receive(&trio, survivor, "kept").await, &["kept", "new"]);
+    write_topic_and_stream(&trio, survivor, "new").await;
+    let page = trio.get(survivor, "/v1/topics/t/messages?from=2").await;
+    assert_eq!(data(page["messages"].as_array().unwrap()), ["new"]);
+    let stream = trio.request(survivor, Method::GET, &format!("{STREAM}?offset={lost_offset}"));
+    assert_eq!(stream.send().await.unwrap().text().await.unwrap(), "new");
     let acked = trio.post(survivor, "/v1/queues/kept/ack", json!({ "ack_ids": [stale_ack] })).await;
-    assert_eq!(acked["results"][0]["result"], "late");
+    assert_eq!(acked["results"][0]["result"], "unknown");
 
     trio.until_ready(survivor, "no replica survived of queue `lost`").await;
     assert_eq!(trio.send(survivor, "/v1/queues/lost/messages", "x").await.status(), 503);
     let outcome = trio.post(survivor, "/v1/cluster/recover", json!({ "recreate_empty": true }));
     assert_eq!(outcome.await["recreated"], json!(["queue `lost`"]));
     trio.send_surely(survivor, "/v1/queues/lost/messages", "again").await;
-    assert_eq!(data(&receive(&trio, survivor, "lost").await), ["again"]);
+    assert_skips_ids(&receive(&trio, survivor, "lost").await, &["again"]);
 
     for node in others {
         trio.nodes[node].start().await;
@@ -93,7 +128,8 @@ async fn group_without_majority_recovers_and_regrows_while_catalog_has_quorum() 
         }
     }
     assert_eq!(outcome, json!({ "recovered": ["queue `q`"], "recreated": [], "lost": [] }));
-    assert_eq!(data(&receive(&trio, survivor, "q").await), ["q"]);
+    trio.send_surely(survivor, "/v1/queues/q/messages", "new").await;
+    assert_skips_ids(&receive(&trio, survivor, "q").await, &["q", "new"]);
     trio.until(survivor, "/v1/queues/q", |queue| replicas(queue).len() == 3).await;
     trio.until(survivor, "/v1/cluster", |seen| all_up(seen, 3) && seen["leaving"] == 0).await;
     trio.stop().await;

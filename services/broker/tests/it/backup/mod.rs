@@ -4,6 +4,7 @@ mod cluster;
 mod concurrent;
 mod content;
 mod files;
+mod gaps;
 
 use std::path::Path;
 use std::process::Command;
