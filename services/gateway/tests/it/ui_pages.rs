@@ -8,20 +8,22 @@ use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http};
 use crate::ui_health::text;
 
 /// A topic with 30 messages in each of two partitions, published alternately.
-async fn interleaved_topic() -> Backend {
-    Backend::start(|seen| {
+/// The offsets of each partition skip `gap` after the 20th message, as they do after a restore.
+async fn interleaved_topic(gap: u64) -> Backend {
+    Backend::start(move |seen| {
         let target = seen.request_line().split(' ').nth(1).unwrap();
-        let Some((_, query)) = target.split_once("messages?from=") else {
-            let stats = [0, 1].map(|it| json!({ "partition": it, "earliest": 0, "next": 30, "messages": 30, "bytes": 0 }));
+        let Some((_, query)) = target.split_once("messages?") else {
+            let stats = [0, 1].map(|it| json!({ "partition": it, "earliest": 0, "next": 30 + gap, "messages": 30, "bytes": 0 }));
             let topic = json!({ "name": "t", "partitions": 2, "replicas": 1, "retention": {}, "created_at": "",
                 "subscriptions": [], "messages": 60, "bytes": 0, "partition_stats": stats });
             return Reply::ok(&topic.to_string());
         };
-        let numbers: Vec<u32> = query.split([':', '&', '=']).filter_map(|it| it.parse().ok()).collect();
+        let numbers: Vec<u64> = query.split([':', '&', '=']).filter_map(|it| it.parse().ok()).collect();
         let [partition, from, limit] = numbers[..] else { panic!("{query}") };
         // At most 7 per response, as if the messages were large.
-        let messages = (from..30).take(limit.min(7) as usize).map(|offset| {
-            let second = offset * 2 + partition;
+        let offsets = (0..20).chain(20 + gap..30 + gap).zip(0..).filter(|(offset, _)| *offset >= from);
+        let messages = offsets.take(limit.min(7) as usize).map(|(offset, count)| {
+            let second = count * 2 + partition;
             json!({ "partition": partition, "offset": offset, "data": format!("#{second}"), "content_type": "text/plain",
                 "attributes": {}, "published_at": format!("2026-01-01T00:00:{second:02}Z") })
         });
@@ -32,8 +34,15 @@ async fn interleaved_topic() -> Backend {
 
 #[tokio::test]
 async fn topic_pages_list_every_message_once_newest_first() {
-    let backend = interleaved_topic().await;
-    let gateway = gateway(&[&backend]).await;
+    for gap in [0, 1 << 50] {
+        let backend = interleaved_topic(gap).await;
+        assert_eq!(shown_messages(&backend).await, (0..60).rev().collect::<Vec<_>>(), "gap {gap}");
+    }
+}
+
+/// Follows the links to older messages and returns the numbers on all pages.
+async fn shown_messages(backend: &Backend) -> Vec<u32> {
+    let gateway = gateway(&[backend]).await;
     let (mut shown, mut query) = (Vec::<u32>::new(), Some(String::new()));
     while let Some(before) = query {
         let url = format!("{}/ui/topics/t?before={before}", gateway.url);
@@ -42,7 +51,7 @@ async fn topic_pages_list_every_message_once_newest_first() {
         shown.extend(cells.map(|number| number.parse::<u32>().unwrap()));
         query = html.split_once("?before=").map(|(_, it)| it.split_once('"').unwrap().0.to_owned());
     }
-    assert_eq!(shown, (0..60).rev().collect::<Vec<_>>());
+    shown
 }
 
 #[tokio::test]

@@ -19,8 +19,10 @@ const PAGE_MESSAGES: usize = 20;
 /// Number of partitions that are read concurrently.
 const CONCURRENCY: usize = 8;
 /// Sizes of the successive offset ranges that are read from a partition until a page is full. Only a
-/// compacted partition, whose offsets have gaps, needs more than the first.
+/// partition whose offsets have gaps needs more than the first.
 const SPANS: [u64; 4] = [PAGE_MESSAGES as u64, 200, 1_000, 1_000];
+/// A restore or forced recovery skips more offsets than this.
+const MIN_SKIPPED: u64 = 1 << 31;
 
 /// One page of messages.
 pub(super) struct RecentMessages {
@@ -99,10 +101,34 @@ async fn read_partition(
             messages.sort_by_key(|message| Reverse(message.offset));
             messages.truncate(PAGE_MESSAGES);
         }
+        let is_empty = from == start;
         end = start;
+        if is_empty && end - offsets.start > MIN_SKIPPED {
+            end = end_of_messages(broker, topic, partition, offsets.start..end).await?;
+        }
     }
     let unread_end = messages.get(PAGE_MESSAGES - 1).map_or(end, |oldest| oldest.offset);
     Ok(PartitionTail { partition, messages, unread_end })
+}
+
+/// Finds the offset after the last message in `offsets` by bisection, with at most 53 requests.
+async fn end_of_messages(
+    broker: &Reader<'_>,
+    topic: &str,
+    partition: u32,
+    offsets: Range<u64>,
+) -> Result<u64, Problem> {
+    let Range { start: mut low, end: mut high } = offsets;
+    while low < high {
+        let middle = low.midpoint(high);
+        let path =
+            format!("{}/messages?partition={partition}&from={middle}&limit=1", path_of(topic));
+        match broker.get::<Messages>(&path).await?.messages.first() {
+            Some(message) if message.offset < high => low = message.offset + 1,
+            _ => high = middle,
+        }
+    }
+    Ok(low)
 }
 
 fn parse_cursor(cursor: &str) -> Result<BTreeMap<u32, u64>, Problem> {
