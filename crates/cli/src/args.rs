@@ -13,7 +13,7 @@ use crate::commands::election::ElectionCommand;
 use crate::commands::gateway::{MethodCommand, RouteCommand};
 use crate::commands::kv::KvArgs;
 use crate::commands::lease::LeaseCommand;
-use crate::commands::lock::LockCommand;
+use crate::commands::lock::LockArgs;
 use crate::commands::queue::QueueCommand;
 use crate::commands::raw::ApiArgs;
 use crate::commands::replica::ReplicaCommand;
@@ -119,9 +119,10 @@ pub(crate) enum Command {
     /// Manage coordinator leases, which delete their keys when they expire.
     #[command(subcommand)]
     Lease(LeaseCommand),
-    /// Acquire and release distributed locks.
-    #[command(subcommand)]
-    Lock(LockCommand),
+    /// Run a command under a distributed lock, or acquire and release one.
+    ///
+    /// Example: quartet lock nightly-backup -- ./backup.sh
+    Lock(LockArgs),
     /// Take part in and observe leader elections.
     #[command(subcommand)]
     Election(ElectionCommand),

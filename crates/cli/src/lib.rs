@@ -2,7 +2,7 @@
 //!
 //! A command builds a request with one of the typed clients of `client`, sends it to one service,
 //! and prints the response as a table or as the service's own JSON. Data goes to stdout, everything
-//! else to stderr, and the exit code is 1 on failure.
+//! else to stderr, and the exit code is 1 on failure. `lock -- COMMAND` exits as its command does.
 //!
 //! Commands talk straight to the service they concern, so they work with any subset of the four
 //! running; `--endpoint http://gateway:8080/broker` goes through a gateway instead.
@@ -15,6 +15,7 @@
 mod args;
 pub mod output;
 
+mod exit;
 mod http;
 mod program;
 mod url;
@@ -49,6 +50,9 @@ pub fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     match runtime.block_on(command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
+            if let Some(exit::ExitWith(code)) = error.downcast_ref() {
+                return ExitCode::from(*code);
+            }
             crate::output::note!("error: {error:#}");
             ExitCode::FAILURE
         }

@@ -1,5 +1,10 @@
 //! `quartet lock`: locks of the coordinator.
 
+mod exec;
+
+use std::ffi::OsString;
+
+use anyhow::{Context as _, bail};
 use api::coordinator::{LeaseId, Lock, LockPlace, LockRequest, LockState};
 use clap::Subcommand;
 
@@ -7,26 +12,54 @@ use super::{Session, long_poll_timeout};
 use crate::output::{Table, say};
 use crate::url::Segment;
 
+#[derive(Debug, clap::Args)]
+#[command(
+    subcommand_negates_reqs = true,
+    arg_required_else_help = true,
+    subcommand_value_name = "SUBCOMMAND",
+    subcommand_help_heading = "Subcommands"
+)]
+pub(crate) struct LockArgs {
+    #[command(subcommand)]
+    action: Option<LockCommand>,
+    /// Name of the lock to hold while COMMAND runs.
+    #[arg(required = true)]
+    name: Option<Segment>,
+    #[command(flatten)]
+    options: LockOptions,
+}
+
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
+struct LockOptions {
+    /// Seconds after the last lease keepalive at which the lock is released. Default: 60.
+    #[arg(long, value_name = "SECONDS")]
+    ttl: Option<u64>,
+    /// Seconds to wait if the lock is held. Default: no limit with COMMAND, otherwise 0. At most 60
+    /// without COMMAND.
+    #[arg(long, value_name = "SECONDS")]
+    wait: Option<u64>,
+    /// Label shown to other clients. Default: the lease ID.
+    #[arg(long)]
+    owner: Option<String>,
+    /// Command to run while the lock is held and renewed. It gets LOCK_NAME, LOCK_LEASE and
+    /// LOCK_FENCING_TOKEN in its environment, and is stopped if the lock is lost.
+    #[arg(last = true)]
+    command: Vec<OsString>,
+}
+
 #[derive(Debug, Subcommand)]
-pub(crate) enum LockCommand {
-    /// Acquire a lock and print its lease and fencing token.
+enum LockCommand {
+    /// Acquire a lock and print its lease and fencing token, or run a command under it.
     Acquire {
         /// Lock name.
         name: Segment,
-        /// Seconds after the last lease keepalive at which the lock is released. Default: 60.
-        #[arg(long, value_name = "SECONDS", conflicts_with = "lease")]
-        ttl: Option<u64>,
-        /// Seconds to wait if the lock is held, at most 60.
-        #[arg(long, default_value = "0", value_name = "SECONDS")]
-        wait: u64,
-        /// Label shown to other clients. Default: the lease ID.
-        #[arg(long)]
-        owner: Option<String>,
+        #[command(flatten)]
+        options: LockOptions,
         /// Existing lease to hold the lock with. Default: a new lease.
-        #[arg(long, value_name = "ID")]
+        #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "command"])]
         lease: Option<LeaseId>,
         /// Idempotency key: a retry with the same key returns the same lock.
-        #[arg(long, value_name = "KEY")]
+        #[arg(long, value_name = "KEY", conflicts_with = "command")]
         idempotency_key: Option<String>,
     },
     /// Release a lock.
@@ -43,10 +76,25 @@ pub(crate) enum LockCommand {
     },
 }
 
-pub(crate) async fn run(session: &Session, command: LockCommand) -> anyhow::Result<()> {
+pub(crate) async fn run(session: &Session, args: LockArgs) -> anyhow::Result<()> {
+    let LockArgs { action, name, options } = args;
+    let Some(action) = action else {
+        let name = name.filter(|_| !options.command.is_empty()).context(
+            "expected `quartet lock NAME -- COMMAND`, or one of the subcommands acquire, release \
+             and show",
+        )?;
+        return exec::run(&session.coordinator()?, &name, options).await;
+    };
+    if name.is_some() || options != LockOptions::default() {
+        bail!("put the lock's name and options after the subcommand");
+    }
     let coordinator = session.coordinator()?.requests();
-    match command {
-        LockCommand::Acquire { name, ttl, wait, owner, lease, idempotency_key } => {
+    match action {
+        LockCommand::Acquire { name, options, .. } if !options.command.is_empty() => {
+            exec::run(&session.coordinator()?, &name, options).await?;
+        }
+        LockCommand::Acquire { name, options, lease, idempotency_key } => {
+            let (wait, LockOptions { ttl, owner, .. }) = (options.wait.unwrap_or(0), options);
             let ask = LockRequest { ttl_seconds: ttl, wait_seconds: Some(wait), owner, lease };
             let request = coordinator
                 .lock(&name, &ask)

@@ -2,6 +2,7 @@
 
 mod demo;
 mod literal;
+mod lock;
 mod responses;
 mod settings;
 
