@@ -231,6 +231,15 @@ pub struct Written {
     pub replayed: bool,
 }
 
+/// The result of a prefix delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PrefixDeleted {
+    /// Number of keys that were deleted.
+    pub deleted: u64,
+    /// Acknowledgement level that was requested and reached.
+    pub ack: AckLevel,
+}
+
 /// One page of a key listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Page {
@@ -251,7 +260,7 @@ pub struct Item {
     pub key: String,
     /// Version of the key, also used as its `ETag`.
     pub version: Position,
-    /// The value, if it is valid UTF-8.
+    /// The value, if it is valid UTF-8. Omitted with `keys_only`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// The value in base64, if it is not valid UTF-8.

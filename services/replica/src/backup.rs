@@ -60,7 +60,7 @@ impl ReplicaHandle {
     async fn confirm_leadership(&self, until: Instant) -> Result<Position, String> {
         let prefix = Space::User.key(PROBE_PREFIX.as_bytes());
         let start = Bound::Included(prefix.clone());
-        let range = Range { prefix, start, limit: 1, max_bytes: 0 };
+        let range = Range { prefix, start, limit: 1, max_bytes: 0, keys_only: true };
         let found = self.list(range, Freshness::Strong { session: None }, until).await;
         found.map(|found| found.position).map_err(|error| error.to_string())
     }

@@ -129,6 +129,15 @@ pub(crate) struct Range {
     pub(crate) limit: usize,
     /// Of keys and values. One record is there whatever its size.
     pub(crate) max_bytes: usize,
+    /// Return the records with empty values.
+    pub(crate) keys_only: bool,
+}
+
+impl Range {
+    /// A range without values. They are still read from disk, so their total size stays limited.
+    pub(crate) const fn keys(prefix: Bytes, start: Bound<Bytes>, limit: usize) -> Self {
+        Self { prefix, start, limit, max_bytes: 256 << 20, keys_only: true }
+    }
 }
 
 /// Records in the order of their keys, and whether there are more.
@@ -153,7 +162,11 @@ impl Page {
                 page.more = true;
                 break;
             }
-            page.records.push((key, record));
+            page.records.push(match range.keys_only {
+                // A key that the engine returns may share its buffer with the value.
+                true => (Bytes::copy_from_slice(&key), Record { value: Bytes::new(), ..record }),
+                false => (key, record),
+            });
         }
         Ok(page)
     }
@@ -254,7 +267,9 @@ mod tests {
                 Ok((Bytes::from(vec![i]), record(10)))
             });
             let (prefix, start) = (Bytes::new(), Bound::Unbounded);
-            let page = Page::fill(found, &Range { prefix, start, limit, max_bytes }).unwrap();
+            let page =
+                Page::fill(found, &Range { prefix, start, limit, max_bytes, keys_only: false })
+                    .unwrap();
             assert_eq!((page.records.len(), count), (records, read), "{limit}, {max_bytes}");
             assert_eq!(page.more, records < 10);
         }

@@ -47,7 +47,7 @@ enum KvCommand {
     Del {
         /// Key to delete.
         key: String,
-        /// Delete all keys that start with KEY (coordinator only).
+        /// Delete all keys that start with KEY.
         #[arg(long, conflicts_with = "if_match")]
         prefix: bool,
         /// Delete only if the key has this version (ETag).
@@ -117,6 +117,9 @@ struct ListArgs {
     /// Cursor of the next page, exactly as the previous page printed it (`next` in JSON output).
     #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
     start: Option<String>,
+    /// Omit the values.
+    #[arg(long)]
+    keys_only: bool,
     #[command(flatten)]
     freshness: Freshness,
 }
@@ -183,8 +186,12 @@ pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
         KvCommand::Watch { .. } if store == Store::Replica => {
             bail!("`kv watch` supports only the coordinator; use `quartet replica changes`")
         }
-        KvCommand::Del { prefix: true, .. } if store == Store::Replica => {
-            bail!("`kv del --prefix` supports only the coordinator")
+        KvCommand::Del { key, prefix: true, safety, .. } if store == Store::Replica => {
+            let request = session.replica()?.delete_prefix(key_bytes(&key)?);
+            if let Some(reply) = session.ask(safety.add_to(request)).await? {
+                say!("deleted {} with prefix {key}", count(reply.deleted, "key"));
+            }
+            Ok(())
         }
         KvCommand::Get { key, freshness } => {
             let request = match store {
@@ -316,12 +323,16 @@ fn show(session: &Session, key: &str, response: &Reply) -> anyhow::Result<()> {
 }
 
 async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result<()> {
-    let ListArgs { prefix, limit, start, freshness } = args;
+    let ListArgs { prefix, limit, start, keys_only, freshness } = args;
     let mut table = Table::new(["KEY", "VALUE", "VERSION"]);
     let next = match store {
         Store::Coordinator => {
-            let options =
-                ListOptions { start, limit: Some(limit.into()), ..ListOptions::default() };
+            let options = ListOptions {
+                start,
+                limit: Some(limit.into()),
+                keys_only,
+                ..ListOptions::default()
+            };
             let request = session.coordinator()?.requests().list(prefix.as_bytes(), &options);
             let page = session.ask(freshness.add_to(request)).await?;
             let Some(page) = page else { return Ok(()) };
@@ -335,7 +346,7 @@ async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result
         Store::Replica => {
             let request =
                 session.replica()?.list(prefix.as_bytes(), start.as_deref(), Some(limit as usize));
-            let page = session.ask(freshness.add_to(request)).await?;
+            let page = session.ask(freshness.add_to(request.keys_only(keys_only))).await?;
             let Some(page) = page else { return Ok(()) };
             for item in page.items {
                 let value = item.value.or(item.value_base64).unwrap_or_default();

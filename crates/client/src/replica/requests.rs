@@ -2,8 +2,8 @@
 
 use api::replica::{
     self as wire, BatchRequest, DemoteRequest, DigestResponse, DiscardedWrites, MoveSlots,
-    MovingSlots, Page, Position, PromoteRequest, Promoted, ReplicationStatus, SlotTable,
-    Verification, Written,
+    MovingSlots, Page, Position, PrefixDeleted, PromoteRequest, Promoted, ReplicationStatus,
+    SlotTable, Verification, Written,
 };
 use bytes::Bytes;
 use http::Method;
@@ -38,6 +38,11 @@ impl ReplicaRequests {
     /// Deletes a key.
     pub fn delete(&self, key: &[u8]) -> Request<Written> {
         self.0.key(Method::DELETE, wire::KEY, key)
+    }
+
+    /// Deletes all keys that start with `prefix`, in several atomic steps.
+    pub fn delete_prefix(&self, prefix: &[u8]) -> Request<PrefixDeleted> {
+        self.0.delete(wire::KEYS, &[]).bytes_parameter("prefix", Some(prefix))
     }
 
     /// Lists a page of the keys that start with `prefix`. `start` is the previous page's `next`.

@@ -7,7 +7,7 @@ use std::fmt::Display;
 
 use api::coordinator::{DeleteReply, KeyPage, KeyValue, PutReply};
 use api::headers;
-use api::replica::{Page, Written};
+use api::replica::{Page, PrefixDeleted, Written};
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 
 use super::{Opaque, Request};
@@ -26,6 +26,14 @@ pub trait KeyWrite {}
 impl KeyWrite for PutReply {}
 impl KeyWrite for DeleteReply {}
 impl KeyWrite for Written {}
+impl KeyWrite for PrefixDeleted {}
+
+impl Request<Page> {
+    /// Omits the values from a listing of the replica service.
+    pub fn keys_only(self, is_set: bool) -> Self {
+        self.flag("keys_only", is_set)
+    }
+}
 
 impl<T: KeyRead> Request<T> {
     /// Sets the consistency level, such as `serializable` (coordinator) or `strong` (replica).

@@ -10,6 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use chassis::extract::Json;
 use chassis::problem::Problem;
+use client::http::Reply;
 use futures_util::future::try_join_all;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
@@ -45,7 +46,7 @@ pub(super) async fn list(
     asked: Asked,
     until: Instant,
 ) -> Result<Response, Problem> {
-    let Some(groups) = &replica.shared.groups else { return Err(nobody()) };
+    let Some(groups) = &replica.shared.groups else { return Err(unowned_slots()) };
     loop {
         let answer = list_once(replica, groups, (parts, &asked), until).await;
         if !is_worth_waiting(replica, &parts.headers, &answer, until) {
@@ -55,7 +56,7 @@ pub(super) async fn list(
     }
 }
 
-fn nobody() -> Problem {
+pub(super) fn unowned_slots() -> Problem {
     let detail = "some hash slots have no owner because they are moving between groups; retry shortly, and \
      check GET /v1/slots if this persists";
     Problem::new(Code::SlotMoving, detail)
@@ -82,7 +83,7 @@ async fn list_once(
         Found { value: (), position, lag_ms, role, committed: true }
     });
     let own = Found { lag_ms, committed, ..own };
-    let mut page = merge(pages, limit).ok_or_else(nobody)?;
+    let mut page = merge(pages, limit).ok_or_else(unowned_slots)?;
     page.position = crate::status::position(own.position);
     let mut response = Json(page).into_response();
     describe(replica, &own, &parts.headers, response.headers_mut());
@@ -99,8 +100,7 @@ async fn part(
     group: &Group,
     (parts, asked, until): (&Parts, &Asked, Instant),
 ) -> Result<Part, Problem> {
-    let is_strong = asked.1.is_strong();
-    if group.name == groups.me() && !(is_strong && is_elsewhere(replica)) {
+    if is_served_here(replica, groups, group, asked.1.is_strong()) {
         let (page, found, covered): Listed = page_here(replica, asked.clone(), until).await?;
         let session = super::groups::session(replica, &parts.headers, found.position);
         let seen = tokens(&session)?;
@@ -108,15 +108,7 @@ async fn part(
         let committed = found.committed;
         return Ok(Part { page, covered, seen, lag_ms, committed, found: Some(found) });
     }
-    let primary = match group.name == groups.me() {
-        true => replica.primary_name(),
-        false => groups.known(&group.name).and_then(|known| known.primary),
-    };
-    let node = primary.as_deref().or_else(|| group.forward.any());
-    let unknown = || Problem::from(crate::slots::AskError::NoPrimary(group.name.clone()));
-    let node = node.ok_or_else(unknown)?;
-    let reply = ask(replica, (&group.forward, node), (parts, Bytes::new()), until).await;
-    let reply = reply.inspect_err(|_| groups.forget_primary(&group.name))?;
+    let reply = send_to_primary(replica, groups, group, parts, until).await?;
     let page = reply.json().map_err(|error| Problem::internal(&error))?;
     let covered = reply.header(headers::SLOTS).and_then(|slots| slots.parse().ok());
     let seen = tokens(reply.header(headers::SESSION).unwrap_or_default())?;
@@ -126,7 +118,37 @@ async fn part(
     Ok(Part { page, covered, seen, lag_ms, committed, found: None })
 }
 
-fn tokens(session: &str) -> Result<Vec<Position>, Problem> {
+/// Returns whether this node can execute the part of a request that concerns `group`.
+pub(super) fn is_served_here(
+    replica: &ReplicaHandle,
+    groups: &Groups,
+    group: &Group,
+    needs_primary: bool,
+) -> bool {
+    group.name == groups.me() && !(needs_primary && is_elsewhere(replica))
+}
+
+/// Forwards a request without a body to the primary of `group`.
+pub(super) async fn send_to_primary(
+    replica: &ReplicaHandle,
+    groups: &Groups,
+    group: &Group,
+    parts: &Parts,
+    until: Instant,
+) -> Result<Reply, Problem> {
+    let primary = match group.name == groups.me() {
+        true => replica.primary_name(),
+        false => groups.known(&group.name).and_then(|known| known.primary),
+    };
+    let node = primary.as_deref().or_else(|| group.forward.any());
+    let unknown = || Problem::from(crate::slots::AskError::NoPrimary(group.name.clone()));
+    let node = node.ok_or_else(unknown)?;
+    let reply = ask(replica, (&group.forward, node), (parts, Bytes::new()), until).await;
+    reply.inspect_err(|_| groups.forget_primary(&group.name))
+}
+
+/// Parses the `x-session` header of a group's response.
+pub(super) fn tokens(session: &str) -> Result<Vec<Position>, Problem> {
     let mut headers = http::HeaderMap::new();
     if let Ok(value) = HeaderValue::from_str(session)
         && !session.is_empty()

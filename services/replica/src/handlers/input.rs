@@ -143,6 +143,27 @@ impl<S: Send + Sync> FromRequestParts<S> for WriteQuery {
     }
 }
 
+/// The query of a delete.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DeleteQuery {
+    #[serde(default)]
+    pub(super) ack: WireAck,
+    /// Accepted only to be rejected with an explanation.
+    pub(super) ttl_seconds: Option<u64>,
+    #[serde(default, deserialize_with = "flag")]
+    pub(super) prefix: bool,
+}
+
+/// Deserializes a Boolean query parameter as the coordinator does: without a value it is true.
+pub(super) fn flag<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    match String::deserialize(deserializer)?.as_str() {
+        "" | "true" | "1" => Ok(true),
+        "false" | "0" => Ok(false),
+        _ => Err(serde::de::Error::custom("expected true or false")),
+    }
+}
+
 /// The query of a read.
 #[derive(Clone, Copy, Debug, Default, Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]

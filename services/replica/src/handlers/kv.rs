@@ -26,9 +26,9 @@ use serde::Deserialize;
 use super::described::{
     PageAnswer, ReadHeaders, ReadProblems, WriteHeaders, WriteProblems, WrittenAnswer,
 };
-use super::input::{self, Head, Key, ReadQuery, WriteQuery};
+use super::input::{self, DeleteQuery, Head, Key, ReadQuery, WriteQuery};
 use super::passing::{is_elsewhere, is_worth_waiting, pass_on, pause};
-use super::{everywhere, groups, spans};
+use super::{delete_prefix, everywhere, groups, spans};
 use crate::config::Role;
 use crate::forward::Forward;
 use crate::read::{Found, Freshness};
@@ -52,7 +52,7 @@ const NO_KEY: &str = "/v1/kv/";
 
 pub(super) fn routes() -> RouteTable<ReplicaHandle> {
     RouteTable::new()
-        .route(KEYS, on_get(list))
+        .route(KEYS, on_get(list).delete(delete_prefix::by_query))
         .route(NO_KEY, on_get(list).put(no_key).delete(no_key))
         .fast(&Method::GET, KEY, get)
         .fast(&Method::PUT, KEY, put)
@@ -108,7 +108,8 @@ pub(super) async fn put(
 
 /// Delete a key
 ///
-/// Deleting a key that does not exist succeeds.
+/// Deleting a key that does not exist succeeds. With `prefix=true`, the request and its response
+/// are those of `DELETE /v1/kv?prefix={key}`.
 #[utoipa::path(
     delete, path = "/v1/kv/{key}", tag = "kv",
     params(
@@ -117,6 +118,8 @@ pub(super) async fn put(
             example = "color"),
         ("ack" = Option<api::replica::AckLevel>, Query,
             description = "Acknowledgement level. Default: `quorum`."),
+        ("prefix" = Option<bool>, Query,
+            description = "Delete every key that starts with `key`. Default: false."),
         WriteHeaders
     ),
     responses(
@@ -129,7 +132,7 @@ pub(super) async fn put(
 pub(super) async fn delete(
     State(replica): State<ReplicaHandle>,
     key: Key,
-    query: WriteQuery,
+    Query(query): Query<DeleteQuery>,
     Head(parts): Head,
 ) -> Result<Response, Problem> {
     if query.ttl_seconds.is_some() {
@@ -137,6 +140,10 @@ pub(super) async fn delete(
             "ttl_seconds applies only to PUT; remove it from the DELETE request",
         ));
     }
+    if query.prefix {
+        return Box::pin(delete_prefix::delete(&replica, &parts, &key.0, query.ack)).await;
+    }
+    let query = WriteQuery { ack: query.ack, ttl_seconds: None };
     let until = give_up_at(&replica, &parts);
     let change = Change::Delete { key: Space::User.key(&key.0) };
     let write = single(&parts.headers, query, &key, change, &[b"delete", &key.0])?;
@@ -435,6 +442,9 @@ pub(super) struct ListQuery {
     /// Maximum number of keys, 1 to 1,000. Default: 100. A page also ends at 4 MiB of keys and
     /// values.
     limit: Option<usize>,
+    /// Omit the values. A page then ends at 256 MiB of stored values. Default: false.
+    #[serde(deserialize_with = "input::flag")]
+    keys_only: bool,
     /// Consistency level. Default: `bounded` if `max_lag_ms` is set, `session` if `x-session` is
     /// sent, otherwise `eventual`.
     consistency: Option<Consistency>,
@@ -503,7 +513,7 @@ pub(super) async fn page_here(
     (range, freshness): (Range, Freshness),
     until: Instant,
 ) -> Result<Listed, Problem> {
-    let before = replica.view().slots.clone();
+    let (before, keys_only) = (replica.view().slots.clone(), range.keys_only);
     let span = spans::read(replica, "LIST", range.prefix.get(1..).unwrap_or_default());
     let listed =
         span.instrument(replica.list(range, freshness, until)).await.map_err(Problem::from);
@@ -514,8 +524,9 @@ pub(super) async fn page_here(
     let (mark, skew) = (replica.mark(), replica.shared.time.skew());
     // One value after the other is replaced by its JSON.
     let records = value.records.into_iter();
-    let items =
-        records.map(|(key, record)| item(&key, &in_wall_time(record, skew), mark)).collect();
+    let items = records.map(|(key, record)| item(&key, &in_wall_time(record, skew), mark));
+    let items = items.map(|item| if keys_only { Item { value: None, ..item } } else { item });
+    let items = items.collect();
     let page = Page { items, next, position: crate::status::position(position) };
     let covered = before.map(|before| groups::covered(replica, &before));
     Ok((page, Found { value: (), position, lag_ms, role, committed }, covered))
@@ -535,7 +546,10 @@ fn range(query: &ListQuery, raw: &str) -> Result<Range, Problem> {
         }
         _ => std::ops::Bound::Included(prefix.clone()),
     };
-    Ok(Range { prefix, start, limit, max_bytes: MAX_BATCH_BYTES })
+    Ok(match query.keys_only {
+        true => Range::keys(prefix, start, limit),
+        false => Range { prefix, start, limit, max_bytes: MAX_BATCH_BYTES, keys_only: false },
+    })
 }
 
 /// A parameter that is a key, or its beginning.

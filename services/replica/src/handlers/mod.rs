@@ -2,6 +2,7 @@
 
 mod batch;
 mod changes;
+mod delete_prefix;
 mod described;
 mod digest;
 mod everywhere;
@@ -108,6 +109,7 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         kv::get,
         kv::delete,
         kv::list,
+        delete_prefix::by_query,
         batch::batch,
         changes::changes,
         replication::replication,

@@ -17,6 +17,7 @@ mod kv;
 mod lease;
 mod lease_api;
 mod losses;
+mod prefix;
 mod replication;
 mod restore;
 mod sessions;

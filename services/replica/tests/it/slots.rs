@@ -71,6 +71,23 @@ async fn settled(cluster: &Cluster, counts: [u64; 2]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prefix_delete_covers_all_groups_while_slots_move() {
+    let [a, b] = start(1, Failover::Static).await;
+    for i in 0..20 {
+        a.put(0, &format!("early/{i}"), "v").await;
+        a.put(0, &format!("late/{i}"), "v").await;
+    }
+    a.put(0, "other", "v").await;
+    move_slots(&a, json!({"rebalance": true})).await;
+    let delete =
+        async |prefix| send(http().delete(b.url(0, &format!("/v1/kv/{prefix}?prefix=true")))).await;
+    until("deleted during the move", async || delete("early").await.status == StatusCode::OK).await;
+    settled(&b, [512, 512]).await;
+    assert_eq!(delete("late").await.json()["deleted"], 20);
+    assert_eq!(crate::prefix::keys(&a, 0).await, ["other"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_answers_for_every_group_and_lists_are_whole() {
     let [a, b] = start(1, Failover::Static).await;
     for i in 0..40 {
