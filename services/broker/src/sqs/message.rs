@@ -12,6 +12,7 @@ use messaging::frame::Envelope;
 use serde::{Deserialize, Serialize};
 
 use super::error::{Code, Fault};
+use super::text::forbidden_char;
 
 /// Most attributes of one message.
 const MAX_ATTRIBUTES: usize = 10;
@@ -62,7 +63,8 @@ impl MessageAttribute {
         let base = base_type(&data_type).ok_or_else(|| {
             invalid(format!(
                 "The message attribute '{name}' has an invalid message attribute type, the set of \
-                 supported type prefixes is Binary, Number, and String."
+                 supported type prefixes is Binary, Number, and String. A custom label must not \
+                 contain a colon."
             ))
         })?;
         let value = match base {
@@ -86,7 +88,13 @@ impl MessageAttribute {
                     "Can't cast the value of message attribute '{name}' to a number."
                 )));
             }
-            super::text::check_body(text)?;
+            if let Some(c) = forbidden_char(text) {
+                return Err(invalid(format!(
+                    "Invalid character #x{:X} in the message attribute '{name}'; use the type \
+                     Binary.",
+                    u32::from(c)
+                )));
+            }
         }
         Ok(Self { data_type, value })
     }
@@ -149,8 +157,8 @@ pub(super) fn read_all(
     let read = |(name, wire): (String, Wire)| {
         if !is_name(&name) {
             let message = format!(
-                "The message attribute name '{}' is invalid: 1 to 256 of A-Z, a-z, 0-9, underscore, \
-                 hyphen and period; it cannot begin or end with a period, have two in a row, or \
+                "The message attribute name '{}' is invalid: 1 to 256 letters, digits, underscores, \
+                 hyphens and periods; it cannot begin or end with a period, have two in a row, or \
                  begin with AWS. or Amazon.",
                 name.chars().take(100).collect::<String>()
             );
@@ -163,10 +171,11 @@ pub(super) fn read_all(
 }
 
 fn is_name(name: &str) -> bool {
-    let fits = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'_' | b'-' | b'.');
+    // AWS documents only ASCII letters, but accepts others.
+    let fits = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.');
     let lower = name.to_ascii_lowercase();
     (1..=MAX_NAME).contains(&name.len())
-        && name.bytes().all(fits)
+        && name.chars().all(fits)
         && !name.starts_with('.')
         && !name.ends_with('.')
         && !name.contains("..")
@@ -177,9 +186,10 @@ fn is_name(name: &str) -> bool {
 /// The type without its label.
 fn base_type(data_type: &str) -> Option<&str> {
     let (base, label) = data_type.split_once('.').map_or((data_type, None), |(b, l)| (b, Some(l)));
-    let fits = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'_' | b'-' | b'.');
-    let is_good = data_type.len() <= MAX_NAME
-        && label.is_none_or(|label| !label.is_empty() && label.bytes().all(fits));
+    // A label has the character set of a body, except the colon that ends the type when stored.
+    let is_label =
+        |label: &str| !label.is_empty() && !label.contains(':') && forbidden_char(label).is_none();
+    let is_good = data_type.len() <= MAX_NAME && label.is_none_or(is_label);
     (is_good && matches!(base, "String" | "Number" | "Binary")).then_some(base)
 }
 
@@ -197,14 +207,14 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    /// Names, `All`, `.*`, or what names begin with and `.*`.
+    /// Parses `MessageAttributeNames`: exact names, `PREFIX.*`, or one of `All`, `*` and `.*`.
     pub(crate) fn new(asked: Vec<String>) -> Self {
         let mut wanted = Self::default();
         for name in asked {
             match name.strip_suffix(".*") {
                 Some("") => wanted.all = true,
                 Some(prefix) => wanted.prefixes.push(prefix.to_owned()),
-                None if name == "All" => wanted.all = true,
+                None if name == "All" || name == "*" => wanted.all = true,
                 None => wanted.names.push(name),
             }
         }
@@ -260,6 +270,7 @@ mod tests {
             json!({ "DataType": "String", "StringValue": "a:b" }),
             json!({ "DataType": "Number.int", "StringValue": "-1.5e3" }),
             json!({ "DataType": "Binary.png", "BinaryValue": "AAEC/w==" }),
+            json!({ "DataType": "String.application/ld+json; v=1", "StringValue": "{}" }),
         ] {
             let attribute = MessageAttribute::read("a", wire(value.clone())).unwrap();
             let kept = MessageAttribute::from_stored(&attribute.stored()).unwrap();
@@ -278,6 +289,7 @@ mod tests {
             json!({ "DataType": "Number", "StringValue": "NaN" }),
             json!({ "DataType": "Binary", "BinaryValue": "%" }),
             json!({ "DataType": "Strings", "StringValue": "a" }),
+            json!({ "DataType": "String", "StringValue": "a\u{8}" }),
             json!({ "DataType": "String.", "StringValue": "a" }),
             json!({ "DataType": "String.a:b", "StringValue": "a" }),
         ] {
@@ -312,6 +324,7 @@ mod tests {
         assert_eq!(names(&[]), [""; 0]);
         assert_eq!(names(&["All"]), ["a", "bar.x", "colour"]);
         assert_eq!(names(&[".*"]), ["a", "bar.x", "colour"]);
+        assert_eq!(names(&["*"]), ["a", "bar.x", "colour"]);
         assert_eq!(names(&["bar.*"]), ["bar.x"]);
         assert_eq!(names(&["a", "traceparent", "none"]), ["a", "traceparent"]);
     }

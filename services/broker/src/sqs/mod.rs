@@ -9,6 +9,7 @@
 //! **Invariant:** nothing here reads a clock or waits.
 //! **Invariant:** a digest covers exactly what is answered beside it.
 
+mod actions;
 mod attempts;
 mod batch;
 mod error;
@@ -23,7 +24,9 @@ mod settings;
 mod system;
 mod task;
 mod text;
+mod trace_header;
 
+pub(crate) use actions::ACTIONS;
 pub(crate) use attempts::{Attempts, Remembered};
 pub(crate) use batch::check_batch;
 pub(crate) use error::{Code, Fault};
@@ -38,3 +41,4 @@ pub(crate) use settings::{COUNTS, Settings, TIMES};
 pub(crate) use system::{System, SystemNames};
 pub(crate) use task::Task;
 pub(crate) use text::check_token;
+pub(crate) use trace_header::TraceHeader;

@@ -12,11 +12,12 @@ use super::message::{self, MessageAttribute, PREFIX, Value, Wire};
 use super::settings::Settings;
 use super::system::System;
 use super::text::{check_body, check_token};
+use super::trace_header::traceparent;
 use crate::message::NewMessage;
 use crate::send::NewJob;
 
 /// Longest delay, in seconds.
-const MAX_DELAY: u64 = 900;
+const MAX_DELAY: i64 = 900;
 /// The priority of a message, 0 to the queue's `MaxPriority`: an extension.
 const PRIORITY: &str = "Quartet-Priority";
 /// Seconds after which a message expires: an extension.
@@ -32,7 +33,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) struct Entry {
     pub(crate) id: Option<String>,
     message_body: Option<String>,
-    delay_seconds: Option<u64>,
+    delay_seconds: Option<i64>,
     message_attributes: Option<BTreeMap<String, Wire>>,
     message_system_attributes: Option<BTreeMap<String, Wire>>,
     message_deduplication_id: Option<String>,
@@ -52,7 +53,8 @@ pub(crate) struct Prepared {
 
 /// Checks a message for a queue.
 pub(crate) fn prepare(entry: Entry, queue: &Settings) -> Result<Prepared, Fault> {
-    let body = entry.message_body.ok_or_else(|| Fault::missing("MessageBody"))?;
+    let body = entry.message_body.filter(|body| !body.is_empty());
+    let body = body.ok_or_else(|| Fault::missing("MessageBody"))?;
     check_body(&body)?;
     let attributes = message::read_all(entry.message_attributes.unwrap_or_default())?;
     let system = system_attributes(entry.message_system_attributes.unwrap_or_default())?;
@@ -130,21 +132,8 @@ fn system_attributes(
     wire.into_iter().map(read).collect()
 }
 
-/// The context of an AWS trace header, as W3C writes it.
-fn traceparent(header: &str) -> Option<String> {
-    let part = |name: &str| {
-        header.split(';').find_map(|part| part.trim().strip_prefix(name)?.strip_prefix('='))
-    };
-    let is_hex = |text: &str, len| text.len() == len && text.bytes().all(|c| c.is_ascii_hexdigit());
-    let trace = part("Root")?.strip_prefix("1-")?.replace('-', "");
-    let parent = part("Parent")?;
-    let sampled = u8::from(part("Sampled") == Some("1"));
-    let is_whole = is_hex(&trace, 32) && is_hex(parent, 16);
-    is_whole.then(|| format!("00-{trace}-{parent}-0{sampled}").to_ascii_lowercase())
-}
-
 /// How long a message waits, where it says so itself.
-fn delay_ms(asked: Option<u64>, queue: &Settings) -> Result<Option<u64>, Fault> {
+fn delay_ms(asked: Option<i64>, queue: &Settings) -> Result<Option<u64>, Fault> {
     match asked {
         None => Ok(None),
         Some(0) if queue.config.fifo => Ok(None),
@@ -152,7 +141,7 @@ fn delay_ms(asked: Option<u64>, queue: &Settings) -> Result<Option<u64>, Fault> 
             let reason = "The request include parameter that is not valid for this queue type.";
             Err(Fault::value("DelaySeconds", seconds, reason))
         }
-        Some(seconds) if seconds <= MAX_DELAY => Ok(Some(seconds * 1_000)),
+        Some(seconds @ 0..=MAX_DELAY) => Ok(Some(seconds.unsigned_abs() * 1_000)),
         Some(seconds) => {
             Err(Fault::value("DelaySeconds", seconds, "DelaySeconds must be >= 0 and <= 900"))
         }
@@ -297,12 +286,14 @@ mod tests {
     fn what_cannot_be_sent_is_refused() {
         let standard = queue(false, &[("MaximumMessageSize", "1024")]);
         assert_eq!(code(&standard, json!({})), Code::MissingParameter);
+        assert_eq!(code(&standard, json!({ "MessageBody": "" })), Code::MissingParameter);
         assert_eq!(
             code(&standard, json!({ "MessageBody": "\u{1}" })),
             Code::InvalidMessageContents
         );
         for bad in [
             json!({ "MessageBody": "b", "DelaySeconds": 901 }),
+            json!({ "MessageBody": "b", "DelaySeconds": -1 }),
             json!({ "MessageBody": "b", "MessageDeduplicationId": "d" }),
             json!({ "MessageBody": "b", "MessageGroupId": "a b" }),
             json!({ "MessageBody": "x".repeat(1_025) }),
@@ -315,14 +306,5 @@ mod tests {
         ] {
             assert_eq!(code(&standard, bad.clone()), Code::InvalidParameterValue, "{bad}");
         }
-    }
-
-    #[test]
-    fn a_trace_of_aws_goes_on_in_ours() {
-        let header = "Root=1-5759e988-bd862e3fe1be46a994272793;Parent=53995c3f42cd8ad8;Sampled=1";
-        let expected = "00-5759e988bd862e3fe1be46a994272793-53995c3f42cd8ad8-01";
-        assert_eq!(traceparent(header).as_deref(), Some(expected));
-        assert_eq!(traceparent("Root=1-5759e988-bd862e3fe1be46a994272793"), None);
-        assert_eq!(traceparent("nonsense"), None);
     }
 }

@@ -3,6 +3,7 @@
 
 use serde_json::{Value, json};
 
+use super::ACTIONS;
 use super::error::{Code, Fault};
 
 /// Longest label of a permission.
@@ -10,16 +11,6 @@ const MAX_LABEL: usize = 80;
 /// Most actions of one permission, and most statements of a policy.
 const MAX_ACTIONS: usize = 7;
 const MAX_STATEMENTS: usize = 20;
-/// Actions that can be allowed.
-const ACTIONS: [&str; 7] = [
-    "*",
-    "SendMessage",
-    "ReceiveMessage",
-    "DeleteMessage",
-    "ChangeMessageVisibility",
-    "GetQueueAttributes",
-    "GetQueueUrl",
-];
 
 /// Adds a statement to a policy, or to an empty one.
 pub(crate) fn grant(
@@ -40,8 +31,9 @@ pub(crate) fn grant(
         let message = format!("{} Actions were found, maximum allowed is 7.", actions.len());
         return Err(Fault::new(Code::OverLimit, message));
     }
-    if let Some(action) = actions.iter().find(|action| !ACTIONS.contains(&action.as_str())) {
-        let reason = "Please refer to the appropriate WSDL for a list of valid actions.";
+    let is_action = |action: &str| action == "*" || ACTIONS.contains(&action);
+    if let Some(action) = actions.iter().find(|action| !is_action(action)) {
+        let reason = "Must be the name of an SQS action, or *.";
         return Err(Fault::value("ActionName", action, reason));
     }
     let is_account = |id: &&String| id.len() == 12 && id.bytes().all(|c| c.is_ascii_digit());

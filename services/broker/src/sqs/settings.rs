@@ -147,6 +147,10 @@ impl Settings {
             "KmsMasterKeyId" => self.keep(name, value, ""),
             SSE => self.keep_choice(name, value, ["false", "true"])?,
             "FifoQueue" if boolean(name, value)? == config.fifo => (),
+            "FifoQueue" if config.fifo => {
+                let reason = "Modifying queue type is not supported. Create a new queue instead.";
+                return Err(Fault::attribute(name, reason));
+            }
             CONTENT_BASED if config.fifo => self.keep_choice(name, value, ["false", "true"])?,
             DEDUP_SCOPE if config.fifo => {
                 self.keep_choice(name, value, ["queue", "messageGroup"])?
@@ -204,6 +208,11 @@ impl Settings {
         self.config.dead_letter = Some(target);
         self.config.policy.max_deliveries = u32::try_from(max).ok();
         Ok(())
+    }
+
+    /// Returns true if both have the same queue attributes. Tags and timestamps are not attributes.
+    pub(crate) fn has_same_attributes(&self, other: &Self) -> bool {
+        self.config == other.config && self.notes.attributes == other.notes.attributes
     }
 
     /// Whether a queue may name this one as its dead-letter queue.
@@ -272,9 +281,7 @@ impl Settings {
                 }
                 continue;
             }
-            let is_known =
-                TOLD.iter().chain(&FIFO_TOLD).chain(&TOLD_IF_SET).chain(&COUNTS).chain(&TIMES);
-            if !is_known.clone().any(|known| known == name) {
+            if !is_queue_attribute(name) {
                 return Err(unknown(name));
             }
             if let Some(value) = self.get(name, queue, home) {
@@ -297,6 +304,7 @@ impl Settings {
             WAIT => or("0"),
             MAX_SIZE => or("1048576"),
             SSE => or("false"),
+            DATA_KEY_REUSE if self.note("KmsMasterKeyId").is_some() => or("300"),
             DATA_KEY_REUSE | "KmsMasterKeyId" | REDRIVE_ALLOW | POLICY => {
                 self.note(name).map(str::to_owned)
             }
@@ -359,6 +367,12 @@ impl Settings {
         self.keep(name, chosen, choices[0]);
         Ok(())
     }
+}
+
+/// Returns true if `GetQueueAttributes` knows the attribute.
+pub(super) fn is_queue_attribute(name: &str) -> bool {
+    let mut known = TOLD.iter().chain(&FIFO_TOLD).chain(&TOLD_IF_SET).chain(&COUNTS).chain(&TIMES);
+    known.any(|known| *known == name)
 }
 
 fn check_allow(value: &str) -> Result<(), Fault> {
@@ -454,6 +468,12 @@ mod tests {
             assert_eq!(shown(&[(name, value)], &[name]), expected, "{name}");
             assert_eq!(shown(&[(name, value)], &["All"]).get(name), expected.get(name), "{name}");
         }
+    }
+
+    #[test]
+    fn queue_with_kms_key_reports_default_key_reuse_period() {
+        assert_eq!(shown(&[("KmsMasterKeyId", "key")], &["All"])[DATA_KEY_REUSE], "300");
+        assert_eq!(shown(&[], &[DATA_KEY_REUSE]), BTreeMap::new());
     }
 
     #[test]

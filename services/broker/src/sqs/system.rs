@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use messaging::ids::Millis;
 
 use super::error::{Code, Fault};
+use super::settings::is_queue_attribute;
 
 /// Those there are.
 const NAMES: [&str; 9] = [
@@ -24,12 +25,16 @@ const NAMES: [&str; 9] = [
 pub(crate) struct SystemNames(BTreeSet<&'static str>);
 
 impl SystemNames {
-    /// By name, or `All`. Both the old and the new parameter name them.
+    /// Parses `MessageSystemAttributeNames` and the older `AttributeNames`. The SDKs declare the
+    /// latter as a list of queue attributes, so those names are valid and select nothing.
     pub(crate) fn new<'a>(asked: impl IntoIterator<Item = &'a String>) -> Result<Self, Fault> {
         let mut names = BTreeSet::new();
         for name in asked {
-            if name == "All" {
+            if matches!(name.as_str(), "All" | "*" | ".*") {
                 names.extend(NAMES);
+                continue;
+            }
+            if is_queue_attribute(name) {
                 continue;
             }
             let known = NAMES.iter().find(|known| *known == name);
@@ -98,6 +103,8 @@ mod tests {
         let count = BTreeMap::from([("ApproximateReceiveCount", "3".to_owned())]);
         assert_eq!(ask(&["ApproximateReceiveCount", "AWSTraceHeader"]), Ok(count));
         assert_eq!(ask(&["All"]).unwrap().len(), 4);
+        assert_eq!(ask(&[".*"]), ask(&["All"]));
+        assert_eq!(ask(&["SqsManagedSseEnabled", "VisibilityTimeout"]), Ok(BTreeMap::new()));
         assert_eq!(ask(&["Colour"]).unwrap_err().code, Code::InvalidAttributeName);
     }
 }

@@ -5,18 +5,18 @@ use super::error::{Code, Fault};
 /// Longest group, dedup id and attempt id.
 const MAX_TOKEN: usize = 128;
 
-/// A body: at least one character, none that XML 1.0 forbids.
+/// The first character that XML 1.0, and therefore SQS, forbids.
+pub(super) fn forbidden_char(text: &str) -> Option<char> {
+    text.chars().find(|c| match c {
+        '\t' | '\n' | '\r' => false,
+        '\u{fffe}' | '\u{ffff}' => true,
+        c => *c < ' ',
+    })
+}
+
+/// Checks the characters of a message body.
 pub(super) fn check_body(body: &str) -> Result<(), Fault> {
-    let fits = |c: char| match c {
-        '\t' | '\n' | '\r' => true,
-        '\u{fffe}' | '\u{ffff}' => false,
-        c => ' ' <= c,
-    };
-    if body.is_empty() {
-        let message = "The message body must contain at least one character.";
-        return Err(Fault::new(Code::InvalidMessageContents, message));
-    }
-    match body.chars().find(|c| !fits(*c)) {
+    match forbidden_char(body) {
         None => Ok(()),
         Some(c) => Err(Fault::new(
             Code::InvalidMessageContents,
@@ -45,7 +45,7 @@ mod tests {
         for good in ["a", "\t\r\n", "\u{20}\u{d7ff}\u{e000}\u{fffd}\u{10000}\u{10ffff}"] {
             assert_eq!(check_body(good), Ok(()), "{good:?}");
         }
-        for bad in ["", "a\u{0}", "\u{b}", "\u{1f}", "\u{fffe}", "\u{ffff}"] {
+        for bad in ["a\u{0}", "\u{b}", "\u{1f}", "\u{fffe}", "\u{ffff}"] {
             let fault = check_body(bad).unwrap_err();
             assert_eq!(fault.code, Code::InvalidMessageContents, "{bad:?}");
         }

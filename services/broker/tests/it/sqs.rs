@@ -13,12 +13,12 @@ async fn ask(broker: &Broker, action: &str, body: Value) -> Response {
     request.header("x-amz-target", format!("AmazonSQS.{action}")).send().await.unwrap()
 }
 
-async fn call(broker: &Broker, action: &str, body: Value) -> Value {
+pub(crate) async fn call(broker: &Broker, action: &str, body: Value) -> Value {
     read(ask(broker, action, body).await).await
 }
 
 /// The code of an answer that must be an error of SQS.
-async fn refused(broker: &Broker, action: &str, body: Value, status: u16) -> String {
+pub(crate) async fn refused(broker: &Broker, action: &str, body: Value, status: u16) -> String {
     let response = ask(broker, action, body).await;
     assert_eq!(response.status(), status, "{action}");
     assert_eq!(response.headers()["content-type"], "application/x-amz-json-1.0");

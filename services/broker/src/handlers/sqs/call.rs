@@ -18,7 +18,7 @@ use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::error::AdminError;
 use crate::handlers::base_url;
-use crate::sqs::{Attempts, Code, Fault, Home, Notes, Settings};
+use crate::sqs::{Attempts, Code, Fault, Home, Notes, Settings, TraceHeader};
 
 /// How often a change is tried when others change the same queue.
 const TRIES: u32 = 20;
@@ -30,6 +30,7 @@ pub(super) struct Call {
     pub(super) broker: Broker,
     pub(super) home: Home,
     pub(super) deadline: Option<Deadline>,
+    pub(super) trace_header: Option<TraceHeader>,
     caller: Caller,
     /// What the action needs for the queues that it names; `None`: any role.
     role: Option<Role>,
@@ -49,7 +50,8 @@ impl Call {
         let base = base_url(&broker, request.uri(), headers, request.extensions());
         let region = signed_region(headers).unwrap_or_else(|| settings.region.clone());
         let home = Home { base, account: settings.account.clone(), region };
-        Self { broker, home, deadline, caller, role, attempts }
+        let trace_header = TraceHeader::of(headers);
+        Self { broker, home, deadline, trace_header, caller, role, attempts }
     }
 
     /// Answers that may be asked for again. Locked for a look only.
@@ -102,6 +104,9 @@ impl Call {
             edit(&mut after)?;
             if after == before {
                 return Ok(());
+            }
+            if !after.has_same_attributes(&before) {
+                after.notes.modified_ms = Some(self.broker.now_ms());
             }
             let seen = Some((queue.entry.group, queue.entry.version));
             let notes = after.notes.text();

@@ -31,7 +31,7 @@ use serde_json::Value;
 use telemetry::trace;
 
 use crate::broker::Broker;
-use crate::sqs::{Attempts, Code, Fault};
+use crate::sqs::{ACTIONS, Attempts, Code, Fault};
 use call::{Call, parse};
 
 pub(crate) use answer::render;
@@ -40,33 +40,6 @@ pub(crate) use answer::render;
 pub(crate) const TARGET: &str = "x-amz-target";
 /// Before the action in it.
 const SERVICE: &str = "AmazonSQS.";
-
-/// The supported actions. Only these appear in span names.
-const ACTIONS: [&str; 23] = [
-    "AddPermission",
-    "CancelMessageMoveTask",
-    "ChangeMessageVisibility",
-    "ChangeMessageVisibilityBatch",
-    "CreateQueue",
-    "DeleteMessage",
-    "DeleteMessageBatch",
-    "DeleteQueue",
-    "GetQueueAttributes",
-    "GetQueueUrl",
-    "ListDeadLetterSourceQueues",
-    "ListMessageMoveTasks",
-    "ListQueueTags",
-    "ListQueues",
-    "PurgeQueue",
-    "ReceiveMessage",
-    "RemovePermission",
-    "SendMessage",
-    "SendMessageBatch",
-    "SetQueueAttributes",
-    "StartMessageMoveTask",
-    "TagQueue",
-    "UntagQueue",
-];
 
 pub(super) fn router() -> Router<Broker> {
     let attempts: Arc<Mutex<Attempts>> = Arc::default();

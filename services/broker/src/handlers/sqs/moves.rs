@@ -62,7 +62,7 @@ fn source(call: &Call, request: &Request) -> Result<Arc<QueueHandle>, Fault> {
 
 pub(super) async fn start(call: &Call, request: Request) -> Result<Value, Fault> {
     let from = source(call, &request)?;
-    let to = match &request.destination_arn {
+    let to = match request.destination_arn.as_deref().filter(|arn| !arn.is_empty()) {
         None => None,
         Some(arn) => {
             let to = queue_of(call, Some(arn), "DestinationArn")?;

@@ -78,6 +78,11 @@ fn same(
     attributes: &BTreeMap<String, String>,
 ) -> Result<Value, Fault> {
     let has = settings(known);
+    let (_, new) = Settings::new(known.name.as_str(), attributes)?;
+    if new.config.fifo && !has.config.fifo {
+        let message = format!("Queue {} already exists and is not a FIFO queue.", known.name);
+        return Err(Fault::new(Code::QueueNameExists, message));
+    }
     let mut wanted = has.clone();
     wanted.set_all(attributes, &call.home)?;
     if wanted != has {
@@ -241,15 +246,11 @@ async fn counts(call: &Call, queue: &Arc<QueueHandle>) -> Result<[u64; 3], Fault
 pub(super) async fn set_attributes(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let attributes = request.attributes.ok_or_else(|| Fault::missing("Attributes"))?;
-    let now = call.broker.now_ms();
     let edit = |settings: &mut Settings| {
-        let before = settings.clone();
+        let dead_letter = settings.config.dead_letter.clone();
         settings.set_all(&attributes, &call.home)?;
-        if settings.config.dead_letter != before.config.dead_letter {
+        if settings.config.dead_letter != dead_letter {
             check_dead_letter(call, &queue.name, settings)?;
-        }
-        if *settings != before {
-            settings.notes.modified_ms = Some(now);
         }
         Ok(())
     };

@@ -143,10 +143,13 @@ impl Telling<'_> {
         };
         let envelope = &record.envelope;
         let is_fifo = self.queue.entry.config.fifo;
+        // SQS counts receives across queues. A redriven message has no source and starts at 0.
+        let dead_letter = envelope.dead_letter.as_ref().filter(|_| stored.source.is_some());
+        let earlier_receives = dead_letter.map_or(0, |note| note.deliveries);
         let system = System {
             sender: self.call.home.account.clone(),
             sent_ms: self.call.broker.skew().to_wall(stored.sent_ms),
-            received: receipt.taken.delivery,
+            received: receipt.taken.delivery.saturating_add(earlier_receives),
             first_ms: self.call.broker.skew().to_wall(receipt.first_ms),
             sequence: is_fifo.then(|| sequence_number(id)),
             group: envelope.key.clone().or_else(|| kept(envelope, System::GROUP)),

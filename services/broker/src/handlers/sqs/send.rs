@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use super::call::{Call, settings};
 use super::settle::failed;
-use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::send::{Batch, NewJob};
 use crate::sqs::{Code, Entry, Fault, Prepared, check_batch, message_id, prepare, sequence_number};
@@ -31,7 +30,7 @@ pub(super) async fn one(call: &Call, to: ToQueue, entry: Entry) -> Result<Value,
     let queue = call.queue(to.queue_url.as_deref())?;
     let Prepared { job, body_md5, attributes_md5, system_md5, .. } =
         prepare(entry, &settings(&queue))?;
-    let stored = send(&call.broker, &queue, vec![job]).await?;
+    let stored = send(call, &queue, vec![job]).await?;
     let digests = [body_md5.into(), attributes_md5, system_md5];
     let stored = stored.first().ok_or_else(lost)?;
     Ok(sent(&queue, *stored, digests))
@@ -61,8 +60,7 @@ pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, F
         );
         return Err(Fault::new(Code::BatchRequestTooLong, message));
     }
-    let stored =
-        if jobs.is_empty() { Ok(Vec::new()) } else { send(&call.broker, &queue, jobs).await };
+    let stored = if jobs.is_empty() { Ok(Vec::new()) } else { send(call, &queue, jobs).await };
     let mut successful = Vec::new();
     match stored {
         Ok(stored) => {
@@ -82,12 +80,17 @@ pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, F
 }
 
 async fn send(
-    broker: &Broker,
+    call: &Call,
     queue: &QueueHandle,
-    jobs: Vec<NewJob>,
+    mut jobs: Vec<NewJob>,
 ) -> Result<Vec<SendReply>, Fault> {
+    if let Some(header) = &call.trace_header {
+        for job in &mut jobs {
+            header.add_to(&mut job.message);
+        }
+    }
     let batch = Batch { jobs, ..Batch::default() };
-    Ok(broker.send(&queue.name, batch).await?.0)
+    Ok(call.broker.send(&queue.name, batch).await?.0)
 }
 
 /// `digests`: of the body, the attributes, the system attributes.
