@@ -23,6 +23,7 @@ use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::{AdminError, LogError, MessageError};
 use crate::log;
 use crate::route::{At, By, Kind, Op, propose_leading};
+use crate::sqs::check_queue_type;
 use crate::state_machine::PartitionMachine;
 
 /// How long this broker may take to see what the catalog holds.
@@ -86,6 +87,9 @@ impl Broker {
         loop {
             let known = self.directory().queues.get(&name).map(|queue| queue.entry.clone());
             config.drop_expired = known.as_ref().is_some_and(|known| known.config.drop_expired);
+            if let Some(known) = &known {
+                check_queue_type(&name, &known.config, &config)?;
+            }
             let change = CatalogCommand::PutQueueAs {
                 name: name.clone(),
                 seen: known.as_ref().map(|known| (known.group, known.version)),

@@ -192,6 +192,9 @@ pub(crate) enum AdminError {
     /// A rejection that is already converted for the client.
     #[error("{}", .0.detail)]
     Rejected(Rejection),
+    /// The new settings would break the queue's SQS clients.
+    #[error(transparent)]
+    QueueType(#[from] crate::sqs::QueueTypeError),
     /// The resource changed after it was read.
     #[error("the settings were modified concurrently, and nothing was changed; retry the request")]
     Stale,

@@ -21,7 +21,8 @@ use super::rules::may_send_to;
 use super::subscriptions::NewSettings;
 use super::{queues, settings, subscriptions, topics};
 use crate::broker::Broker;
-use crate::error::NotFound;
+use crate::error::{AdminError, NotFound};
+use crate::sqs::check_queue_type;
 
 pub(super) fn router() -> Router<Broker> {
     Router::new()
@@ -113,7 +114,9 @@ async fn patch_subscription(
     request_body(content((QueueSpec = "application/merge-patch+json",
         example = json!({"capacity": {"messages": 20000}})))),
     responses((status = 200, body = QueueView, description = "The updated queue."),
-        (status = 404, description = "`queue-not-found`")))]
+        (status = 404, description = "`queue-not-found`"),
+        (status = 409, description = "`conflict`: the patch would change the type of an SQS queue, \
+            or shorten the deduplication window of an SQS FIFO queue below 5 minutes.")))]
 async fn patch_queue(
     State(broker): State<Broker>,
     Path(name): Path<Name>,
@@ -124,6 +127,7 @@ async fn patch_queue(
         let queue = catalog.queues().get(&name).ok_or_else(|| NotFound::Queue(name.clone()))?;
         let (config, replicas) = patched_queue(queue, &patch)?;
         may_send_to(&caller, config.dead_letter.as_ref())?;
+        check_queue_type(&name, &queue.config, &config).map_err(AdminError::from)?;
         Ok::<_, Problem>(CatalogCommand::PutQueueAs {
             name: name.clone(),
             seen: Some((queue.group, queue.version)),

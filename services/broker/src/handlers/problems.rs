@@ -87,7 +87,7 @@ impl From<AdminError> for Problem {
             AdminError::Log(error) => return log_problem(&error, "catalog: "),
             AdminError::Group(error) => return error.into(),
             AdminError::Rejected(rejection) => return Self::new(rejection.code, rejection.detail),
-            AdminError::Stale | AdminError::Outdated { .. } => {
+            AdminError::Stale | AdminError::Outdated { .. } | AdminError::QueueType(_) => {
                 return Self::from_error(Code::Conflict, &error);
             }
             AdminError::Member(error) => return Self::from_error(member(&error), &error),

@@ -53,7 +53,9 @@ pub(super) fn routes() -> RouteTable<Broker> {
     responses(
         (status = 201, body = QueueView, description = "The queue was created."),
         (status = 200, body = QueueView,
-            description = "The queue existed and now has these settings.")))]
+            description = "The queue existed and now has these settings."),
+        (status = 409, description = "`conflict`: the settings would change the type of an SQS \
+            queue, or shorten the deduplication window of an SQS FIFO queue below 5 minutes.")))]
 async fn put(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,

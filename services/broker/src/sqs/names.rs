@@ -7,7 +7,7 @@ use super::error::{Code, Fault};
 /// Longest name of a queue.
 const MAX_NAME: usize = 80;
 /// What the names of FIFO queues end with.
-const FIFO: &str = ".fifo";
+pub(super) const FIFO: &str = ".fifo";
 
 /// Where a client thinks it is: what its URLs and ARNs are made of.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,6 +25,7 @@ mod restart;
 mod secure;
 mod server;
 mod sqs;
+mod sqs_fifo;
 mod sqs_parameters;
 mod streams;
 mod subjects;

@@ -54,6 +54,7 @@ impl From<AdminError> for Fault {
         let refused = match error {
             AdminError::Log(error) => return Self::from_log(&error, "catalog: "),
             AdminError::Group(error) => return error.into(),
+            AdminError::QueueType(error) => return Self::new(Code::InvalidAttributeValue, error),
             AdminError::Overloaded
             | AdminError::Member(_)
             | AdminError::Rejected(_)
