@@ -18,6 +18,7 @@ pub mod output;
 mod exit;
 mod http;
 mod program;
+mod terminal;
 mod url;
 
 pub mod cluster;

@@ -1,10 +1,14 @@
 //! Tables for people, JSON for programs. Data goes to stdout, messages to stderr.
+//!
+//! **Invariant:** all output passes through this module, which escapes control characters for a terminal.
 
 use std::fmt;
 use std::io::Write;
 
 use comfy_table::presets;
 use serde::Serialize;
+
+use crate::terminal::{safe_for, single_line};
 
 /// `println!` that ends quietly when nobody reads any more, as in `quartet status | head -1`.
 #[macro_export]
@@ -43,11 +47,27 @@ pub fn line(text: fmt::Arguments<'_>) {
 
 /// See [`note!`].
 pub fn aside(text: fmt::Arguments<'_>) {
-    let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
+    let (mut stderr, line) = (std::io::stderr(), format!("{text}\n"));
+    let line = safe_for(&stderr, line.as_bytes());
+    let _ = stderr.write_all(&line);
 }
 
-/// Writes to stdout as it is.
+/// Prints one event of a stream. On a terminal, its line breaks are escaped as well.
+pub(crate) fn event(text: &str) {
+    say!("{}", single_line(text.to_owned()));
+}
+
+/// Writes to stdout, byte for byte unless it is a terminal.
 pub(crate) fn bytes(bytes: &[u8]) {
+    write_unescaped(&safe_for(&std::io::stdout(), bytes));
+}
+
+/// Moves the cursor to the top and clears the screen.
+pub(crate) fn clear_screen() {
+    write_unescaped(b"\x1b[H\x1b[J");
+}
+
+fn write_unescaped(bytes: &[u8]) {
     let mut out = std::io::stdout().lock();
     if out.write_all(bytes).and_then(|()| out.flush()).is_err() {
         std::process::exit(0);
@@ -73,7 +93,8 @@ impl Table {
     }
 
     pub fn row<const N: usize>(&mut self, cells: [String; N]) {
-        self.0.add_row(cells);
+        // Escaped first, so that the column widths include the escapes.
+        self.0.add_row(cells.map(single_line));
     }
 
     pub fn print(&self) {

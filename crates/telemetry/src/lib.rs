@@ -29,6 +29,7 @@ pub mod metrics;
 mod process;
 pub mod stderr;
 
+pub mod escape;
 mod export;
 mod logs;
 

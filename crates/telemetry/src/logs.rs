@@ -2,16 +2,20 @@
 //!
 //! A separate thread writes the lines, so a slow terminal does not block requests.
 
+use std::fmt;
 use std::io::{self, Write};
 
 use opentelemetry_sdk::trace::SdkTracer;
 use tracing::Dispatch;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::Layer as _;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use crate::escape;
 use crate::settings::InitError;
 use crate::trace::{self, Sampler, TraceContext};
 
@@ -33,7 +37,8 @@ pub(crate) fn init(
     let lines = if json {
         lines.json().flatten_event(true).boxed()
     } else {
-        lines.with_ansi(io::IsTerminal::is_terminal(&io::stderr())).boxed()
+        let is_terminal = io::IsTerminal::is_terminal(&io::stderr());
+        lines.fmt_fields(EscapedFields).with_ansi(is_terminal).boxed()
     };
     // Lines name their span by ID, so that they look the same whether or not it is sampled.
     let lines = lines.with_filter(filter.clone().with_target(trace::TARGET, LevelFilter::OFF));
@@ -61,6 +66,22 @@ fn filter(level: &str, sdk_level: Option<LevelFilter>) -> Result<Targets, InitEr
     let is_set = filter.iter().any(|(target, _)| target.starts_with("opentelemetry"));
     let sdk_level = sdk_level.unwrap_or(LevelFilter::OFF);
     Ok(if is_set { filter } else { filter.with_target("opentelemetry", sdk_level) })
+}
+
+/// Formats the message and fields of a text line with control characters escaped. The default format
+/// writes `Display` values and line breaks unchanged, and many values come from clients or other servers.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'writer>,
+        fields: R,
+    ) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape::line(&text))
+    }
 }
 
 /// Appends the current trace ID and span ID to a text or JSON line.
@@ -107,6 +128,19 @@ mod tests {
         check_level("info,hyper=warn").unwrap();
         assert!(check_level("info,hyper=loud").is_err());
         assert!(check_level("loud").is_err());
+    }
+
+    #[test]
+    fn control_characters_in_text_line_are_escaped() {
+        let (mut reader, writer) = io::pipe().unwrap();
+        let lines = tracing_subscriber::fmt::layer().with_writer(std::sync::Mutex::new(writer));
+        let lines = lines.fmt_fields(EscapedFields).with_ansi(false);
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(lines), || {
+            tracing::warn!(reason = %"a\u{1b}[2J\nb\u{202e}", "check failed");
+        });
+        let mut line = String::new();
+        io::BufRead::read_line(&mut io::BufReader::new(&mut reader), &mut line).unwrap();
+        assert!(line.ends_with("check failed reason=a\\u001b[2J\\nb\\u202e\n"), "{line}");
     }
 
     #[tokio::test]

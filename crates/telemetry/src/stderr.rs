@@ -14,5 +14,6 @@ macro_rules! note {
 
 /// See [`note!`](crate::note).
 pub fn line(text: fmt::Arguments<'_>) {
-    let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
+    let line = crate::escape::text(format!("{text}\n").as_bytes());
+    let _ = std::io::stderr().write_all(line.as_bytes());
 }

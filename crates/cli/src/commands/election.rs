@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Session, kv, long_poll_timeout};
 use crate::http::HttpError;
-use crate::output::{Output, Table, say};
+use crate::output::{self, Output, Table, say};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -105,7 +105,8 @@ async fn observe(session: &Session, name: &str) -> anyhow::Result<()> {
         } else if event.event == "leader" {
             let leader: Candidate = serde_json::from_str(&event.data)?;
             let Candidate { value, lease, fencing_token, .. } = leader;
-            say!("leader {}, lease {lease}, fencing token {fencing_token}", kv::text(&value));
+            let value = kv::text(&value);
+            output::event(&format!("leader {value}, lease {lease}, fencing token {fencing_token}"));
         } else if event.event == "vacant" {
             say!("no leader");
         }

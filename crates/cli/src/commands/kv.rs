@@ -270,7 +270,7 @@ async fn watch(session: &Session, mut watch: Watch, max: u64) -> anyhow::Result<
         let value = if event.event == "put" { text(&change["value"]) } else { String::new() };
         let line =
             format!("{}  {}  {}  {value}", change["revision"], event.event, text(&change["key"]));
-        say!("{}", line.trim_end());
+        output::event(line.trim_end());
     }
     Ok(())
 }

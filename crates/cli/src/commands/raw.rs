@@ -5,6 +5,7 @@ use super::input::{content_type, pair, payload, without_bom};
 use crate::cluster::Service;
 use crate::http::Request;
 use crate::output;
+use crate::terminal::ChunkAligner;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ApiArgs {
@@ -46,8 +47,10 @@ pub(crate) async fn run(session: &Session, args: ApiArgs) -> anyhow::Result<()> 
         request = request.header(name, value.trim());
     }
     let mut answer = session.http.stream(request).await?;
+    let mut aligner = ChunkAligner::default();
     while let Some(chunk) = answer.chunk().await? {
-        output::bytes(&chunk);
+        output::bytes(&aligner.push(&chunk));
     }
+    output::bytes(&aligner.finish());
     Ok(())
 }

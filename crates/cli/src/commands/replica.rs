@@ -254,7 +254,7 @@ async fn changes(session: &Session, request: Request<Events>, max: u64) -> anyho
         }
         let event: ChangeEvent = serde_json::from_str(&event.data)?;
         for row in rows(event) {
-            say!("{}", row.join("  ").trim_end());
+            crate::output::event(row.join("  ").trim_end());
         }
     }
     Ok(())

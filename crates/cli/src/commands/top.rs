@@ -50,8 +50,7 @@ pub(crate) async fn run(session: &Session, args: TopArgs) -> anyhow::Result<()> 
             return session.output.json(&now.json(&rates));
         }
         if !once {
-            // Home, and clear what is below.
-            output::bytes(b"\x1b[H\x1b[J");
+            output::clear_screen();
         }
         now.show(&rates);
         if once {

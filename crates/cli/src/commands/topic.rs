@@ -11,7 +11,7 @@ use super::broker::places;
 use super::settings::{Flags, Patch, Resource, only};
 use super::{Session, deliveries, input, long_poll_timeout, pair};
 use crate::http::{self, HttpError};
-use crate::output::{Output, Table, count, say};
+use crate::output::{self, Output, Table, count, say};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -252,7 +252,7 @@ async fn follow(session: &Session, request: Request<Events>, max: u64) -> anyhow
         let Named { topic } = serde_json::from_str(&event.data)?;
         let message: Message = serde_json::from_str(&event.data)?;
         let data = deliveries::data(message.data.as_deref(), message.data_base64.as_deref());
-        say!("{topic}  {}  {}  {data}", message.partition, message.offset);
+        output::event(&format!("{topic}  {}  {}  {data}", message.partition, message.offset));
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use serde_json::{Value, json};
+use telemetry::escape;
 
 use super::Session;
 use crate::args::TraceArgs;
@@ -166,33 +167,19 @@ fn tree(spans: &[Span]) -> String {
 fn span_lines(depth: usize, span: &Span, begin: u64) -> Vec<String> {
     let indent = "  ".repeat(depth);
     let follower = span.follower.as_ref().map(|name| format!(" to {name}")).unwrap_or_default();
-    let name = escape(&format!("{indent}{} {}{follower}", span.service, span.name));
-    let node = escape(&span.node);
+    let name = escape::line(&format!("{indent}{} {}{follower}", span.service, span.name));
+    let node = escape::line(&span.node);
     let (start, took) = (
         micros(span.start_ns.saturating_sub(begin)),
         micros(span.end_ns.saturating_sub(span.start_ns)),
     );
     let failed = if span.failed { "  FAILED" } else { "" };
     let mut lines = vec![format!("{name:<70} {node:<14} +{start:>9}  {took:>9}{failed}")];
-    lines.extend(span.error().map(|error| format!("{indent}  ! {}", escape(&error))));
+    lines.extend(span.error().map(|error| format!("{indent}  ! {}", escape::line(&error))));
     if !span.missing.is_empty() {
-        lines.push(format!("{indent}  ! missing: {}", escape(&span.missing.join(", "))));
+        lines.push(format!("{indent}  ! missing: {}", escape::line(&span.missing.join(", "))));
     }
     lines
-}
-
-/// Escapes control and bidirectional formatting characters. Any process can export a span to Jaeger, so
-/// its text must not control the terminal.
-fn escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            escaped.extend(c.escape_default());
-        } else {
-            escaped.push(c);
-        }
-    }
-    escaped
 }
 
 /// Nanoseconds as milliseconds with a microsecond's precision.
@@ -250,8 +237,8 @@ mod tests {
         let span =
             json!({"spanId": "a", "name": "x\u{1b}[2J", "status": {"message": "a\nb\u{202e}"}});
         let text = tree(&replica_trace(&json!([span])));
-        assert!(text.starts_with(r"quartet-replica x\u{1b}[2J "), "{text}");
-        assert!(text.ends_with(r"! a\nb\u{202e}"), "{text}");
+        assert!(text.starts_with(r"quartet-replica x\u001b[2J "), "{text}");
+        assert!(text.ends_with(r"! a\nb\u202e"), "{text}");
     }
 
     #[test]

@@ -91,7 +91,8 @@ impl Destination {
     }
 
     pub(super) fn write(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
-        self.file.write_all(chunk).context("cannot write the file")
+        let chunk = crate::terminal::safe_for(&self.file, chunk);
+        self.file.write_all(&chunk).context("cannot write the file")
     }
 
     /// Makes the backup durable and replaces the target atomically.
