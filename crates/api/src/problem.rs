@@ -150,8 +150,8 @@ codes! {
     /// The offset or revision does not exist yet. A retry is safe and succeeds once the position
     /// has been written.
     RangeNotSatisfiable = 416 "range-not-satisfiable" "Position out of range";
-    /// The `Host` header is not one of the names in `access.hosts`. Retry with an allowed host
-    /// name.
+    /// A browser used a host name that is not in `browser.hosts`, or the name is not in the
+    /// coordinator's `access.hosts`. Retry with an allowed host name.
     Misdirected = 421 "misdirected" "Host not allowed";
     /// The idempotency key was already used for a different request. Nothing was changed. Retry
     /// with a new key.

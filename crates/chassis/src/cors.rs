@@ -24,7 +24,7 @@ use tower_http::cors::{
 };
 
 /// The entry of [`Rules::origins`] that allows every origin.
-const ANY: &str = "*";
+pub(crate) const ANY: &str = "*";
 
 /// The settings of a [`Policy`].
 #[derive(Clone, Debug, Default)]
@@ -124,7 +124,7 @@ fn listed(origins: &[String]) -> AllowOrigin {
 }
 
 /// An origin as browsers serialize it: in lower case and without a default port (RFC 6454 §6.2).
-fn normalize(origin: &str) -> String {
+pub(crate) fn normalize(origin: &str) -> String {
     let origin = origin.to_ascii_lowercase();
     let port = if origin.starts_with("https:") { ":443" } else { ":80" };
     origin.strip_suffix(port).unwrap_or(&origin).to_owned()

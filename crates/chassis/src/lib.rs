@@ -32,6 +32,7 @@ mod operations;
 pub mod access_log;
 pub mod auth;
 pub mod bounds;
+pub mod browser;
 pub mod clock;
 pub mod clock_file;
 pub mod cors;

@@ -18,6 +18,7 @@ use utoipa::openapi::OpenApi;
 
 use crate::auth::Guard;
 use crate::bounds::Bounds;
+use crate::browser;
 use crate::clock::Clock;
 use crate::config::{Base, PeerTls, ServiceInfo};
 use crate::context::{Context, Members, PeerGate, Service, StartError};
@@ -264,6 +265,7 @@ impl House {
             edge: Arc::new(
                 Edge::new(node, limits.clone(), clock, closing)
                     .with(&context.faces, &context.bounds)
+                    .with_browser_guard(browser::Guard::new(&context.config))
                     .guarded(guard),
             ),
             layer,

@@ -4,7 +4,7 @@ mod cluster;
 
 use chassis::auth::Rule;
 use chassis::config::Auth;
-use chassis::{Base, ServiceConfig, StartError};
+use chassis::{Base, ServiceConfig, StartError, browser};
 use messaging::catalog::MAX_REPLICAS;
 use serde::{Deserialize, Serialize};
 
@@ -102,11 +102,11 @@ pub struct Streams {
 }
 
 /// Stands for every origin.
-pub(crate) const ANY: &str = "*";
+const ANY: &str = "*";
 
 impl Default for Streams {
     fn default() -> Self {
-        Self { long_poll_seconds: 30, origins: vec![ANY.to_owned()] }
+        Self { long_poll_seconds: 30, origins: Vec::new() }
     }
 }
 
@@ -159,6 +159,16 @@ impl ServiceConfig for Config {
 
     fn auth(&self) -> Auth {
         self.auth.clone()
+    }
+
+    fn browser_rules(&self) -> browser::Rules {
+        let origins = self.broker.streams.origins.clone();
+        let mut rules = browser::Rules::default();
+        rules.scopes =
+            vec![browser::Scope { path: "/streams", origins, setting: "broker.streams.origins" }];
+        // Reading a stream resets its TTL.
+        rules.unsafe_reads = &["/streams", "/v1/snapshot"];
+        rules
     }
 
     fn validate(&self) -> Result<(), String> {

@@ -1,7 +1,7 @@
 //! Coordinator settings: `deploy/config/coordinator.toml`, then `QUARTET_*` variables, then flags.
 
 use chassis::auth::{Need, Rule, rule};
-use chassis::{Base, ServiceConfig};
+use chassis::{Base, ServiceConfig, browser};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -29,7 +29,7 @@ pub struct Config {
     pub history_seconds: u64,
     /// Who may use keys. Users and roles are kept in the store: POST /v3/auth/enable turns them on.
     pub auth: Auth,
-    /// What this node lets browsers do.
+    /// The equivalents of etcd's `--host-whitelist` and `--cors`.
     pub access: Access,
     /// HTTP health checks of registered instances that may run at the same time.
     pub max_concurrent_checks: usize,
@@ -64,13 +64,12 @@ pub(crate) const fn encoded_bytes(max_bytes: usize) -> usize {
     max_bytes / 3 * 4 + (64 << 10)
 }
 
-/// What browsers may do, or web pages in them.
+/// The equivalents of etcd's `--host-whitelist` and `--cors`. They add to the `[browser]` settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Access {
-    /// Names that requests may call this node by, in their `Host` and without a port; `*`: any. A
-    /// web page whose name was made to lead here calls it by another. Probes, `/metrics` and
-    /// `/docs` answer to any name.
+    /// Host names, without a port, that clients of any kind must use, except for probes, `/metrics`
+    /// and `/docs`. With `*`, only browsers are restricted, by `browser.hosts`.
     pub hosts: Vec<String>,
     /// Origins, such as `https://console.example.com`, whose pages may use what an etcd has:
     /// `/v3`, `/health` and `/version`; `*`: any.
@@ -82,12 +81,17 @@ pub(crate) const ANY: &str = "*";
 
 impl Default for Access {
     fn default() -> Self {
-        let any = || vec![ANY.to_owned()];
-        Self { hosts: any(), origins: any() }
+        Self { hosts: vec![ANY.to_owned()], origins: Vec::new() }
     }
 }
 
 impl Access {
+    /// Returns true if the CORS headers of the etcd-compatible API depend on the request's origin. With an
+    /// empty list they are the same as etcd's, because the chassis rejects every other origin.
+    pub(crate) fn lists_origins(&self) -> bool {
+        !self.origins.is_empty() && self.origins.iter().all(|origin| origin != ANY)
+    }
+
     fn validate(&self) -> Result<(), String> {
         let is_host =
             |host: &str| host == ANY || !host.is_empty() && !host.contains(['/', ' ', '*']);
@@ -189,6 +193,17 @@ impl ServiceConfig for Config {
 
     fn auth(&self) -> chassis::config::Auth {
         chassis::config::Auth { tokens_file: self.auth.tokens_file.clone() }
+    }
+
+    fn browser_rules(&self) -> browser::Rules {
+        let Access { hosts, origins } = self.access.clone();
+        let mut rules = browser::Rules::default();
+        rules.hosts = hosts.into_iter().filter(|host| host != ANY).collect();
+        // An origin that may use `/v3` already controls the whole store.
+        rules.scopes = vec![browser::Scope { path: "", origins, setting: "access.origins" }];
+        rules.pages = &["/health"];
+        rules.unsafe_reads = &["/v1/snapshot"];
+        rules
     }
 
     fn check_files(&self) -> Result<(), chassis::StartError> {

@@ -233,6 +233,10 @@ impl ServiceConfig for Config {
         self.auth.clone()
     }
 
+    fn browser_rules(&self) -> chassis::browser::Rules {
+        crate::browser::rules()
+    }
+
     fn check_files(&self) -> Result<(), StartError> {
         crate::start::check_files(self)
     }

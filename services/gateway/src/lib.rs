@@ -24,6 +24,7 @@ mod gateway;
 mod handlers;
 mod later;
 
+mod browser;
 mod cause;
 mod compress;
 mod cors;

@@ -49,7 +49,7 @@ pub(crate) async fn visit(
 async fn answer(
     gateway: &Gateway,
     route: &Route,
-    (head, body): (Box<Parts>, Content),
+    (mut head, body): (Box<Parts>, Content),
     (target, asked): (Target, PathAndQuery),
 ) -> Answer {
     let spec = route.spec();
@@ -69,6 +69,7 @@ async fn answer(
         None => hash_of(&address),
     };
     let (policy, upstream) = route.plan(client, system_random());
+    crate::browser::mark(route, upstream, &mut head);
     let host = spec.rewrite.as_ref().and_then(|rewrite| rewrite.host.as_deref());
     let way = Way {
         is_timed: spec.policy.timeout_ms.is_some(),

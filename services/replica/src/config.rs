@@ -338,6 +338,12 @@ impl ServiceConfig for Config {
         self.auth.clone()
     }
 
+    fn browser_rules(&self) -> chassis::browser::Rules {
+        let mut rules = chassis::browser::Rules::default();
+        rules.unsafe_reads = &["/v1/snapshot", "/v1/replication/verify"];
+        rules
+    }
+
     /// So that whoever looks for the primary finds it without asking every node.
     fn meta(&self) -> BTreeMap<String, String> {
         let entry = |key: &str, value: &str| (key.to_owned(), value.to_owned());

@@ -14,8 +14,9 @@ use resilience::retry::Repeat;
 
 use crate::config::{Member, Replication};
 
-/// Headers that decide what a request means. The rest belongs to this hop.
-const PASSED_ON: [&str; 9] = [
+/// Headers that decide what a request means. The rest belongs to this hop: with a browser's `User-Agent`,
+/// the next node would check the member's host name against `browser.hosts`.
+const PASSED_ON: [&str; 8] = [
     "accept",
     "authorization",
     "content-type",
@@ -24,7 +25,6 @@ const PASSED_ON: [&str; 9] = [
     headers::IDEMPOTENCY_KEY,
     headers::LAST_EVENT_ID,
     headers::SESSION,
-    "user-agent",
 ];
 
 /// The ways to the other members.

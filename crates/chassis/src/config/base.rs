@@ -8,6 +8,8 @@ use std::time::Duration;
 use client::Mutual;
 use serde::{Deserialize, Serialize};
 
+use super::Browser;
+
 /// Flattened into each service's settings: these are top-level keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Base {
@@ -34,6 +36,8 @@ pub struct Base {
     pub tls: Tls,
     /// Who this node is to others of its service. Without the files they speak plain HTTP with each other.
     pub peer_tls: PeerTls,
+    /// Host names and origins that web browsers may use.
+    pub browser: Browser,
     /// What a caller may ask of this node.
     pub limits: Limits,
     /// How the node stops.
@@ -276,6 +280,7 @@ impl Base {
             coordinator: Coordinator::default(),
             tls: Tls::default(),
             peer_tls: PeerTls::default(),
+            browser: Browser::default(),
             limits: Limits::default(),
             drain: Drain::default(),
             log: Log::default(),

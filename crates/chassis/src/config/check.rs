@@ -21,6 +21,7 @@ pub(super) fn check<C: ServiceConfig>(config: &C) -> Result<(), ConfigError> {
         .and_then(|()| check_user(&base.coordinator))
         .and_then(|()| base.tls.check())
         .and_then(|()| base.peer_tls.check())
+        .and_then(|()| base.browser.check())
         .and_then(|()| check_telemetry(base));
     shared.and_then(|()| config.validate()).map_err(|message| ConfigError::Invalid { message })
 }

@@ -16,6 +16,7 @@ pub(crate) struct ServiceInfo {
     pub(crate) rules: &'static [Rule],
     pub(crate) base: Base,
     pub(crate) auth: Auth,
+    pub(crate) browser: crate::browser::Rules,
     pub(crate) meta: BTreeMap<String, String>,
 }
 
@@ -29,6 +30,7 @@ impl ServiceInfo {
             rules: C::RULES,
             base: config.base().clone(),
             auth: config.auth(),
+            browser: config.browser_rules(),
             meta: config.meta(),
         }
     }

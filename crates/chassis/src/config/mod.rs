@@ -10,6 +10,7 @@
 
 mod address;
 mod base;
+mod browser;
 mod check;
 mod default_file;
 mod duration;
@@ -30,6 +31,7 @@ pub use base::{
     Auth, Base, Coordinator, Correlation, Drain, Limits, Log, LogFormat, Messaging, PeerTls,
     Secret, Telemetry, Tls,
 };
+pub use browser::Browser;
 pub(crate) use default_file::check_default_file;
 pub use duration::{milliseconds, seconds};
 pub use error::ConfigError;
@@ -82,6 +84,11 @@ pub trait ServiceConfig:
 
     /// What each of its paths needs, once callers are asked who they are.
     const RULES: &'static [Rule] = &[];
+
+    /// The service's additions to the `[browser]` settings.
+    fn browser_rules(&self) -> crate::browser::Rules {
+        crate::browser::Rules::default()
+    }
 
     /// What is registered in the coordinator besides the address, such as a node's role.
     fn meta(&self) -> std::collections::BTreeMap<String, String> {

@@ -1,8 +1,8 @@
 //! The middleware that every request passes through, in this order:
 //!
 //! 1. the access log, the server span, `x-trace-id` and the request metrics (`report`, `telemetry`);
-//! 2. `x-quartet-node`, and the trace ID and format of problem documents;
-//! 3. authentication and authorization (`auth`);
+//! 2. `x-quartet-node`, security headers, and the trace ID and format of problem documents;
+//! 3. the checks of browsers' requests (`browser`), then authentication and authorization (`auth`);
 //! 4. the limit on requests in flight, or on long polls and streams;
 //! 5. the deadline (`timeout`);
 //! 6. sensitive headers, panics and the body limit (`handler`);
@@ -46,6 +46,7 @@ use tower::{Service, layer::layer_fn, service_fn};
 
 use crate::auth::{After, Guard};
 use crate::bounds::{Bounds, Own, is_grpc};
+use crate::browser;
 use crate::clock::Clock;
 use crate::config::Limits;
 use crate::deadline::Deadline;
@@ -103,6 +104,7 @@ pub(crate) struct Edge {
     bounds: Bounds,
     /// Nobody: callers are not asked who they are.
     guard: Option<Arc<Guard>>,
+    browser: Arc<browser::Guard>,
     pub(crate) access_log: AccessLogSlot,
 }
 
@@ -119,6 +121,7 @@ impl Edge {
             faces: Faces::default(),
             bounds: Bounds::default(),
             guard: None,
+            browser: Arc::new(browser::Guard::Closed),
             access_log: AccessLogSlot::default(),
         }
     }
@@ -126,6 +129,11 @@ impl Edge {
     /// What the service will say of its paths.
     pub(crate) fn with(self, faces: &Faces, bounds: &Bounds) -> Self {
         Self { faces: faces.clone(), bounds: bounds.clone(), ..self }
+    }
+
+    /// Serves the browsers that `guard` admits, instead of none.
+    pub(crate) fn with_browser_guard(self, guard: browser::Guard) -> Self {
+        Self { browser: Arc::new(guard), ..self }
     }
 
     /// Asks callers who they are.
@@ -142,6 +150,7 @@ impl Edge {
             ..self.limits.clone()
         };
         Self { waiting: Waiting::new(&limits), limits, ..self.unguarded() }
+            .with_browser_guard(browser::Guard::Closed)
     }
 
     /// The same without authentication. Both share the limit on requests in flight.
@@ -156,6 +165,7 @@ impl Edge {
             faces: self.faces.clone(),
             bounds: self.bounds.clone(),
             guard: None,
+            browser: Arc::clone(&self.browser),
             access_log: Arc::clone(&self.access_log),
         }
     }
@@ -248,6 +258,7 @@ struct Manner {
     face: Option<Render>,
     /// What is left to do about it.
     after: Option<After>,
+    client: browser::Client,
 }
 
 /// The limits of an admitted request. A probe has none.
@@ -405,6 +416,15 @@ impl Edge {
         request: &mut Request,
         responder: Responder,
     ) -> (Manner, Result<Option<Admission>, Problem>) {
+        let is_http1 = request.version() < http::Version::HTTP_2;
+        let client = match self.browser.check(request) {
+            Ok(client) => client,
+            Err(problem) => {
+                // The error format of a compatible API could drop the name of the setting, or add CORS headers.
+                let client = browser::Client::Browser;
+                return (Manner { is_http1, face: None, after: None, client }, Err(problem));
+            }
+        };
         let (after, judged) = match &self.guard {
             None => (None, Ok(())),
             Some(guard) => match guard.judge(request) {
@@ -417,7 +437,7 @@ impl Edge {
             Responder::Local => (self.faces.of(path, request.headers()), self.bounds.at(path)),
             Responder::Upstream => (None, Some(Own::Time)),
         };
-        let manner = Manner { is_http1: request.version() < http::Version::HTTP_2, face, after };
+        let manner = Manner { is_http1, face, after, client };
         (manner, judged.and_then(|()| self.admit(request, own)))
     }
 
@@ -479,6 +499,7 @@ impl Edge {
             response = problem.into_response();
         }
         problem::finish(&mut response, manner.face);
+        manner.client.protect(&mut response);
         if let Some(After::Note(act)) = &manner.after {
             act.log(response.status());
         }

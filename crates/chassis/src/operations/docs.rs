@@ -16,9 +16,10 @@ use crate::extract::Path;
 use crate::problem::Problem;
 use crate::routes::TrailingSlash;
 
-/// Keeps the page from contacting any other host. Swagger UI uses inline styles and `data:` images.
-const CONTENT_SECURITY_POLICY: &str =
-    "default-src 'self'; img-src 'self' data: blob:; style-src 'self' 'unsafe-inline'";
+/// Keeps the page from contacting any other host and from being framed. Swagger UI uses inline styles and
+/// `data:` images.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; img-src 'self' data: blob:; \
+                                       style-src 'self' 'unsafe-inline'; frame-ancestors 'none'";
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";

@@ -17,6 +17,8 @@ struct Link {
     description: &'static str,
 }
 
+const POLICY: &str = "default-src 'none'; img-src data:; style-src 'unsafe-inline'";
+
 const DASHBOARD: Link = Link { name: "dashboard", path: "/ui", description: "Dashboard" };
 
 const LINKS: &[Link] = &[
@@ -35,7 +37,8 @@ pub(super) async fn index(State(operations): State<Operations>, headers: HeaderM
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let vary = [(header::VARY, "accept")];
     if accept.is_some_and(|accept| accept.contains("text/html")) {
-        return (vary, Html(page(&service, &operations.node, links))).into_response();
+        let policy = [(header::CONTENT_SECURITY_POLICY, POLICY)];
+        return (vary, policy, Html(page(&service, &operations.node, links))).into_response();
     }
     let links: Map<_, _> = links.map(|link| (link.name.to_owned(), link.path.into())).collect();
     let node = &*operations.node;

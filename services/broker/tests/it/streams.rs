@@ -127,8 +127,30 @@ async fn a_new_stream_is_where_its_maker_has_asked_for_it() {
 }
 
 #[tokio::test]
+async fn listed_origin_may_use_only_streams() {
+    let mut config = broker::Config::default();
+    config.broker.streams.origins = vec!["https://app.example".to_owned()];
+    let broker = Broker::start_with(config).await;
+    let page = [TEXT[0], ("origin", "https://app.example"), ("host", "broker.example")];
+    let created = ask(&broker, Method::PUT, "/streams/a", &page, "x").await;
+    assert_eq!(created.status(), 201);
+    assert_eq!(header(&created, "access-control-allow-origin"), "https://app.example");
+    assert_eq!(status(&broker, Method::POST, "/v1/queues/q/purge", &page, "").await, 403);
+    let other = [("origin", "https://other.example")];
+    let rejected = ask(&broker, Method::GET, "/streams/a", &other, "").await;
+    assert_eq!(rejected.status(), 403);
+    assert!(rejected.text().await.unwrap().contains("broker.streams.origins"));
+    // Over plain HTTP, this is all that an image of a page without a referrer sends.
+    let hidden = [("user-agent", "Mozilla/5.0"), ("host", "10.0.0.7:7070")];
+    assert_eq!(status(&broker, Method::GET, "/streams/a", &hidden, "").await, 403);
+    assert_eq!(status(&broker, Method::GET, "/v1/queues", &hidden, "").await, 200);
+}
+
+#[tokio::test]
 async fn pages_may_send_a_token() {
-    let broker = Broker::start().await;
+    let mut config = broker::Config::default();
+    config.broker.streams.origins = vec!["*".to_owned()];
+    let broker = Broker::start_with(config).await;
     let answer = ask(&broker, Method::OPTIONS, "/streams/any", &[], "").await;
     let allowed = header(&answer, "access-control-allow-headers");
     assert!(allowed.split(", ").any(|name| name == "authorization"), "{allowed}");

@@ -434,6 +434,11 @@ impl Settings<'_> {
                 self.set(key, &serde_json::json!(values::allowed(list)).to_string());
             }
         }
+        // `access.hosts` cannot express an explicit `*`, because that is also its default.
+        let hosts = self.flags.get("host-whitelist");
+        if hosts.is_some_and(|list| list.split(',').any(|host| host.trim() == "*")) {
+            self.set("browser.hosts", r#"["*"]"#);
+        }
         if let Some(other) = self.flags.get("auth-token").filter(|value| *value != "simple") {
             notes.push(format!(
                 "--auth-token={other} has no effect; tokens are always of the type simple"

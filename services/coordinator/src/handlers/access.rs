@@ -1,5 +1,5 @@
-//! What browsers may do: by which names this node may be called, and whose pages may read what it
-//! answers. Only stands before the handlers where something is restricted.
+//! Enforces `access.hosts` for all clients, and sets the CORS headers for `access.origins`. It is installed
+//! only if one of them is a list of names. [`chassis::browser`] has already rejected other origins.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// `None` if everybody may do everything.
+    /// Returns `None` if neither setting is a list of names.
     pub(super) fn of(config: &config::Access) -> Option<Self> {
         let is_restricted = |list: &[String]| list.iter().all(|name| name != ANY);
         let config::Access { hosts, origins, .. } = config;
         let access = Self {
             hosts: is_restricted(hosts).then(|| hosts.iter().map(|host| bare(host)).collect()),
-            origins: is_restricted(origins).then(|| cors::policy(origins)),
+            origins: config.lists_origins().then(|| cors::policy(origins)),
         };
         (access.hosts.is_some() || access.origins.is_some()).then_some(access)
     }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_stands_before_the_handlers_where_everything_is_allowed() {
+    fn default_settings_install_no_guard() {
         assert!(Access::of(&config::Access::default()).is_none());
     }
 }

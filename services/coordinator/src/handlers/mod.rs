@@ -232,7 +232,7 @@ impl App {
     }
 }
 
-/// The router and the fast path of the public listener. If browser access is restricted, there is no fast
+/// The router and the fast path of the public listener. If `[access]` lists names, there is no fast
 /// path, because every request must pass the access guard.
 pub(crate) fn public(app: App) -> (Router, Option<Front>) {
     let administration = cluster::router().merge(txn::compaction());

@@ -41,8 +41,21 @@ async fn a_transaction_has_as_many_operations_as_is_set() {
 }
 
 #[tokio::test]
-async fn any_page_may_unless_origins_are_listed() {
+async fn default_settings_reject_other_origins() {
     let server = Server::start().await;
+    for (method, path) in [("POST", "/v3/kv/put"), ("OPTIONS", "/v3/kv/put"), ("PUT", "/v1/kv/a")] {
+        let answer = asked(&server, method, path, ("origin", ORIGIN)).await;
+        answer.is_problem(403, "forbidden");
+        assert!(answer.text().contains("access.origins"), "{}", answer.text());
+        assert_eq!(answer.header("access-control-allow-origin"), "", "{method} {path}");
+    }
+}
+
+#[tokio::test]
+async fn wildcard_origin_allows_any_page() {
+    let mut config = Config::default();
+    config.access.origins = listed(&["*"]);
+    let server = Server::with(config).await;
     for (method, path) in [
         ("POST", "/v3/kv/range"),
         ("OPTIONS", "/v3/kv/put"),
@@ -82,7 +95,7 @@ async fn only_pages_of_listed_origins_may_read_what_is_answered() {
             for name in ["origin", "methods", "headers"] {
                 assert_eq!(answer.header(&format!("access-control-allow-{name}")), "", "{other}");
             }
-            assert_eq!(answer.header("vary"), "origin", "{method} {path}");
+            assert_eq!(answer.status, 403, "{method} {path}");
         }
     }
     // Also what is refused before anybody looks at the origin.

@@ -8,6 +8,7 @@ mod support;
 
 mod balance;
 mod bodies;
+mod browser;
 mod causes;
 mod check_config;
 mod clusters;

@@ -23,7 +23,8 @@ pub(in super::super) fn policy(origins: &[String]) -> Policy {
     })
 }
 
-/// Allows every origin. If `access.origins` is restricted, the access guard replaces these headers.
+/// Allows every origin that the chassis has admitted. If `access.origins` lists origins, the access guard
+/// replaces these headers.
 pub(in super::super) fn open(mut response: Response) -> Response {
     OPEN.append_to(response.headers_mut());
     response
