@@ -101,6 +101,11 @@ fn check_maximums(Base { threads, limits, .. }: &Base) -> Result<(), String> {
 }
 
 fn check_endpoints(base: &Base) -> Result<(), String> {
+    if base.coordinator.endpoints.iter().any(|url| url.contains('@')) {
+        return Err("coordinator.endpoints: a URL must not contain credentials; set \
+                    coordinator.user and coordinator.password_file instead"
+            .to_owned());
+    }
     let wrong = |url: &&String| !url.starts_with("http://") && !url.starts_with("https://");
     match base.coordinator.endpoints.iter().find(wrong) {
         Some(url) => {

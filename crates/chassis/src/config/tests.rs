@@ -223,6 +223,7 @@ fn what_types_cannot_say_is_checked() {
     file_fails("log.level = 'loud'", &["log.level"]);
     file_fails("telemetry.sample_ratio = 2.0", &["sample_ratio"]);
     file_fails("coordinator.endpoints = ['a:1']", &["http://"]);
+    file_fails("coordinator.endpoints = ['http://u:p@a:1']", &["coordinator.password_file"]);
     let missing = Sources { file: Some("/nonexistent.toml".into()), ..Sources::default() };
     assert!(matches!(load::<Config>(missing), Err(ConfigError::Unreadable { .. })));
 }

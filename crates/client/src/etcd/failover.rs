@@ -102,6 +102,7 @@ impl Failover {
         if urls.is_empty() {
             return Err(Error::invalid("no coordinator URL was given"));
         }
+        urls.iter().try_for_each(crate::http::check_base)?;
         // With several endpoints, the next endpoint is the retry.
         let retries_max = if urls.len() == 1 { 3 } else { 0 };
         let retry = resilience::retry::Policy { retries_max, ..Default::default() };

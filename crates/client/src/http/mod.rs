@@ -156,16 +156,22 @@ fn peer(endpoint: &Url) -> Peer {
     Peer::new(host, endpoint.port_or_known_default().unwrap_or_default())
 }
 
-/// A base URL that calls can be put behind.
-fn check_base(url: &Url) -> Result<(), Error> {
+/// Validates a base URL. The error omits the URL's credentials and query, which may be secret.
+pub(crate) fn check_base(url: &Url) -> Result<(), Error> {
     let plain = matches!(url.scheme(), "http" | "https")
         && url.has_host()
         && url.query().is_none()
         && url.fragment().is_none()
-        && url.username().is_empty();
+        && url.username().is_empty()
+        && url.password().is_none();
     if plain {
         return Ok(());
     }
+    // Without a scheme, `user:password@host` parses as the scheme `user` and a path.
+    let (scheme, rest) = url.as_str().split_once("://").unwrap_or(("", url.as_str()));
+    let rest = rest.split_inclusive(['?', '#']).next().unwrap_or_default();
+    let rest = rest.rsplit_once('@').map_or_else(|| rest.to_owned(), |it| format!("***@{}", it.1));
+    let url = if scheme.is_empty() { rest } else { format!("{scheme}://{rest}") };
     Err(Error::invalid(format!(
         "`{url}` is not a valid base URL; use http://host:port or https://host:port/prefix, \
          without credentials or a query"

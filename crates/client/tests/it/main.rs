@@ -6,6 +6,7 @@ mod peer;
 mod process;
 
 #[cfg(test)]
+mod base_url;
 mod breaker;
 #[cfg(test)]
 mod etcd;
