@@ -121,3 +121,11 @@ impl<C: ServiceConfig> Running<C> {
         (&mut self.server.failed).await
     }
 }
+
+/// An entry of a tokens file in which `token` is also the name. `settings` has the roles and prefixes.
+#[must_use]
+pub fn token_entry(token: &str, settings: &str) -> String {
+    use sha2::Digest as _;
+    let digits: Vec<_> = sha2::Sha256::digest(token).iter().map(|it| format!("{it:02x}")).collect();
+    format!("[[token]]\nname = \"{token}\"\nsha256 = \"{}\"\n{settings}\n", digits.concat())
+}

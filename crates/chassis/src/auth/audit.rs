@@ -1,29 +1,114 @@
-//! What administrators did: a line in the log for each of their requests, whatever came of it.
+//! The audit log: one line for each administrative change, whatever its outcome.
 
-use http::{Request, StatusCode};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A request that only administrators may make.
+use api::problem::Code;
+use http::{Method, Request, StatusCode};
+
+/// The pending audit record of an administrative request.
+///
+/// If the client disconnects, the request's future is dropped although the change may still be
+/// applied. A record that is dropped before [`Act::log`] is therefore logged with status 499.
 #[derive(Debug)]
 pub struct Act {
     who: String,
-    method: String,
+    method: Method,
     path: String,
+    action: Option<String>,
+    is_pending: AtomicBool,
 }
 
 impl Act {
-    /// `who`: the name of a token, or of a user where a service has its own.
+    /// `who` is the name of the token, or of the user in a service that has its own users.
     pub fn new<B>(who: &str, request: &Request<B>) -> Self {
-        let path = request.uri().path().chars().take(500).collect();
-        Self { who: who.to_owned(), method: request.method().to_string(), path }
+        let method = request.method().clone();
+        Self {
+            who: who.to_owned(),
+            path: request.uri().path().chars().take(500).collect(),
+            action: None,
+            is_pending: AtomicBool::new(method != Method::GET && method != Method::HEAD),
+            method,
+        }
     }
 
-    /// Writes it down, with what came of it. Looks are many and change nothing.
+    /// Names the operation, for an API in which the method and the path do not.
+    #[must_use]
+    pub fn with_action(mut self, action: &str) -> Self {
+        self.action = Some(action.to_owned());
+        self
+    }
+
+    /// Logs the request with the status of its response. `GET` and `HEAD` are not logged.
     pub fn log(&self, status: StatusCode) {
-        let Self { who, method, path } = self;
-        if method == "GET" || method == "HEAD" {
-            return;
+        self.write(status.as_u16());
+    }
+
+    /// Drops the record of a request that turned out to be a read.
+    pub fn discard(self) {
+        self.is_pending.store(false, Ordering::Relaxed);
+    }
+
+    fn write(&self, status: u16) {
+        if self.is_pending.swap(false, Ordering::Relaxed) {
+            let (who, method, path) = (&self.who, self.method.as_str(), &self.path);
+            let action = self.action.as_deref();
+            tracing::info!(target: "audit", who, method, path, action, status, "admin request");
         }
-        let status = status.as_u16();
-        tracing::info!(target: "audit", who, method, path, status, "admin request");
+    }
+}
+
+impl Drop for Act {
+    fn drop(&mut self) {
+        self.write(Code::Cancelled.status());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::{Debug, Write as _};
+    use std::sync::{Arc, Mutex};
+
+    use tracing::field::Field;
+    use tracing::span::{Attributes, Id, Record};
+    use tracing::{Event, Metadata, Subscriber};
+
+    use super::*;
+
+    /// Collects the fields of all events.
+    struct Recorder(Arc<Mutex<String>>);
+
+    impl Subscriber for Recorder {
+        fn enabled(&self, _: &Metadata<'_>) -> bool {
+            true
+        }
+        fn new_span(&self, _: &Attributes<'_>) -> Id {
+            Id::from_u64(1)
+        }
+        fn record(&self, _: &Id, _: &Record<'_>) {}
+        fn record_follows_from(&self, _: &Id, _: &Id) {}
+        fn enter(&self, _: &Id) {}
+        fn exit(&self, _: &Id) {}
+        fn event(&self, event: &Event<'_>) {
+            event.record(&mut |field: &Field, value: &dyn Debug| {
+                if matches!(field.name(), "path" | "status") {
+                    write!(self.0.lock().unwrap(), "{value:?} ").unwrap();
+                }
+            });
+        }
+    }
+
+    #[test]
+    fn change_is_logged_once_even_if_its_request_is_dropped() {
+        let log = Arc::new(Mutex::new(String::new()));
+        let act = |method, path| {
+            Act::new("ops", &Request::builder().method(method).uri(path).body(()).unwrap())
+        };
+        tracing::subscriber::with_default(Recorder(Arc::clone(&log)), || {
+            act("PUT", "/completed").log(StatusCode::CREATED);
+            drop(act("DELETE", "/dropped"));
+            drop(act("GET", "/read"));
+            act("POST", "/discarded").discard();
+        });
+        assert_eq!(*log.lock().unwrap(), r#""/completed" 201 "/dropped" 499 "#);
     }
 }

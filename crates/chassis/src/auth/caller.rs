@@ -9,6 +9,7 @@ use axum::extract::FromRequestParts;
 use http::Extensions;
 use http::request::Parts;
 
+use super::idempotency::Principal;
 use super::tokens::Grant;
 use crate::problem::Problem;
 
@@ -41,6 +42,12 @@ impl Caller {
         self.0.as_ref().map(|grant| grant.name.as_str())
     }
 
+    /// The identity that scopes this caller's idempotency keys; `None` without authentication.
+    #[must_use]
+    pub fn principal(&self) -> Option<Principal<'_>> {
+        self.name().map(Principal::Token)
+    }
+
     /// Whether it has this role, for whichever names.
     #[must_use]
     pub fn has(&self, role: Role) -> bool {
@@ -68,6 +75,26 @@ impl Caller {
         Err(forbidden(format!("token `{}` lacks the role `{role}` for `{name}`", grant.name)))
     }
 
+    /// Authorizes access to a resource that Quartet itself uses on behalf of all clients. Besides
+    /// `role`, the token needs the role `admin` or a matching [internal prefix](is_internal_prefix).
+    ///
+    /// # Errors
+    ///
+    /// 403, with what is missing.
+    pub fn may_use_internal(&self, role: Role, name: impl AsRef<[u8]>) -> Result<(), Problem> {
+        let name = name.as_ref();
+        self.may(role, name)?;
+        let matches = |it: &String| is_internal_prefix(it) && name.starts_with(it.as_bytes());
+        if self.has(Role::Admin) || self.prefixes().iter().any(matches) {
+            return Ok(());
+        }
+        Err(forbidden(format!(
+            "`{}` is internal to Quartet, so token `{}` needs the role `admin` or a prefix for it",
+            String::from_utf8_lossy(name),
+            self.name().unwrap_or_default()
+        )))
+    }
+
     /// Fails unless it has this role for all names.
     ///
     /// # Errors
@@ -90,6 +117,13 @@ impl Caller {
     pub fn knows(&self, name: impl AsRef<[u8]>) -> bool {
         self.0.as_ref().is_none_or(|grant| !grant.roles.is_empty() && grant.covers(name.as_ref()))
     }
+}
+
+/// Returns true if a token's prefix names Quartet's own namespace, as `quartet/` and `quartet.rpc`
+/// do, instead of merely including it, as `q` does.
+#[must_use]
+pub fn is_internal_prefix(prefix: &str) -> bool {
+    prefix.starts_with("quartet")
 }
 
 fn forbidden(detail: String) -> Problem {

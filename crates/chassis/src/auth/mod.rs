@@ -12,6 +12,7 @@
 mod audit;
 mod caller;
 mod guesses;
+mod idempotency;
 mod rules;
 mod tokens;
 
@@ -29,8 +30,9 @@ use crate::listen::peer_address;
 use crate::problem::Problem;
 
 pub use audit::Act;
-pub use caller::Caller;
+pub use caller::{Caller, is_internal_prefix};
 pub use guesses::Guesses;
+pub use idempotency::Principal;
 pub use rules::{Need, Rule, rule};
 pub use tokens::is_same;
 pub(crate) use tokens::{Tokens, TokensError};
@@ -83,12 +85,12 @@ impl Guard {
         }
         let is_own = need == rules::Asked::Own;
         let headers = request.headers();
-        let token = token(headers).or_else(|| kept(headers));
+        let token = token(headers).or_else(|| bare_token(headers).filter(|_| is_own));
+        let token = token.or_else(|| kept(headers));
         let Some(grant) = token.and_then(|token| self.tokens.find(token, self.clock.unix_ms()))
         else {
             let address = peer_address(request.extensions()).map(|peer| peer.ip());
             if is_own {
-                // Clients of etcd send theirs in a form that is not ours.
                 let is_shown = token.is_some() || headers.contains_key(AUTHORIZATION);
                 return Ok(is_shown.then_some(After::Count(address)));
             }
@@ -102,6 +104,10 @@ impl Guard {
         let caller = Caller::from(grant);
         let after = match need {
             rules::Asked::Nothing | rules::Asked::Known | rules::Asked::Own => None,
+            rules::Asked::Internal(role, name) => {
+                caller.may_use_internal(role, &name)?;
+                None
+            }
             rules::Asked::Role(role, names) => {
                 match &names {
                     None => caller.may_all(role)?,
@@ -148,6 +154,12 @@ fn token(headers: &HeaderMap) -> Option<&str> {
         _ => return None,
     };
     (!token.is_empty()).then_some(token)
+}
+
+/// A token without a scheme, as etcd clients send it.
+fn bare_token(headers: &HeaderMap) -> Option<&str> {
+    let value = headers.get(AUTHORIZATION)?.to_str().ok()?.trim();
+    (!value.is_empty() && !value.contains(' ')).then_some(value)
 }
 
 /// What a browser has in its [`COOKIE`].

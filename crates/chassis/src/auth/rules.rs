@@ -35,12 +35,13 @@ pub struct Rule {
     look: Need,
     change: Need,
     delete: Need,
+    internal: &'static [&'static str],
 }
 
 /// `look`: for GET and HEAD; `change`: for all other methods. The pattern `*` is for every path that is left.
 #[must_use]
 pub const fn rule(pattern: &'static str, look: Need, change: Need) -> Rule {
-    Rule { pattern, look, change, delete: change }
+    Rule { pattern, look, change, delete: change, internal: &[] }
 }
 
 impl Rule {
@@ -48,6 +49,13 @@ impl Rule {
     #[must_use]
     pub const fn delete(self, delete: Need) -> Self {
         Self { delete, ..self }
+    }
+
+    /// Marks names of a [`Need::Named`] data path as internal: see
+    /// [`Caller::may_use_internal`](super::Caller::may_use_internal).
+    #[must_use]
+    pub const fn internal(self, internal: &'static [&'static str]) -> Self {
+        Self { internal, ..self }
     }
 
     fn of(&self, method: &Method) -> Need {
@@ -84,6 +92,8 @@ pub(super) enum Asked<'a> {
     Own,
     /// `None`: for everything.
     Role(Role, Option<Cow<'a, [u8]>>),
+    /// A role for a name that Quartet itself uses.
+    Internal(Role, Cow<'a, [u8]>),
 }
 
 /// Looks the request's path up. One that nothing serves tells only whoever is known that it is not there.
@@ -103,11 +113,16 @@ pub(super) fn need<'a, B>(rules: &'static [Rule], request: &'a Request<B>) -> As
         Need::Own => Asked::Own,
         Need::All(role) => Asked::Role(role, None),
         Need::Named(role) => {
-            let mut name = None;
+            let mut name: Option<Cow<'a, [u8]>> = None;
             front::walk(pattern, uri.path(), |value| {
                 name.get_or_insert_with(|| Cow::from(percent_decode_str(value)));
             });
-            Asked::Role(role, name)
+            match name {
+                Some(name) if rule.internal.iter().any(|it| it.as_bytes() == &*name) => {
+                    Asked::Internal(role, name)
+                }
+                name => Asked::Role(role, name),
+            }
         }
         Need::Below(role, parameter) => {
             let (role, prefix) = names(role, parameter);
