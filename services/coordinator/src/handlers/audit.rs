@@ -32,8 +32,9 @@ pub(super) async fn note(State(app): State<App>, request: Request, next: Next) -
     let request = Request::from_parts(parts, body);
     let act = Act::new(&who, &request);
     let response = next.run(request).await;
-    if response.extensions().get::<Look>().is_none() {
-        act.log(response.status());
+    match response.extensions().get::<Look>() {
+        Some(Look) => act.discard(),
+        None => act.log(response.status()),
     }
     response
 }

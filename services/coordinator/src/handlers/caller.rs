@@ -4,15 +4,15 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api::auth::Role;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use chassis::problem::Problem;
 
 use super::App;
+use super::permissions::granted;
 use crate::authn;
-use crate::store::{Actor, Caller, Denied, Granted, KeyRange, Permission, PermissionKind};
+use crate::store::{Actor, Caller, Denied};
 
 /// The app, acting for whoever sent the request, who has passed the gate of the native face. Its
 /// handlers take this one instead of axum's: with that they act for nobody, who may do nothing once
@@ -41,41 +41,22 @@ impl FromRequestParts<App> for Peer {
     }
 }
 
-/// Somebody with a token of this node's file, else whom the store knows.
+/// Identifies the client: by a token of this node's tokens file, or else as a user of the store.
+/// A node with a tokens file never acts for an anonymous client.
 pub(super) fn actor(app: &App, parts: &Parts) -> Actor {
     let bearer = chassis::Caller::of(&parts.extensions);
     if bearer.is_known() {
         return Actor::Granted(Arc::new(granted(&bearer)));
     }
     let caller = caller(&parts.headers);
-    if !app.inner.wants_tokens || app.coordinator().is_auth_enabled() {
+    if !app.inner.wants_tokens {
         return Actor::Caller(caller);
     }
-    Actor::Refused(match caller {
-        Caller::Anonymous => Denied::NoTokenOfFile,
-        Caller::Token(_) | Caller::Node => Denied::NotInFile,
-    })
-}
-
-/// The roles of a token as permissions for keys.
-fn granted(bearer: &chassis::Caller) -> Granted {
-    let kind = match (bearer.has(Role::Read), bearer.has(Role::Write)) {
-        (true, true) => Some(PermissionKind::ReadWrite),
-        (true, false) => Some(PermissionKind::Read),
-        (false, true) => Some(PermissionKind::Write),
-        (false, false) => None,
-    };
-    let ranges = match bearer.prefixes() {
-        [] => vec![KeyRange::all()],
-        prefixes => prefixes.iter().map(|prefix| KeyRange::prefix(prefix.clone().into())).collect(),
-    };
-    let permissions = kind
-        .into_iter()
-        .flat_map(|kind| ranges.iter().map(move |range| Permission { kind, range: range.clone() }));
-    Granted {
-        name: bearer.name().unwrap_or_default().to_owned(),
-        is_root: bearer.has(Role::Admin) && bearer.prefixes().is_empty(),
-        permissions: permissions.collect(),
+    match (caller, app.coordinator().is_auth_enabled()) {
+        (Caller::Anonymous, true) => Actor::Refused(Denied::NoToken),
+        (Caller::Anonymous, false) => Actor::Refused(Denied::NoTokenOfFile),
+        (Caller::Token(_) | Caller::Node, true) => Actor::Caller(caller),
+        (Caller::Token(_) | Caller::Node, false) => Actor::Refused(Denied::NotInFile),
     }
 }
 

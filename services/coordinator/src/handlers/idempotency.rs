@@ -2,17 +2,21 @@
 //!
 //! It counts for everything that would do something else the second time. Keepalives and
 //! heartbeats are meant to be repeated and take no notice of it.
+//!
+//! With authentication, a key is scoped to the client's token name or user.
 
 use api::coordinator::MAX_IDEMPOTENCY_KEY_BYTES;
 use axum::extract::{FromRequest, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, header};
 use bytes::Bytes;
+use chassis::auth::Principal;
 use chassis::extract::Body;
 use chassis::problem::Problem;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::App;
+use super::caller::actor;
 use super::params::invalid;
 use crate::store;
 
@@ -24,7 +28,7 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(api::headers::IDEMPO
 #[expect(dead_code, reason = "used only for the OpenAPI document")]
 pub(super) struct IdempotencyKey {
     /// Makes the request safe to retry: for 5 minutes, a retry with the same key returns the first
-    /// result instead of being applied again. 1 to 255 bytes.
+    /// result instead of being applied again. 1 to 255 bytes. Keys are scoped to the caller.
     #[param(rename = "Idempotency-Key", nullable = false)]
     key: Option<String>,
 }
@@ -40,6 +44,7 @@ impl<T: FromRequest<App, Rejection = Problem>> FromRequest<App> for Once<T> {
             return Ok(Self(None, T::from_request(request, app).await?));
         };
         let (parts, body) = request.into_parts();
+        let key = scoped(app, &parts, key).await?;
         let Body(body) = Body::from_request(Request::from_parts(parts.clone(), body), app).await?;
         let fingerprint = fingerprint(&parts, &body);
         let request = Request::from_parts(parts, body.into());
@@ -56,6 +61,20 @@ fn key(headers: &HeaderMap) -> Result<Option<Bytes>, Problem> {
         return Err(invalid(detail));
     }
     Ok(Some(Bytes::copy_from_slice(key)))
+}
+
+/// The key to store for this client's `key`.
+async fn scoped(app: &App, parts: &Parts, key: Bytes) -> Result<Bytes, Problem> {
+    if let Some(principal) = chassis::Caller::of(&parts.extensions).principal() {
+        return Ok(principal.scope(&key).into());
+    }
+    if !app.coordinator().is_auth_enabled() {
+        return Ok(key);
+    }
+    // Admission has read the current state, so the local one includes a token that was just issued.
+    let store = app.coordinator().recent().await;
+    let user = app.coordinator().acting_for(actor(app, parts)).user(&store)?;
+    Ok(user.map(|name| Principal::User(name).scope(&key).into()).unwrap_or(key))
 }
 
 /// What was asked: each part with its length in front. It is stored, so it stays as it is.

@@ -16,6 +16,7 @@ mod locks;
 mod member_start;
 mod params;
 pub(crate) mod peers;
+mod permissions;
 mod quorum_loss;
 mod refusal;
 mod services;

@@ -31,5 +31,6 @@ mod restore;
 mod server;
 mod services;
 mod stream;
+mod tokens_file;
 mod trace;
 mod watch;

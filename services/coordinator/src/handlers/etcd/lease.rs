@@ -19,10 +19,17 @@ use super::message::{
 };
 use super::require_leader::{self, Unguarded};
 use crate::coordinator::CommandError;
-use crate::store::LeaseId;
+use crate::store::{LeaseId, Snapshot};
 
 /// What etcd raises shorter TTLs to, at its default election timeout.
 const MIN_TTL_SECONDS: i64 = 2;
+
+/// The current state, for any client with valid credentials.
+async fn authenticated(app: &App) -> Result<Snapshot, EtcdError> {
+    let store = app.coordinator().snapshot().await?;
+    app.coordinator().user(&store)?;
+    Ok(store)
+}
 
 pub(super) async fn grant(
     Unguarded(app): Unguarded,
@@ -39,6 +46,10 @@ pub(super) async fn revoke(
     Unguarded(app): Unguarded,
     Message(request): Message<LeaseRequest>,
 ) -> Result<Reply<HeaderOnly>, EtcdError> {
+    if app.coordinator().asks() {
+        // The store checks only the lease's keys, and a lease may have none.
+        authenticated(&app).await?;
+    }
     let revoked = app.coordinator().revoke(LeaseId(request.id.0)).await?;
     Ok(Reply(HeaderOnly { header: app.header(revoked.revision) }))
 }
@@ -48,7 +59,7 @@ pub(super) async fn time_to_live(
     Message(request): Message<LeaseTimeToLiveRequest>,
 ) -> Result<Reply<LeaseTimeToLiveResponse>, EtcdError> {
     let id = LeaseId(request.id.0);
-    let store = app.coordinator().snapshot().await?;
+    let store = authenticated(&app).await?;
     let lease = store.leases.get(id);
     let header = app.header(store.revision());
     let mut response = LeaseTimeToLiveResponse {
@@ -73,7 +84,7 @@ pub(super) async fn time_to_live(
 pub(super) async fn leases(
     Unguarded(app): Unguarded,
 ) -> Result<Reply<LeaseLeasesResponse>, EtcdError> {
-    let store = app.coordinator().snapshot().await?;
+    let store = authenticated(&app).await?;
     let leases = store.leases.by_deadline().map(|lease| LeaseStatus { id: Int(lease.id.0) });
     Ok(Reply(LeaseLeasesResponse {
         header: app.header(store.revision()),
@@ -89,6 +100,13 @@ pub(super) async fn keep_alive(Unguarded(app): Unguarded, request: Request) -> R
         Ok(first) => first,
         Err(error) => return error.into_response(),
     };
+    // As in etcd, a renewal needs no user, but a node with a tokens file requires credentials. They
+    // are checked once, because a stream may outlive the token of a user.
+    if app.inner.wants_tokens
+        && let Err(error) = authenticated(&app).await
+    {
+        return error.into_response();
+    }
     let waiting = first.into_iter().collect();
     let turns = KeepAlives { app: app.clone(), documents, waiting, ended: false };
     let messages = stream::unfold(turns, async |mut turns| {

@@ -64,7 +64,8 @@ pub enum Denied {
     )]
     NotInFile,
     #[error(
-        "permission denied; the user or token needs a role that allows this operation on these keys"
+        "permission denied; the user or token needs a role that allows this operation on these keys \
+         (to write Quartet's own keys, a token needs the role `admin` or the prefix `quartet/`)"
     )]
     Forbidden,
     #[error(

@@ -1,0 +1,176 @@
+//! Authorization with `auth.tokens_file`, alone and together with etcd users.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chassis::testing::token_entry;
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+
+use crate::server::{Answer, Server};
+
+async fn start() -> (Server, NamedTempFile) {
+    let tokens = [
+        token_entry("admin", "roles = ['admin']"),
+        token_entry("plain", "roles = ['read', 'write']"),
+        token_entry("short", "roles = ['read', 'write']\nprefixes = ['q']"),
+        token_entry("service", "roles = ['read', 'write']\nprefixes = ['quartet/']"),
+    ];
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), tokens.concat()).unwrap();
+    let mut config = coordinator::Config::default();
+    config.auth.tokens_file = file.path().to_str().unwrap().to_owned();
+    (Server::with(config).await, file)
+}
+
+/// Sends `"METHOD PATH"` with the token alone in `Authorization`, as etcd clients do.
+async fn send(server: &Server, token: &str, line: &str, body: &Value) -> Answer {
+    let (method, path) = line.split_once(' ').unwrap();
+    let request = server.request(method, path).json(body);
+    server
+        .send(if token.is_empty() { request } else { request.header("authorization", token) })
+        .await
+}
+
+/// Enables etcd authentication with these users, all of which have the role `root`.
+async fn enable_users(server: &Server, users: &[&str]) {
+    let ok = async |path: &str, body: Value| {
+        let answer = send(server, "admin", &format!("POST /v3/auth/{path}"), &body).await;
+        assert_eq!(answer.status, 200, "{path}: {}", answer.text());
+    };
+    for user in users {
+        ok("user/add", json!({ "name": user, "password": "p" })).await;
+        ok("user/grant", json!({ "user": user, "role": "root" })).await;
+    }
+    ok("enable", json!({})).await;
+}
+
+fn b64(text: &str) -> String {
+    STANDARD.encode(text)
+}
+
+#[tokio::test]
+async fn route_key_cannot_be_changed_with_plain_write_token() {
+    let (server, _file) = start().await;
+    let key = "quartet/routes/shop";
+    send(&server, "admin", "POST /v3/lease/grant", &json!({ "ID": 7, "TTL": 60 })).await;
+    let put = send(&server, "service", &format!("PUT /v1/kv/{key}?lease=7"), &json!(1)).await;
+    assert_eq!(put.status, 201);
+    let nested = json!({ "request_txn": { "failure": [{ "request_put": { "key": b64(key) } }] } });
+    let attempts = [
+        ("PUT /v1/kv/quartet/routes/shop", json!(2)),
+        ("PUT /v1/kv/quartet%2Fmethods%2Fpay", json!(2)),
+        ("PUT /v1/kv/quartet/replication/main/primary", json!(2)),
+        ("PUT /v1/kv/quartet/clusters/broker", json!(2)),
+        ("PUT /v1/kv/q?lease=7", json!(2)),
+        ("PUT /v1/services/replica/other", json!({ "address": "127.0.0.1", "port": 1 })),
+        ("DELETE /v1/kv/quartet/routes/shop", json!({})),
+        ("DELETE /v1/kv/qu?prefix=true", json!({})),
+        ("DELETE /v1/leases/7", json!({})),
+        ("POST /v1/txn", json!({ "then": [{ "put": { "key": key, "value": "2" } }] })),
+        ("POST /v3/kv/put", json!({ "key": b64(key) })),
+        ("POST /v3/kv/deleterange", json!({ "key": b64("qa"), "range_end": b64("qz") })),
+        ("POST /v3/kv/txn", json!({ "success": [nested] })),
+        ("POST /v3/lease/revoke", json!({ "ID": 7 })),
+        ("POST /v3/lock/lock", json!({ "name": b64("quartet/routes") })),
+        ("POST /v3/lock/unlock", json!({ "key": b64(key) })),
+        ("POST /v3/election/campaign", json!({ "name": b64("quartet/methods") })),
+        ("POST /v3/election/proclaim", json!({ "leader": { "key": b64(key), "rev": 2 } })),
+        ("POST /v3/election/resign", json!({ "leader": { "key": b64(key), "rev": 2 } })),
+    ];
+    for token in ["plain", "short"] {
+        for (line, body) in &attempts {
+            assert_eq!(send(&server, token, line, body).await.status, 403, "{token}: {line}");
+        }
+        for allowed in ["q", "quartet/routes", "quartet/routes0", "quartet/services/shop/a", "qz"] {
+            let put = send(&server, token, &format!("PUT /v1/kv/{allowed}"), &json!(1)).await;
+            assert!(matches!(put.status, 200 | 201), "{token}: {allowed}");
+        }
+        assert_eq!(
+            send(&server, token, &format!("GET /v1/kv/{key}"), &json!({})).await.text(),
+            "1"
+        );
+    }
+    assert_eq!(send(&server, "plain", "PUT /v1/kv/z", &json!(1)).await.status, 201);
+    assert_eq!(send(&server, "short", "PUT /v1/kv/z", &json!(1)).await.status, 403);
+    let delete = send(&server, "admin", &format!("DELETE /v1/kv/{key}"), &json!({})).await;
+    assert_eq!(delete.json()["deleted"], 1);
+}
+
+/// The routes that show no keys or leases. A watch reports its rejection inside the stream.
+const OPEN: &[&str] = &[
+    "/livez",
+    "/readyz",
+    "/healthz",
+    "/health",
+    "/version",
+    "/docs",
+    "/openapi.json",
+    "/v1/cluster",
+    "/v3/auth/authenticate",
+    "/v3/cluster/member/list",
+    "/v3/maintenance/alarm",
+    "/v3/maintenance/status",
+    "/v3/watch",
+];
+
+#[tokio::test]
+async fn every_route_rejects_anonymous_client_with_and_without_users() {
+    let (server, _file) = start().await;
+    let description = server.get("/openapi.json").await.json();
+    let paths = description["paths"].as_object().unwrap();
+    assert!(paths.contains_key("/v3/lease/leases"));
+    let body = json!({
+        "key": "YQ==", "name": "YQ==", "ID": 1, "TTL": 9, "revision": 1,
+        "leader": { "key": "YQ==" }, "perm": { "key": "YQ==" },
+    });
+    for has_users in [false, true] {
+        if has_users {
+            enable_users(&server, &["root"]).await;
+        }
+        for (pattern, methods) in paths {
+            if OPEN.contains(&pattern.as_str()) || pattern.starts_with("/readyz/") {
+                continue;
+            }
+            let path = pattern.replace(['{', '}'], "");
+            for method in methods.as_object().unwrap().keys() {
+                let line = format!("{} {path}", method.to_uppercase());
+                let answer = send(&server, "", &line, &body).await;
+                let is_rejected = match path.starts_with("/v3/") {
+                    true => answer.status == 400 && answer.text().contains("user name is empty"),
+                    false => answer.status == 401,
+                };
+                assert!(is_rejected, "{line}, users: {has_users}: {}", answer.text());
+            }
+        }
+    }
+    for line in ["POST /v3/lease/keepalive", "POST /v3/lease/leases"] {
+        assert_eq!(send(&server, "unknown", line, &body).await.status, 401, "{line}");
+        assert_eq!(send(&server, "plain", line, &body).await.status, 200, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn idempotency_key_is_scoped_to_token_name_or_user() {
+    let (server, _file) = start().await;
+    enable_users(&server, &["root", "plain"]).await;
+    let login = async |user: &str| {
+        let body = json!({ "name": user, "password": "p" });
+        let answer = server.post("/v3/auth/authenticate", body).await;
+        answer.json()["token"].as_str().unwrap().to_owned()
+    };
+    let grant = async |token: &str| {
+        let request = server.request("POST", "/v1/leases").json(&json!({ "ttl_seconds": 60 }));
+        let answer = server.send(request.bearer_auth(token).header("idempotency-key", "k")).await;
+        assert_eq!(answer.status, 201, "{}", answer.text());
+        answer.json()["id"].to_string()
+    };
+    let first = [
+        grant("plain").await,
+        grant("admin").await,
+        grant(&login("plain").await).await,
+        grant(&login("root").await).await,
+    ];
+    assert_eq!(std::collections::BTreeSet::from_iter(&first).len(), 4, "{first:?}");
+    assert_eq!(grant("plain").await, first[0]);
+    assert_eq!(grant(&login("plain").await).await, first[2]);
+}
