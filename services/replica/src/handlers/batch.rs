@@ -96,7 +96,7 @@ pub(super) async fn batch(
     let write = Write {
         compares: batch.compares.iter().map(compare).collect::<Result<_, _>>()?,
         changes: changes(&batch.operations, now_ms)?,
-        request: kv::request(&parts.headers, &[b"batch", &asked])?,
+        request: kv::request(&parts, &[b"batch", &asked])?,
         ack: input::level(query.ack),
         slot: None,
     };

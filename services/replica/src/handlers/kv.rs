@@ -102,7 +102,7 @@ pub(super) async fn put(
     let typed = content_type.clone().unwrap_or_default();
     let asked = [&b"put"[..], &key.0, &value, typed.as_bytes(), &ttl];
     let change = Change::Put { key: full, value: value.clone(), content_type, expires_at_ms };
-    let write = single(&parts.headers, query, &key, change, &asked)?;
+    let write = single(&parts, query, &key, change, &asked)?;
     answer(&replica, write, query, (&parts, &|| value.clone()), until).await
 }
 
@@ -146,24 +146,24 @@ pub(super) async fn delete(
     let query = WriteQuery { ack: query.ack, ttl_seconds: None };
     let until = give_up_at(&replica, &parts);
     let change = Change::Delete { key: Space::User.key(&key.0) };
-    let write = single(&parts.headers, query, &key, change, &[b"delete", &key.0])?;
+    let write = single(&parts, query, &key, change, &[b"delete", &key.0])?;
     answer(&replica, write, query, (&parts, &Bytes::new), until).await
 }
 
 /// A write of one key, with the conditions and the idempotency key of its headers.
 fn single(
-    headers: &HeaderMap,
+    parts: &Parts,
     query: WriteQuery,
     key: &Key,
     change: Change,
     asked: &[&[u8]],
 ) -> Result<Write, Problem> {
-    let conditions = input::conditions(headers)?;
+    let conditions = input::conditions(&parts.headers)?;
     let compare = |condition| (Space::User.key(&key.0), condition);
     Ok(Write {
         compares: conditions.into_iter().map(compare).collect(),
         changes: vec![change],
-        request: request(headers, asked)?,
+        request: request(parts, asked)?,
         ack: input::level(query.ack),
         slot: None,
     })
@@ -174,9 +174,14 @@ pub(super) fn give_up_at(replica: &ReplicaHandle, parts: &Parts) -> Instant {
     replica.until(parts.extensions.get::<Deadline>().map(|deadline| deadline.0))
 }
 
-/// What makes a request repeatable: its key, and what it asked for.
-pub(super) fn request(headers: &HeaderMap, asked: &[&[u8]]) -> Result<Option<Request>, Problem> {
-    let Some(name) = input::idempotency_key(headers)? else { return Ok(None) };
+/// The idempotency key of a request, scoped to its caller, and the fingerprint of its content. A
+/// forwarded request carries the client's token and original key, so every node derives the same.
+pub(super) fn request(parts: &Parts, asked: &[&[u8]]) -> Result<Option<Request>, Problem> {
+    let headers = &parts.headers;
+    let Some(mut name) = input::idempotency_key(headers)? else { return Ok(None) };
+    if let Some(principal) = chassis::Caller::of(&parts.extensions).principal() {
+        name = principal.scope(&name).into();
+    }
     let condition = |name| headers.get(name).map_or(&b""[..], HeaderValue::as_bytes);
     let conditions = [condition(header::IF_MATCH), condition(header::IF_NONE_MATCH)];
     let fingerprint = fingerprint(asked.iter().copied().chain(conditions));
