@@ -36,6 +36,7 @@ mod dry_run;
 mod hub;
 mod log;
 mod publish;
+mod queue_access;
 mod read;
 mod recent;
 mod send;

@@ -188,7 +188,7 @@ impl Broker {
         };
         // Whoever asked has chosen both, perhaps to reach what is not his.
         if to.as_str() != REPLY_QUEUE {
-            caller.may(Role::Write, to.as_str())?;
+            crate::queue_access::may_use(caller, Role::Write, &to)?;
         } else if let Some(asked) = asked_queue(&correlation_id) {
             caller.may(Role::Consume, asked)?;
         }

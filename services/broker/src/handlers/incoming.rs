@@ -131,6 +131,18 @@ pub(super) fn idempotency_key(request: &HeaderMap) -> Result<Option<String>, Pro
     text(request, headers::IDEMPOTENCY_KEY)
 }
 
+/// The idempotency key to store for a publish or send: scoped to the caller, if authenticated.
+pub(super) fn scoped_idempotency_key(
+    request: &HeaderMap,
+    caller: &chassis::Caller,
+) -> Result<Option<String>, Problem> {
+    let key = idempotency_key(request)?;
+    Ok(match caller.principal() {
+        Some(principal) => key.map(|key| principal.scope(key.as_bytes())),
+        None => key,
+    })
+}
+
 /// Who numbers this publish, if somebody does.
 pub(super) fn producer(request: &HeaderMap) -> Result<Option<Producer>, Problem> {
     let id = text(request, headers::PRODUCER_ID)?;

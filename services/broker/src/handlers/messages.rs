@@ -95,19 +95,20 @@ pub(super) async fn publish(
     State(broker): State<Broker>,
     Path(topic): Path<Name>,
     Query(PublishQuery { dry_run }): Query<PublishQuery>,
+    caller: chassis::Caller,
     Whole { headers: request, body }: Whole,
 ) -> Result<Response, Problem> {
     let compacted = broker.directory().topic(&topic)?.entry.compacted;
     let messages = incoming::messages(&request, body, compacted, broker.limits())?;
     if dry_run {
         let producer = incoming::producer(&request)?.map(|producer| producer.id);
-        let remembered = producer.or(incoming::idempotency_key(&request)?);
+        let remembered = producer.or(incoming::scoped_idempotency_key(&request, &caller)?);
         let would = broker.would_publish(&topic, messages, remembered.as_deref())?;
         return Ok(Json(would).into_response());
     }
     let batch = Batch {
         messages,
-        idempotency_key: incoming::idempotency_key(&request)?,
+        idempotency_key: incoming::scoped_idempotency_key(&request, &caller)?,
         producer: incoming::producer(&request)?,
     };
     let Receipt { appended, repeated, creator } = broker.publish(&topic, batch).await?;

@@ -21,7 +21,7 @@ use serde::Deserialize;
 
 use super::messages::PublishQuery;
 use super::places::places;
-use super::rules::may_send_to;
+use super::rules::{may_redrive, may_send_to};
 use super::{age_seconds, created, incoming, outgoing, settings, trace_headers};
 use crate::broker::Broker;
 use crate::directory::QueueHandle;
@@ -162,13 +162,15 @@ pub(super) async fn send(
     State(broker): State<Broker>,
     Path(queue): Path<Name>,
     Query(PublishQuery { dry_run }): Query<PublishQuery>,
+    caller: Caller,
     Whole { headers: request, body }: Whole,
 ) -> Result<Response, Problem> {
     let jobs = incoming::jobs(&request, body, broker.limits())?;
     if dry_run {
         return Ok(Json(broker.would_send(&queue, &jobs)?).into_response());
     }
-    let batch = Batch { jobs, idempotency_key: incoming::idempotency_key(&request)? };
+    let batch =
+        Batch { jobs, idempotency_key: incoming::scoped_idempotency_key(&request, &caller)? };
     let (stored, creator) = broker.send(&queue, batch).await?;
     let sent = Sent {
         count: stored.len() as u64,
@@ -275,7 +277,7 @@ async fn redrive(
         .map(|to| to.parse())
         .transpose()
         .map_err(|error| Problem::new(Code::InvalidRequest, format!("to: {error}")))?;
-    may_send_to(&caller, to.as_ref())?;
+    may_redrive(&caller, &broker, &queue, to.as_ref())?;
     let done = broker.redrive(&queue, to.as_ref(), max).await?;
     Ok(Json(Redriven { moved: done.moved, left: done.left, reason: done.reason }))
 }

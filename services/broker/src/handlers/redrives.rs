@@ -15,7 +15,7 @@ use http::{HeaderName, StatusCode};
 use messaging::ids::Name;
 use messaging::queue::{MoveOrder, MoveState, MoveTask};
 
-use super::rules::may_send_to;
+use super::rules::may_redrive;
 use crate::broker::Broker;
 use crate::error::MessageError;
 
@@ -53,7 +53,7 @@ async fn begin(
     }
     let to: Option<Name> =
         to.map(|to| to.parse()).transpose().map_err(|error| invalid(format!("to: {error}")))?;
-    may_send_to(&caller, to.as_ref())?;
+    may_redrive(&caller, &broker, &queue, to.as_ref())?;
     let (from, order) = broker.way_back(&queue, to.as_ref())?;
     let order = MoveOrder { rate: rate_per_second, max, ..order };
     let task = broker.begin_move(&from, order).await?;

@@ -17,14 +17,16 @@ use chassis::problem::Problem;
 use messaging::ids::Name;
 
 use super::streams::STREAM;
+use crate::broker::Broker;
+use crate::queue_access::{INTERNAL_QUEUES, may_return_dead_letters, may_use};
 
 pub(crate) const RULES: &[Rule] = &[
     rule(TOPIC_MESSAGES, Named(Read), Named(Write)),
-    rule(QUEUE_MESSAGES, Named(Read), Named(Write)),
-    rule(RECEIVE, Named(Consume), Named(Consume)),
-    rule(QUEUE_ACK, Named(Consume), Named(Consume)),
-    rule(QUEUE_NACK, Named(Consume), Named(Consume)),
-    rule(QUEUE_EXTEND, Named(Consume), Named(Consume)),
+    rule(QUEUE_MESSAGES, Named(Read), Named(Write)).internal(INTERNAL_QUEUES),
+    rule(RECEIVE, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_ACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_NACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_EXTEND, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(PULL, Named(Consume), Named(Consume)),
     rule(SUBSCRIPTION_ACK, Named(Consume), Named(Consume)),
     rule(SUBSCRIPTION_NACK, Named(Consume), Named(Consume)),
@@ -40,9 +42,9 @@ pub(crate) const RULES: &[Rule] = &[
     rule(PUSH_TEST, Named(Admin), Named(Admin)),
     rule(QUEUES, All(Read), All(Admin)),
     rule(QUEUE, Named(Read), Named(Admin)),
-    rule(PEEK, Named(Read), Named(Read)),
-    rule(REQUESTS, Named(Write), Named(Write)),
-    rule(REPLIES, Named(Consume), Named(Consume)),
+    rule(PEEK, Named(Read), Named(Read)).internal(INTERNAL_QUEUES),
+    rule(REQUESTS, Named(Write), Named(Write)).internal(INTERNAL_QUEUES),
+    rule(REPLIES, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(PURGE, Named(Admin), Named(Admin)),
     rule(REDRIVE, Named(Admin), Named(Admin)),
     rule(REDRIVES, Named(Read), Named(Admin)),
@@ -66,5 +68,23 @@ pub(crate) const RULES: &[Rule] = &[
 
 /// Fails unless the caller may put messages there, if anywhere: a dead-letter queue, say.
 pub(super) fn may_send_to(caller: &Caller, queue: Option<&Name>) -> Result<(), Problem> {
-    queue.map_or(Ok(()), |queue| caller.may(Write, queue.as_str()))
+    queue.map_or(Ok(()), |queue| may_use(caller, Write, queue))
+}
+
+/// Fails unless the caller may write to every destination of a redrive of `queue`.
+pub(super) fn may_redrive(
+    caller: &Caller,
+    broker: &Broker,
+    queue: &Name,
+    to: Option<&Name>,
+) -> Result<(), Problem> {
+    if to.is_some() {
+        return may_send_to(caller, to);
+    }
+    let directory = broker.directory();
+    match directory.queue(queue)?.entry.config.dead_letter {
+        // Only the queue's own dead letters move, and they return to it.
+        Some(_) => Ok(()),
+        None => may_return_dead_letters(caller, &directory, queue),
+    }
 }

@@ -18,6 +18,7 @@ use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::error::AdminError;
 use crate::handlers::base_url;
+use crate::queue_access::{may_return_dead_letters, may_use};
 use crate::sqs::{Attempts, Code, Fault, Home, Notes, Settings, TraceHeader};
 
 /// How often a change is tried when others change the same queue.
@@ -72,7 +73,11 @@ impl Call {
     /// Fails unless the caller may do this to a queue.
     pub(super) fn allow(&self, name: &Name) -> Result<(), Fault> {
         match self.role {
-            Some(role) => self.caller.may(role, name.as_str()).map_err(|problem| denied(&problem)),
+            // These actions show settings and statistics, but no messages.
+            Some(Role::Read) => {
+                self.caller.may(Role::Read, name.as_str()).map_err(|problem| denied(&problem))
+            }
+            Some(role) => may_use(&self.caller, role, name).map_err(|problem| denied(&problem)),
             None if self.is_shown(name) => Ok(()),
             None => Err(Fault::new(
                 Code::AccessDenied,
@@ -83,7 +88,18 @@ impl Call {
 
     /// Fails unless the caller may put messages there.
     pub(super) fn allow_sending(&self, name: &Name) -> Result<(), Fault> {
-        self.caller.may(Role::Write, name.as_str()).map_err(|problem| denied(&problem))
+        may_use(&self.caller, Role::Write, name).map_err(|problem| denied(&problem))
+    }
+
+    /// Fails unless the caller may return the dead letters in this queue to their sources.
+    pub(super) fn allow_returning(&self, name: &Name) -> Result<(), Fault> {
+        may_return_dead_letters(&self.caller, &self.broker.directory(), name)
+            .map_err(|problem| denied(&problem))
+    }
+
+    /// The key to store for an id under which this caller retries a request.
+    pub(super) fn scoped(&self, id: String) -> String {
+        self.caller.principal().map(|principal| principal.scope(id.as_bytes())).unwrap_or(id)
     }
 
     /// Whether a queue is in the part of the caller.

@@ -23,6 +23,7 @@ use axum::routing::any;
 use axum::{Extension, Router};
 use bytes::Bytes;
 use chassis::Caller;
+use chassis::auth::Act;
 use chassis::deadline::Deadline;
 use chassis::extract::Body;
 use chassis::problem::Problem;
@@ -83,16 +84,30 @@ async fn serve(
         describe_span(&target, action);
     }
     let caller = (Caller::of(request.extensions()), action.and_then(role));
+    let audit = action.and_then(|action| audit_record(&request, action));
     let call = Call::new(broker, attempts, deadline, caller, &request);
     let Body(body) = Body::from_request(request, &()).await?;
     let answered = match action {
         Some(action) => dispatch(&call, action, &body).await,
         None => Err(unknown_action(&target)),
     };
-    Ok(match answered {
+    let response = match answered {
         Ok(value) => answer::success(&value),
         Err(fault) => answer::fault(&fault).into_response(),
-    })
+    };
+    if let Some(audit) = audit {
+        audit.log(response.status());
+    }
+    Ok(response)
+}
+
+/// Starts the audit record of an action that requires `admin`.
+fn audit_record(request: &Request, action: &str) -> Option<Act> {
+    if role(action) != Some(Role::Admin) || !ACTIONS.contains(&action) {
+        return None;
+    }
+    let caller = Caller::of(request.extensions());
+    Some(Act::new(caller.name()?, request).with_action(action))
 }
 
 /// Names the server span after the action, because all actions have the same method and path.

@@ -63,7 +63,10 @@ fn source(call: &Call, request: &Request) -> Result<Arc<QueueHandle>, Fault> {
 pub(super) async fn start(call: &Call, request: Request) -> Result<Value, Fault> {
     let from = source(call, &request)?;
     let to = match request.destination_arn.as_deref().filter(|arn| !arn.is_empty()) {
-        None => None,
+        None => {
+            call.allow_returning(&from.name)?;
+            None
+        }
         Some(arn) => {
             let to = queue_of(call, Some(arn), "DestinationArn")?;
             if to.name == from.name {

@@ -62,6 +62,7 @@ pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Faul
         SystemNames::new(old.chain(request.message_system_attribute_names.iter().flatten()))?;
     let wanted = Wanted::new(request.message_attribute_names.unwrap_or_default());
     let attempt = attempt(&queue, request.receive_request_attempt_id)?;
+    let attempt = attempt.map(|(group, id)| (group, call.scoped(id)));
     if let Some(again) = repeated(call, &queue, attempt.as_ref(), ack_timeout_ms).await? {
         return Ok((*again).clone());
     }

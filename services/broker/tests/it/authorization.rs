@@ -1,0 +1,108 @@
+//! Indirect ways to another client's messages.
+
+use broker::Config;
+use chassis::testing::token_entry;
+use reqwest::{Method, Response};
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+
+use crate::server::{Broker, read};
+
+async fn start() -> (Broker, NamedTempFile) {
+    let tokens = [
+        token_entry("admin", "roles = ['admin']"),
+        token_entry("plain", "roles = ['read', 'write', 'consume']"),
+        token_entry("mine", "roles = ['admin']\nprefixes = ['mine.']"),
+        token_entry("service", "roles = ['read', 'write']\nprefixes = ['quartet.']"),
+    ];
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), tokens.concat()).unwrap();
+    let mut config = Config::default();
+    config.auth.tokens_file = file.path().to_str().unwrap().to_owned();
+    (Broker::start_with(config).await, file)
+}
+
+/// Sends `"METHOD PATH"`, always with the same idempotency key.
+async fn send(broker: &Broker, token: &str, line: &str, body: Value) -> Response {
+    let (method, path) = line.split_once(' ').unwrap();
+    let request = broker.request(method.parse().unwrap(), path).bearer_auth(token);
+    request.header("idempotency-key", "k").json(&body).send().await.unwrap()
+}
+
+async fn sqs(broker: &Broker, token: &str, action: &str, body: Value) -> u16 {
+    let request = broker.request(Method::POST, "/").bearer_auth(token).body(body.to_string());
+    let request = request.header("x-amz-target", format!("AmazonSQS.{action}"));
+    request.send().await.unwrap().status().as_u16()
+}
+
+#[tokio::test]
+async fn idempotency_key_is_scoped_to_token() {
+    let (broker, _file) = start().await;
+    for resource in ["/v1/queues/mine.q", "/v1/topics/mine.t"] {
+        read(send(&broker, "admin", &format!("PUT {resource}"), json!({})).await).await;
+        let line = format!("POST {resource}/messages");
+        let first = read(send(&broker, "plain", &line, json!(1)).await).await;
+        assert_ne!(read(send(&broker, "mine", &line, json!(1)).await).await, first);
+        assert_eq!(send(&broker, "admin", &line, json!(2)).await.status(), 201);
+        assert_eq!(read(send(&broker, "plain", &line, json!(1)).await).await, first);
+    }
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn internal_queue_messages_need_admin_or_internal_prefix() {
+    let (broker, _file) = start().await;
+    for queue in ["quartet.rpc", "jobs"] {
+        read(send(&broker, "admin", &format!("PUT /v1/queues/{queue}"), json!({})).await).await;
+    }
+    for line in [
+        "POST /v1/queues/quartet.rpc/messages",
+        "POST /v1/queues/quartet%2Erpc/messages",
+        "POST /v1/queues/quartet.rpc/requests?wait_seconds=0",
+        "POST /v1/queues/quartet.rpc/receive",
+        "POST /v1/queues/quartet.rpc.callbacks/messages",
+        "GET /v1/queues/quartet.rpc.results/peek",
+        "GET /v1/queues/quartet.replies/peek",
+    ] {
+        assert_eq!(send(&broker, "plain", line, json!({})).await.status(), 403, "{line}");
+    }
+    let url =
+        json!({ "QueueUrl": "http://localhost/000000000000/quartet.rpc", "MessageBody": "x" });
+    for action in ["SendMessage", "ReceiveMessage"] {
+        assert_eq!(sqs(&broker, "plain", action, url.clone()).await, 403, "{action}");
+    }
+
+    let request = broker.request(Method::POST, "/v1/queues/jobs/messages").bearer_auth("plain");
+    let request = request.header("x-attr-reply-to", "quartet.rpc").body("x");
+    read(request.header("x-attr-correlation-id", "1").send().await.unwrap()).await;
+    let receive = send(&broker, "plain", "POST /v1/queues/jobs/receive", json!({})).await;
+    let reply = json!({ "ack_id": read(receive).await["messages"][0]["ack_id"], "data": 1 });
+    assert_eq!(send(&broker, "plain", "POST /v1/queues/jobs/replies", reply).await.status(), 403);
+
+    assert_eq!(send(&broker, "plain", "GET /v1/queues/quartet.rpc", json!({})).await.status(), 200);
+    for token in ["admin", "service"] {
+        let sent = send(&broker, token, "POST /v1/queues/quartet.rpc/messages", json!(1)).await;
+        assert_eq!(sent.status(), 201, "{token}");
+    }
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn redrive_to_source_outside_prefix_is_forbidden() {
+    let (broker, _file) = start().await;
+    let source = json!({ "dead_letter": "mine.dead", "max_deliveries": 1 });
+    read(send(&broker, "admin", "PUT /v1/queues/mine.dead", json!({})).await).await;
+    read(send(&broker, "admin", "PUT /v1/queues/mine.jobs", source.clone()).await).await;
+    let redrive = async |token: &str, path: &str| {
+        send(&broker, token, &format!("POST /v1/queues/{path}"), json!({})).await.status()
+    };
+    assert_eq!(redrive("mine", "mine.dead/redrive").await, 200);
+    read(send(&broker, "admin", "PUT /v1/queues/yours", source).await).await;
+    assert_eq!(redrive("mine", "mine.dead/redrive").await, 403);
+    assert_eq!(redrive("mine", "mine.dead/redrives").await, 403);
+    let arn = json!({ "SourceArn": "arn:aws:sqs:us-east-1:000000000000:mine.dead" });
+    assert_eq!(sqs(&broker, "mine", "StartMessageMoveTask", arn).await, 403);
+    assert_eq!(redrive("mine", "mine.jobs/redrive").await, 200);
+    assert_eq!(redrive("admin", "mine.dead/redrive").await, 200);
+    broker.stop().await;
+}
