@@ -29,8 +29,8 @@ pub struct Config {
     pub trusted_proxies: Vec<String>,
     /// Who may do what with the gateway itself. What it passes on is judged by the service that gets it.
     pub auth: Auth,
-    /// File with a token for the other services, where those want one: with it the gateway stores
-    /// asynchronous calls, and carries them out. Empty: it shows none.
+    /// File with the token with which the gateway stores asynchronous calls in the broker and encrypts
+    /// their callers' credentials. Empty: the gateway sends no token.
     pub service_token_file: String,
     /// Connections to each endpoint.
     pub pool: Pool,

@@ -30,7 +30,7 @@ use crate::handlers::{self, Description, InFile, Registered, State};
 use crate::headers::Pseudonym;
 use crate::health;
 use crate::kept;
-use crate::later::{Later, Worker};
+use crate::later::{Later, Vault, Worker};
 use crate::metrics::Metrics;
 use crate::names::Names;
 use crate::pool::Tasks;
@@ -92,11 +92,11 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let schemas = Schemas::default();
     let rpc = Rpc { gateway: gateway.clone(), methods: methods.clone(), schemas };
     let services = Registered(services);
-    let later = Later::new(
-        rpc.clone(),
-        poster(&config.callbacks, context.listen)?,
-        chassis::bearer("service_token_file", &config.service_token_file)?,
-    );
+    let vault = Vault {
+        service_token: chassis::bearer("service_token_file", &config.service_token_file)?,
+        authenticates: !config.auth.tokens_file.is_empty(),
+    };
+    let later = Later::new(rpc.clone(), poster(&config.callbacks, context.listen)?, vault);
     let worker = Worker {
         later: later.clone(),
         clock: clock.clone(),

@@ -16,11 +16,12 @@ use crate::node::{Node, binary, ok, replicas_over, trio_over};
 const OPEN: [(&str, &str); 3] =
     [("coordinator", "/v1/cluster"), ("coordinator", "/version"), ("gateway", "/v1/cluster")];
 /// Who asks there is judged by what the body names.
-const JUDGED: [(&str, &str); 10] = [
+const JUDGED: [(&str, &str); 11] = [
     ("broker", "/"),
     ("replica", "/v1/batch"),
     ("replica", "/v1/slots"),
     ("gateway", "/v1/rpc"),
+    ("gateway", "/v1/rpc/{id}"),
     ("coordinator", "/v1/txn"),
     // A lease without keys is nobody's.
     ("coordinator", "/v1/leases"),
@@ -127,15 +128,9 @@ async fn every_path_wants_a_token_that_is_good_for_it() {
     }
 }
 
-/// What an etcd answers without a user: times to live, lists of leases, members and alarms, its status, and
-/// streams, which answer inside.
-const FREE: [&str; 10] = [
+/// The calls that need no token. A watch reports its rejection inside the stream.
+const FREE: [&str; 5] = [
     "/v3/watch",
-    "/v3/lease/keepalive",
-    "/v3/lease/timetolive",
-    "/v3/lease/leases",
-    "/v3/kv/lease/timetolive",
-    "/v3/kv/lease/leases",
     "/v3/cluster/member/list",
     "/v3/maintenance/status",
     "/v3/maintenance/alarm",

@@ -13,11 +13,11 @@ use chassis::deadline::Deadline;
 use chassis::extract::{Json, OneOrMany, Path};
 use chassis::problem::Problem;
 use futures_util::{StreamExt as _, stream};
-use http::header::{AUTHORIZATION, LOCATION, RETRY_AFTER};
+use http::header::{LOCATION, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, StatusCode};
 
 use crate::access_log::Called;
-use crate::later::{Known, Later, Receipt};
+use crate::later::{Known, Later, Receipt, Requester};
 use crate::rpc::{Caller, Reply, Rpc};
 use crate::spans;
 
@@ -41,7 +41,8 @@ pub(super) fn router() -> Router<super::State> {
 /// **Asynchronous calls.** With `Prefer: respond-async`, the gateway stores the call in the broker
 /// and returns 202 with the `Location` of the result, which is retained for 1 hour. Any gateway may
 /// execute the call, at least once and always with the same `Idempotency-Key`. Resending a call
-/// with the same key returns the same ID; reusing the key with different data fails with 422.
+/// with the same key returns the same ID; reusing the key with different data fails with 422. The call
+/// runs with the credentials of the client that submitted it.
 #[utoipa::path(
     post,
     path = "/v1/rpc",
@@ -85,7 +86,7 @@ pub(super) async fn call(
     let is_async = wants_async(&headers);
     let deadline = deadline.map(|deadline| deadline.0);
     let answer = match calls {
-        OneOrMany::One(call) if is_async => store(&later, call, (&who, &headers)).await,
+        OneOrMany::One(call) if is_async => store(&later, call, who, &headers).await,
         OneOrMany::One(call) => {
             refuse_callback(&call)?;
             Ok(respond(rpc.call(call, Caller { headers, deadline }, &clock).await))
@@ -144,7 +145,8 @@ fn refuse_callback(call: &RpcRequest) -> Result<(), Problem> {
 
 /// Get the result of an asynchronous call
 ///
-/// Returns 202 until the call has completed. Results are retained for 1 hour.
+/// Returns 202 until the call has completed. Results are retained for 1 hour. Only the client that
+/// submitted the call, or an administrator, can read its result.
 #[utoipa::path(
     get,
     path = "/v1/rpc/{id}",
@@ -155,15 +157,17 @@ fn refuse_callback(call: &RpcRequest) -> Result<(), Problem> {
     responses(
         (status = 200, description = "The call has completed; `status` shows whether it succeeded", body = RpcResponse),
         (status = 202, description = "The call is queued or running", body = RpcPending),
-        (status = 404, description = "The call does not exist or has expired (`call-not-found`)"),
+        (status = 404, description = "The call does not exist, has expired or belongs to another client (`call-not-found`)"),
     )
 )]
 pub(super) async fn answer(
     State(later): State<Later>,
     Path(id): Path<String>,
+    who: chassis::Caller,
+    headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let known = match is_id(&id) {
-        true => later.look(&id).await?,
+        true => later.look(&id, &Requester::new(who, &headers)).await?,
         false => Known::Nothing,
     };
     match known {
@@ -171,7 +175,10 @@ pub(super) async fn answer(
         Known::Pending => Ok(pending(id, None)),
         Known::Nothing => {
             let id: String = id.chars().take(64).collect();
-            let detail = format!("asynchronous call `{id}` not found; results expire after 1 hour");
+            let detail = format!(
+                "asynchronous call `{id}` not found; results expire after 1 hour, and only the \
+                 client that submitted a call can read its result"
+            );
             Err(Problem::new(Code::CallNotFound, detail))
         }
     }
@@ -188,16 +195,9 @@ fn wants_async(headers: &HeaderMap) -> bool {
 async fn store(
     later: &Later,
     call: RpcRequest,
-    (who, headers): (&chassis::Caller, &HeaderMap),
+    who: chassis::Caller,
+    headers: &HeaderMap,
 ) -> Result<Response, Problem> {
-    if who.is_known() {
-        // The gateway carries it out as itself: whoever may call less must not gain by that.
-        who.may_all(Role::Write)?;
-    } else if headers.contains_key(AUTHORIZATION) {
-        let detail = "the gateway does not store credentials with an asynchronous call; remove either \
-                      `Prefer: respond-async` or the Authorization header";
-        return Err(Problem::new(Code::InvalidRequest, detail));
-    }
     let key = headers.get(IDEMPOTENCY_KEY).map(|key| key.to_str()).transpose();
     let key = key.map_err(|_| {
         Problem::new(
@@ -206,7 +206,7 @@ async fn store(
         )
     })?;
     later.check(&call)?;
-    let Receipt { id, drawn } = later.store(call, key, who.name()).await?;
+    let Receipt { id, drawn } = later.store(call, key, &Requester::new(who, headers)).await?;
     let applied = (HeaderName::from_static("preference-applied"), "respond-async".to_owned());
     let location = (LOCATION, format!("{}/{id}", api::gateway::RPC));
     Ok(([applied, location], pending(id, drawn)).into_response())

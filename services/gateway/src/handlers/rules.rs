@@ -1,6 +1,6 @@
 //! What each path needs of a token. What is passed on is judged by whoever gets it, token and all.
 
-use api::auth::Role::{Admin, Read, Write};
+use api::auth::Role::{Admin, Read};
 use api::gateway::{
     AVAILABILITY, METHOD, METHODS, ROUTE, ROUTES, RPC, RPC_CALL, SERVICES, UPSTREAMS,
 };
@@ -18,8 +18,8 @@ pub(crate) const RULES: &[Rule] = &[
     rule("/", Open, Open),
     // The method is in the body.
     rule(RPC, Known, Known),
-    // As for storing a call. Its id follows from its key, which others may guess.
-    rule(RPC_CALL, All(Write), All(Write)),
+    // The handler shows a result only to the call's owner.
+    rule(RPC_CALL, Known, Known),
     rule(METHODS, All(Read), All(Admin)),
     rule(METHOD, All(Read), All(Admin)),
     rule(ROUTES, All(Read), All(Admin)),

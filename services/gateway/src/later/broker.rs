@@ -24,6 +24,8 @@ const CALLBACK_SECONDS: u64 = 86_400;
 const CALLBACKS_MAX: u32 = 100;
 /// How [`super::TOLD`] is sent.
 const TOLD: HeaderName = HeaderName::from_static("x-attr-told");
+/// The header that sets [`super::OWNER`].
+const OWNER: HeaderName = HeaderName::from_static("x-attr-owner");
 /// Which of the services it is.
 const SERVICE: &str = "broker";
 
@@ -35,6 +37,15 @@ pub(super) struct Broker {
     token: Option<HeaderValue>,
 }
 
+/// The message attributes of a call and of its result.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Attributes<'a> {
+    /// See [`super::TOLD`].
+    pub(super) told: Option<&'a str>,
+    /// See [`super::OWNER`].
+    pub(super) owner: Option<&'a str>,
+}
+
 /// A queue that is not there yet.
 struct Missing;
 
@@ -43,12 +54,13 @@ impl Broker {
         Self { gateway, token }
     }
 
-    /// Stores a message, once for each id, with what stands for the call's data. `false`: it was there
-    /// already. The queues are made if need be.
+    /// Stores a message once for each id, and returns false for a duplicate. Creates the queues if
+    /// they are missing.
     pub(super) async fn send(
         &self,
         queue: &str,
-        (id, told): (&str, Option<&str>),
+        id: &str,
+        attributes: Attributes<'_>,
         body: Vec<u8>,
     ) -> Result<bool, Problem> {
         let path = format!("/v1/queues/{queue}/messages");
@@ -57,8 +69,10 @@ impl Broker {
         for name in [DEDUP_ID, CORRELATION_ID] {
             headers.insert(HeaderName::from_static(name), value.clone());
         }
-        if let Some(Ok(told)) = told.map(HeaderValue::try_from) {
-            headers.insert(TOLD, told);
+        for (name, value) in [(TOLD, attributes.told), (OWNER, attributes.owner)] {
+            if let Some(Ok(value)) = value.map(HeaderValue::try_from) {
+                headers.insert(name, value);
+            }
         }
         let send = || self.exchange(Method::POST, &path, (headers.clone(), body.clone()));
         let mut sent: Result<Sent, Missing> = read(send().await?)?;
@@ -96,8 +110,17 @@ impl Broker {
 
     /// `ack`, `nack` or `extend`.
     pub(super) async fn settle(&self, queue: &str, how: &str, ack_id: &str) -> Result<(), Problem> {
+        self.post_settlement(queue, how, json!({ "ack_ids": [ack_id] }).to_string()).await
+    }
+
+    /// Releases a call for redelivery after `delay_ms`.
+    pub(super) async fn release(&self, ack_id: &str, delay_ms: u64) -> Result<(), Problem> {
+        let body = json!({ "ack_ids": [ack_id], "delay_ms": delay_ms }).to_string();
+        self.post_settlement(CALLS, "nack", body).await
+    }
+
+    async fn post_settlement(&self, queue: &str, how: &str, body: String) -> Result<(), Problem> {
         let path = format!("/v1/queues/{queue}/{how}");
-        let body = json!({ "ack_ids": [ack_id] }).to_string();
         let settled = self.exchange(Method::POST, &path, as_json(body)).await?;
         let settled: Result<Ignored, Missing> = read(settled)?;
         settled.map(drop).map_err(|Missing| gone(queue))

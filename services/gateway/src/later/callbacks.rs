@@ -16,6 +16,7 @@ use http::{HeaderMap, HeaderName};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
+use super::broker::Attributes;
 use super::{CALLBACKS, Later};
 
 /// How long whoever gets an answer may take to say so.
@@ -57,7 +58,7 @@ impl Later {
         let answer = to_raw_value(answer).map_err(|error| Problem::internal(&error))?;
         let parcel = Parcel { id: id.to_owned(), url, secret, answer };
         let body = serde_json::to_vec(&parcel).map_err(|error| Problem::internal(&error))?;
-        self.broker.send(CALLBACKS, (id, None), body).await?;
+        self.broker.send(CALLBACKS, id, Attributes::default(), body).await?;
         self.answered.notify_one();
         Ok(())
     }

@@ -7,12 +7,16 @@
 //!
 //! Answers that somebody wants to be sent wait in a third queue ([`callbacks`]).
 //!
+//! **Invariant:** a call never runs with the gateway's own token ([`credentials`]).
+//!
 //! **Invariant:** a call is taken off its queue after its answer is on disk: a gateway that dies in
 //! between leaves it to another. So a method may be called twice, each time with the same
 //! `Idempotency-Key`.
 
 mod broker;
 mod callbacks;
+mod credentials;
+mod seal;
 mod worker;
 
 use std::sync::Arc;
@@ -22,7 +26,6 @@ use api::gateway::RpcRequest;
 use api::problem::Code;
 use chassis::problem::Problem;
 use client::webhook::{Caller, sign};
-use http::HeaderValue;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use telemetry::trace::TraceContext;
@@ -30,7 +33,8 @@ use tokio::sync::Notify;
 
 use crate::rpc::Rpc;
 
-use self::broker::Broker;
+use self::broker::{Attributes, Broker};
+pub(crate) use self::credentials::{Requester, Vault};
 pub(crate) use self::worker::Worker;
 
 /// Calls that wait.
@@ -41,6 +45,8 @@ const RESULTS: &str = "quartet.rpc.results";
 const CALLBACKS: &str = "quartet.rpc.callbacks";
 /// The attribute of a call and of its answer that stands for what the method was told.
 const TOLD: &str = "told";
+/// The attribute of a call and of its result that identifies the caller.
+const OWNER: &str = "owner";
 /// How long an answer is kept, and a call waits at most.
 const KEPT_SECONDS: u64 = 3_600;
 
@@ -49,8 +55,7 @@ const KEPT_SECONDS: u64 = 3_600;
 pub(crate) struct Later {
     broker: Broker,
     rpc: Rpc,
-    /// With which calls are carried out.
-    token: Option<HeaderValue>,
+    vault: Vault,
     /// A call was stored here: somebody has to look.
     stored: Arc<Notify>,
     /// The same for a callback.
@@ -69,6 +74,12 @@ struct Stored {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     secret: Option<String>,
     call: RpcRequest,
+    /// The caller's sealed `Authorization` header.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    credentials: Option<String>,
+    /// Replaces `call.method` in a call that older gateways must not run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    method: Option<String>,
 }
 
 /// A call that is stored.
@@ -85,15 +96,15 @@ pub(crate) enum Known {
     Answered(Box<serde_json::value::RawValue>),
     /// It waits, or runs.
     Pending,
-    /// Nothing: it never was, or that was more than an hour ago.
+    /// The call does not exist, has expired, or belongs to another caller.
     Nothing,
 }
 
 impl Later {
-    /// `poster` sends callbacks; `token` says who the gateway is to the services.
-    pub(crate) fn new(rpc: Rpc, poster: Caller, token: Option<HeaderValue>) -> Self {
-        let broker = Broker::new(rpc.gateway.clone(), token.clone());
-        Self { broker, rpc, token, stored: Arc::default(), answered: Arc::default(), poster }
+    /// `poster` sends callbacks.
+    pub(crate) fn new(rpc: Rpc, poster: Caller, vault: Vault) -> Self {
+        let broker = Broker::new(rpc.gateway.clone(), vault.service_token.clone());
+        Self { broker, rpc, vault, stored: Arc::default(), answered: Arc::default(), poster }
     }
 
     /// Whether the callback of a call, if it has one, can be sent.
@@ -113,7 +124,7 @@ impl Later {
         self.poster.check(&url).map_err(|error| invalid("callback", &error))
     }
 
-    /// Stores a call. What `caller` repeats under the same key is the same call.
+    /// Stores a call. A retry by the same requester with the same key is the same call.
     ///
     /// # Errors
     ///
@@ -122,8 +133,9 @@ impl Later {
         &self,
         mut call: RpcRequest,
         key: Option<&str>,
-        caller: Option<&str>,
+        requester: &Requester,
     ) -> Result<Receipt, Problem> {
+        let caller = requester.scope();
         let id = match key {
             Some(key) => digest(&[caller.unwrap_or_default(), &call.method, key]),
             None => TraceContext::random().trace_id.to_string(),
@@ -133,15 +145,22 @@ impl Later {
         let given = call.callback_secret.take();
         let is_unsigned = call.callback.is_some() && given.is_none();
         let drawn = is_unsigned.then(|| sign::show(&sign::draw()));
-        // Who repeats a call that is answered already asks for that answer.
+        let mut stored = Stored {
+            id: id.clone(),
+            // The ID includes the caller, which a service that does not know it cannot do itself.
+            key: key.filter(|_| caller.is_none()).unwrap_or(&id).to_owned(),
+            secret: given.or_else(|| drawn.clone()),
+            call,
+            credentials: None,
+            method: None,
+        };
+        self.vault.seal(&mut stored, requester)?;
+        // A retry of a completed call refers to its result.
         let is_known = key.is_some() && self.is_known(&id, &told).await?;
         let is_new = !is_known && {
-            // The gateway calls for everybody: the service has to tell the keys of one from those of another.
-            let key = key.filter(|_| caller.is_none()).unwrap_or(&id).to_owned();
-            let secret = given.or_else(|| drawn.clone());
-            let body = serde_json::to_vec(&Stored { id: id.clone(), key, secret, call })
-                .map_err(|error| Problem::internal(&error))?;
-            let is_first = self.broker.send(CALLS, (&id, Some(&told)), body).await?;
+            let body = serde_json::to_vec(&stored).map_err(|error| Problem::internal(&error))?;
+            let attributes = Attributes { told: Some(&told), owner: requester.owner.as_deref() };
+            let is_first = self.broker.send(CALLS, &id, attributes, body).await?;
             // Somebody else may have been faster.
             let _ = is_first || self.is_known(&id, &told).await?;
             is_first
@@ -162,9 +181,9 @@ impl Later {
         Ok(true)
     }
 
-    /// What is known of a call.
-    pub(crate) async fn look(&self, id: &str) -> Result<Known, Problem> {
-        match self.find(id).await? {
+    /// The state of a call, as far as the requester may see it.
+    pub(crate) async fn look(&self, id: &str, requester: &Requester) -> Result<Known, Problem> {
+        match self.find(id).await?.filter(|(_, message)| requester.may_see(message)) {
             Some((RESULTS, answer)) => answered(answer),
             Some(_) => Ok(Known::Pending),
             None => Ok(Known::Nothing),

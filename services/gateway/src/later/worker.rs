@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::broker::Delivery;
 use api::headers::{IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
+use api::problem::Code;
 use chassis::clock::Clock;
 use chassis::problem::Problem;
 use http::header::AUTHORIZATION;
@@ -14,8 +15,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{CALLBACKS, CALLS, Later, RESULTS, Stored, TOLD};
-use crate::rpc::Caller;
+use super::broker::Attributes;
+use super::credentials::Unverified;
+use super::{CALLBACKS, CALLS, Later, OWNER, RESULTS, Stored, TOLD};
+use crate::rpc::{Caller, Reply};
 
 /// Calls that one gateway carries out at a time.
 const MAX_RUNNING: usize = 32;
@@ -27,6 +30,14 @@ const LOOK: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(2);
 /// How often a call that runs is kept from others: well within its deadline.
 const KEEP: Duration = Duration::from_secs(10);
+/// Deliveries before a call that cannot be verified fails. During an upgrade or a rotation of the
+/// service token, another gateway may be able to run it.
+const UNVERIFIED_DELIVERIES: u32 = 30;
+/// Delay between those deliveries.
+const UNVERIFIED_DELAY_MS: u64 = 500;
+const UNVERIFIED: &str = "the gateway cannot verify the caller of this call, because an older \
+    gateway or one with another service token stored it; check whether it took effect, then submit \
+    it with a new Idempotency-Key";
 
 /// What it takes to carry out calls.
 pub(crate) struct Worker {
@@ -109,33 +120,39 @@ impl Worker {
 impl Later {
     async fn carry_out(&self, delivery: &Delivery, clock: &Clock) -> Result<(), Problem> {
         let data = delivery.data.as_ref().map_or("", |data| data.get());
-        if let Ok(Stored { id, key, secret, mut call }) = serde_json::from_str(data) {
-            let callback = call.callback.take();
-            let caller = Caller { headers: self.headers(&key), deadline: None };
-            let reply = self.kept(delivery, self.rpc.call(call, caller, clock)).await;
-            let body =
-                serde_json::to_vec(&reply.envelope).map_err(|error| Problem::internal(&error))?;
-            let told = delivery.attributes.get(TOLD).map(String::as_str);
-            self.broker.send(RESULTS, (&id, told), body).await?;
-            if let Some(url) = callback {
-                self.keep_callback(&id, (url, secret), &reply.envelope).await?;
-            }
-        } else {
+        let Ok(mut stored) = serde_json::from_str::<Stored>(data) else {
             tracing::warn!(
                 id = delivery.id,
                 queue = CALLS,
                 "dropped a message that is not a valid asynchronous call"
             );
+            return self.broker.settle(CALLS, "ack", &delivery.ack_id).await;
+        };
+        let attribute = |name: &str| delivery.attributes.get(name).map(String::as_str);
+        let attributes = Attributes { told: attribute(TOLD), owner: attribute(OWNER) };
+        let opened = self.vault.open(&mut stored, attributes.owner);
+        let Stored { id, key, secret, mut call, .. } = stored;
+        let callback = call.callback.take();
+        let reply = match opened {
+            Ok(authorization) => {
+                let caller = Caller { headers: headers(&key, authorization), deadline: None };
+                self.kept(delivery, self.rpc.call(call, caller, clock)).await
+            }
+            Err(Unverified) if delivery.delivery < UNVERIFIED_DELIVERIES => {
+                return self.broker.release(&delivery.ack_id, UNVERIFIED_DELAY_MS).await;
+            }
+            Err(Unverified) => {
+                tracing::warn!(id = delivery.id, "rejected an asynchronous call: unknown origin");
+                Reply::rejected(call.id, &Problem::new(Code::Unauthenticated, UNVERIFIED), clock)
+            }
+        };
+        let body =
+            serde_json::to_vec(&reply.envelope).map_err(|error| Problem::internal(&error))?;
+        self.broker.send(RESULTS, &id, attributes, body).await?;
+        if let Some(url) = callback {
+            self.keep_callback(&id, (url, secret), &reply.envelope).await?;
         }
         self.broker.settle(CALLS, "ack", &delivery.ack_id).await
-    }
-
-    /// What a method gets with a call.
-    fn headers(&self, key: &str) -> HeaderMap {
-        let key = HeaderValue::try_from(key).ok();
-        let key = key.map(|key| (HeaderName::from_static(IDEMPOTENCY_KEY), key));
-        let token = self.token.clone().map(|token| (AUTHORIZATION, token));
-        key.into_iter().chain(token).collect()
     }
 
     /// Keeps a call from others while it runs.
@@ -153,6 +170,13 @@ impl Later {
             }
         }
     }
+}
+
+/// The headers with which a call is executed.
+fn headers(key: &str, authorization: Option<HeaderValue>) -> HeaderMap {
+    let key = HeaderValue::try_from(key).ok();
+    let key = key.map(|key| (HeaderName::from_static(IDEMPOTENCY_KEY), key));
+    key.into_iter().chain(authorization.map(|value| (AUTHORIZATION, value))).collect()
 }
 
 /// Starts the span of a delivery, in the trace of the request that stored the message.

@@ -77,6 +77,13 @@ pub(crate) struct Reply {
     pub failure: Option<telemetry::Failure>,
 }
 
+impl Reply {
+    /// The reply to a call that the gateway does not execute.
+    pub(crate) fn rejected(id: Option<RpcId>, problem: &Problem, clock: &Clock) -> Self {
+        wrap(id, Outcome::problem(problem), clock.unix_ms())
+    }
+}
+
 /// A call that is ready to be sent.
 enum Prepared {
     /// The gateway answers it itself.

@@ -13,7 +13,7 @@ use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http, pr
 
 /// As much of a broker as calls need: queues that hand out each message once.
 #[derive(Default)]
-struct Queues {
+pub(crate) struct Queues {
     by_name: BTreeMap<String, Vec<Stored>>,
     echoes: usize,
 }
@@ -23,10 +23,11 @@ struct Stored {
     body: String,
     attributes: Value,
     taken: bool,
+    deliveries: u32,
 }
 
 impl Queues {
-    fn answer(&mut self, seen: &Seen) -> Reply {
+    pub(crate) fn answer(&mut self, seen: &Seen) -> Reply {
         let line = seen.request_line();
         let target = line.split(' ').nth(1).unwrap();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -49,7 +50,7 @@ impl Queues {
                 let is_known = queue.iter().any(|stored| stored.id == id);
                 if !is_known {
                     let attributes = attributes(seen);
-                    queue.push(Stored { id, body, attributes, taken: false });
+                    queue.push(Stored { id, body, attributes, taken: false, deliveries: 0 });
                 }
                 let known = u8::from(is_known);
                 Reply::ok(&json!({ "count": 1, "ids": ["1"], "deduplicated": known }).to_string())
@@ -72,9 +73,10 @@ impl Queues {
                 let messages: Vec<_> = next
                     .map(|stored| {
                         stored.taken = true;
+                        stored.deliveries += 1;
                         let data: Value = serde_json::from_str(&stored.body).unwrap();
-                        json!({ "id": "1", "ack_id": stored.id, "delivery": 1, "data": data,
-                                "content_type": "application/json",
+                        json!({ "id": "1", "ack_id": stored.id, "delivery": stored.deliveries,
+                                "data": data, "content_type": "application/json",
                                 "attributes": stored.attributes,
                                 "published_at": "", "ack_deadline": "" })
                     })

@@ -6,6 +6,7 @@
 
 mod support;
 
+mod async_authorization;
 mod balance;
 mod bodies;
 mod browser;

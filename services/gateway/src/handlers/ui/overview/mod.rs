@@ -27,6 +27,14 @@ pub(super) async fn page(
     extract::State(state): extract::State<State>,
     ended: Ended,
 ) -> Response {
+    // The whole page shows what `/v1/upstreams`, `/v1/cluster` and `/metrics` restrict.
+    if let Err(problem) = visitor.caller.may_all(Role::Read) {
+        let main = html! {
+            h1.unseen { "Overview" }
+            section #health data-live { (verdict::unknown(&problem.details().detail)) }
+        };
+        return paged("Overview", &ended, &main);
+    }
     let dashboard = &visitor.dashboard;
     let gateway = gateway_state(&state);
     let targets = dashboard.roster.targets(&gateway.upstreams, dashboard.clock.unix_ms());
@@ -35,18 +43,12 @@ pub(super) async fn page(
     let survey = survey.untraced().await;
     dashboard.roster.reconcile(&survey.nodes);
     let nodes = inventory::list(&survey, &dashboard.roster.entries(), &dashboard.node);
-    // Both parts show what `/v1/upstreams` and `/metrics` restrict.
-    let (verdict, rates) = match visitor.caller.may_all(Role::Read) {
-        Ok(()) => (
-            verdict::render(survey.findings(), &nodes),
-            Some(Box::pin(rates::render(&visitor, &survey)).await),
-        ),
-        Err(problem) => (verdict::unknown(&problem.details().detail), None),
-    };
+    let verdict = verdict::render(survey.findings(), &nodes);
+    let rates = Box::pin(rates::render(&visitor, &survey)).await;
     let main = html! {
         h1.unseen { "Overview" }
         section #health data-live { (verdict) }
-        @if let Some(rates) = rates { (live("rates", "Traffic", &rates)) }
+        (live("rates", "Traffic", &rates))
         (live("map", "Nodes", &map::render(&nodes)))
         (live("coordinator", "Coordinator", &tables::coordinators(&survey.nodes, &nodes)))
         (live("broker", "Broker", &tables::brokers(&survey.nodes, &nodes)))

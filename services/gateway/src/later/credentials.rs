@@ -1,0 +1,124 @@
+//! The identity behind an asynchronous call.
+//!
+//! A call runs with its caller's own `Authorization` header, so the service authorizes it exactly
+//! as it would the synchronous call. The gateway's service token only gives access to the queues.
+
+use api::auth::Role;
+use api::broker::PeekedMessage;
+use api::problem::Code;
+use chassis::auth::Principal;
+use chassis::problem::Problem;
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
+
+use super::{OWNER, Stored, digest, seal};
+
+/// The client that submits a call or requests its result.
+pub(crate) struct Requester {
+    caller: chassis::Caller,
+    authorization: Option<HeaderValue>,
+    /// A hash of the client's identity; `None` for an anonymous client.
+    pub(super) owner: Option<String>,
+}
+
+impl Requester {
+    /// A gateway without a tokens file identifies a client by its `Authorization` header.
+    pub(crate) fn new(caller: chassis::Caller, headers: &HeaderMap) -> Self {
+        let authorization = headers.get(AUTHORIZATION).cloned();
+        let owner = match (caller.principal(), &authorization) {
+            (Some(principal), _) => Some(principal.scope(&[])),
+            (None, value) => value.as_ref().map(|it| Principal::User("").scope(it.as_bytes())),
+        };
+        Self { caller, authorization, owner }
+    }
+
+    /// The scope of the client's idempotency keys.
+    pub(super) fn scope(&self) -> Option<&str> {
+        self.caller.name().or(self.owner.as_deref())
+    }
+
+    /// Returns true if the client submitted this call, or is an administrator.
+    pub(super) fn may_see(&self, message: &PeekedMessage) -> bool {
+        match message.attributes.get(OWNER) {
+            Some(owner) => {
+                let is_admin = self.caller.is_known() && self.caller.may_all(Role::Admin).is_ok();
+                is_admin || self.owner.as_ref() == Some(owner)
+            }
+            // The call is anonymous, or an older gateway handled it and recorded no owner.
+            None => self.caller.may_all(Role::Write).is_ok(),
+        }
+    }
+}
+
+/// Seals and opens the credentials of stored calls.
+#[derive(Clone)]
+pub(crate) struct Vault {
+    /// Without a service token there is no secret, and calls carry no credentials.
+    pub(crate) service_token: Option<HeaderValue>,
+    /// True if the gateway has a tokens file.
+    pub(crate) authenticates: bool,
+}
+
+/// This gateway cannot verify that a gateway accepted a stored call.
+pub(super) struct Unverified;
+
+impl Vault {
+    /// Adds the requester's credentials to a call that is otherwise complete.
+    pub(super) fn seal(&self, stored: &mut Stored, requester: &Requester) -> Result<(), Problem> {
+        let Some(owner) = &requester.owner else { return Ok(()) };
+        let Some(secret) = &self.service_token else {
+            if requester.caller.is_known() {
+                return Ok(());
+            }
+            let detail = "the gateway has no service_token_file, so it cannot store credentials \
+                          with an asynchronous call; remove either `Prefer: respond-async` or the \
+                          Authorization header";
+            return Err(Problem::new(Code::InvalidRequest, detail));
+        };
+        let plaintext = requester.authorization.as_ref().map_or(&b""[..], HeaderValue::as_bytes);
+        let sealed = seal::seal(secret.as_bytes(), &binding(stored, owner), plaintext);
+        let failed = || Problem::new(Code::Internal, "cannot encrypt the credentials of the call");
+        stored.credentials = Some(sealed.ok_or_else(failed)?);
+        if requester.caller.may_all(Role::Write).is_err() {
+            // An older gateway would run the call with its service token. It finds no method instead.
+            stored.method = Some(std::mem::take(&mut stored.call.method));
+        }
+        Ok(())
+    }
+
+    /// Restores a stored call and returns the `Authorization` header to run it with.
+    pub(super) fn open(
+        &self,
+        stored: &mut Stored,
+        owner: Option<&str>,
+    ) -> Result<Option<HeaderValue>, Unverified> {
+        if let Some(method) = stored.method.take() {
+            stored.call.method = method;
+        }
+        let (sealed, secret) = match (&stored.credentials, &self.service_token) {
+            (Some(sealed), Some(secret)) => (sealed, secret),
+            (None, secret) if secret.is_none() || !self.authenticates => return Ok(None),
+            _ => return Err(Unverified),
+        };
+        let binding = binding(stored, owner.unwrap_or_default());
+        let plaintext = seal::open(secret.as_bytes(), &binding, sealed).ok_or(Unverified)?;
+        let mut value = HeaderValue::from_bytes(&plaintext).map_err(|_| Unverified)?;
+        value.set_sensitive(true);
+        Ok(Some(value).filter(|value| !value.is_empty()))
+    }
+}
+
+/// The associated data of a call: everything that decides what runs and where the result goes.
+fn binding(stored: &Stored, owner: &str) -> Vec<u8> {
+    let call = &stored.call;
+    let parts: [&str; 7] = [
+        &stored.id,
+        &stored.key,
+        owner,
+        &call.method,
+        call.data.as_ref().map_or("null", |data| data.get()),
+        call.callback.as_deref().unwrap_or_default(),
+        stored.secret.as_deref().unwrap_or_default(),
+    ];
+    digest(&parts).into_bytes()
+}
