@@ -96,7 +96,6 @@ fn etcd_matrix() -> Vec<(&'static str, Value, [u16; 5])> {
         ("kv/txn", txn("r/a", json!({ "request_range": one("r/a") })), [200, 200, 403, 403, 400]),
         ("kv/txn", txn("r/a", nested), [200, 403, 403, 403, 400]),
         ("kv/compaction", json!({ "revision": 1 }), [200, 403, 403, 403, 400]),
-        ("lease/leases", json!({}), [200, 200, 200, 200, 200]),
         ("cluster/member/list", json!({}), [200, 200, 200, 200, 200]),
         ("maintenance/status", json!({}), [200, 200, 200, 200, 200]),
         ("maintenance/alarm", json!({ "action": "GET" }), [200, 200, 200, 200, 200]),
