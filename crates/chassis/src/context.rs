@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 use utoipa::openapi::OpenApi;
 
 use crate::bounds::Bounds;
+use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::{Base, ServiceConfig};
 use crate::faces::Faces;
@@ -55,6 +56,8 @@ pub struct Context<C> {
     pub faces: Faces,
     /// Paths on which the service keeps bounds itself.
     pub bounds: Bounds,
+    /// The budget for request and response bodies in memory.
+    pub budget: Budget,
 }
 
 impl<C> Context<C> {
@@ -77,6 +80,7 @@ impl<C> Context<C> {
             members: self.members,
             faces: self.faces,
             bounds: self.bounds,
+            budget: self.budget,
         }
     }
 }

@@ -33,6 +33,7 @@ pub mod access_log;
 pub mod auth;
 pub mod bounds;
 pub mod browser;
+pub mod budget;
 pub mod clock;
 pub mod clock_file;
 pub mod cors;

@@ -19,6 +19,7 @@ use utoipa::openapi::OpenApi;
 use crate::auth::Guard;
 use crate::bounds::Bounds;
 use crate::browser;
+use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::{Base, PeerTls, ServiceInfo};
 use crate::context::{Context, Members, PeerGate, Service, StartError};
@@ -219,6 +220,7 @@ fn context(
         peer_trust: Arc::new(peer_trust),
         members: Members::with(&peer_tls.also),
         node: config.base.node.clone(),
+        budget: Budget::new(config.base.limits.max_buffered_bytes, &metrics),
         listen: address(&sockets.public)?,
         peer_listen: match &sockets.peer {
             Ok(socket) => address(socket)?,
@@ -263,7 +265,7 @@ impl House {
                 cluster_id: context.members.cluster_id(),
             },
             edge: Arc::new(
-                Edge::new(node, limits.clone(), clock, closing)
+                Edge::new(node, limits.clone(), clock, closing, context.budget.clone())
                     .with(&context.faces, &context.bounds)
                     .with_browser_guard(browser::Guard::new(&context.config))
                     .guarded(guard),

@@ -156,6 +156,8 @@ impl Default for Config {
         let mut base = Base::new("gateway", 8080, 8081);
         // Those that wait for one endpoint leave it connections for other requests.
         base.limits.max_waiting = 2048;
+        // A gateway runs with less memory than the services that store data.
+        base.limits.max_buffered_bytes = 96 * 1024 * 1024;
         Self {
             base,
             upstreams: BTreeMap::new(),

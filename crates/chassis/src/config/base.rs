@@ -177,6 +177,8 @@ impl Auth {
 pub struct Limits {
     /// Largest request body.
     pub max_body_bytes: u64,
+    /// Budget for all request and response bodies in memory; see [`crate::budget`].
+    pub max_buffered_bytes: u64,
     /// Connections a listener holds; the next one waits in the kernel's queue.
     pub max_connections: usize,
     /// Share of them, and of `max_waiting`, that one address may hold, up to 1; the next one is answered 429.
@@ -293,6 +295,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             max_body_bytes: 8 * 1024 * 1024,
+            max_buffered_bytes: 256 * 1024 * 1024,
             max_connections: 8192,
             address_share: 0.5,
             max_in_flight: 4096,

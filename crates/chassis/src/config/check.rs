@@ -70,6 +70,7 @@ fn check_limits(base: &Base) -> Result<(), String> {
     let limits = &base.limits;
     let positive = [
         ("limits.max_body_bytes", limits.max_body_bytes),
+        ("limits.max_buffered_bytes", limits.max_buffered_bytes),
         ("limits.max_connections", limits.max_connections as u64),
         ("limits.max_in_flight", limits.max_in_flight as u64),
         ("limits.header_timeout_seconds", limits.header_timeout_seconds),

@@ -16,6 +16,21 @@ use crate::problem::Problem;
 #[derive(Clone, Debug)]
 pub struct Body(pub Bytes);
 
+impl Body {
+    /// Reads a body with a lower size limit than the server's, such as that of a client that has not
+    /// authenticated.
+    ///
+    /// # Errors
+    /// 413 `too-large` if the body exceeds `max_bytes`, or the problem of a body that cannot be read.
+    pub async fn at_most(request: Request, max_bytes: u64) -> Result<Self, Problem> {
+        let body = request.into_body();
+        if body.size_hint().lower() > max_bytes {
+            return Err(too_large(MaxBody(max_bytes)));
+        }
+        read_body(body, max_bytes).await.map(Self)
+    }
+}
+
 impl<S: Send + Sync> FromRequest<S> for Body {
     type Rejection = Problem;
 
@@ -45,14 +60,26 @@ impl<S: Send + Sync> FromRequest<S> for Whole {
 }
 
 /// Reads a body to its end. The layers have bounded it.
-pub(crate) async fn read(request: Request) -> Result<Bytes, Problem> {
-    let mut body = request.into_body();
+pub(crate) fn read(request: Request) -> impl Future<Output = Result<Bytes, Problem>> {
+    read_body(request.into_body(), u64::MAX)
+}
+
+/// Reads a body of at most `max_bytes` to its end.
+pub(crate) async fn read_body(
+    mut body: axum::body::Body,
+    max_bytes: u64,
+) -> Result<Bytes, Problem> {
+    let check = |len: usize| match len as u64 > max_bytes {
+        true => Err(too_large(MaxBody(max_bytes))),
+        false => Ok(()),
+    };
     // Most bodies are one piece, which is taken as it is.
     let first = match body.frame().await {
         Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
         Some(Err(error)) => return Err(unreadable(&error)),
         None => return Ok(Bytes::new()),
     };
+    check(first.len())?;
     if body.is_end_stream() {
         return Ok(first);
     }
@@ -60,6 +87,7 @@ pub(crate) async fn read(request: Request) -> Result<Bytes, Problem> {
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| unreadable(&error))?;
         whole.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+        check(whole.len())?;
     }
     Ok(whole.freeze())
 }
@@ -69,6 +97,7 @@ pub fn unreadable(error: &(dyn Error + 'static)) -> Problem {
     match body_error(error) {
         Some(BodyError::TooLarge { max }) => too_large(*max),
         Some(error @ BodyError::Stalled { .. }) => Problem::new(Code::RequestTimeout, error),
+        Some(BodyError::Rejected(problem)) => problem.details().clone().into(),
         Some(BodyError::Broken(_)) | None => {
             Problem::new(Code::InvalidRequest, "the request body is incomplete; retry the request")
         }

@@ -15,5 +15,5 @@ pub use json::{Json, JsonBytes, OneOrMany};
 pub use merge_patch::MergePatch;
 pub use params::{Path, Query};
 
-pub(crate) use body::{read, too_large};
+pub(crate) use body::{read, read_body, too_large};
 pub(crate) use decode::readable;

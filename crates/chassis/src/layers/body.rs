@@ -26,6 +26,7 @@ use tower_http::body::Limited;
 use tower_http::limit::RequestBodyLimit;
 
 use crate::extract::too_large;
+use crate::problem::Problem;
 
 /// The most bytes that a request body may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +41,15 @@ pub(crate) enum BodyError {
     Stalled { after: Duration },
     #[error("the connection failed while the request body was being read")]
     Broken(#[source] Box<dyn Error + Send + Sync>),
+    /// The budget is exhausted, or the body cannot be decoded.
+    #[error("{0}")]
+    Rejected(Problem),
+}
+
+impl BodyError {
+    pub(super) fn rejected(problem: Problem) -> axum::Error {
+        axum::Error::new(Self::Rejected(problem))
+    }
 }
 
 /// The limits of one request body.

@@ -3,7 +3,7 @@
 //! 1. the access log, the server span, `x-trace-id` and the request metrics (`report`, `telemetry`);
 //! 2. `x-quartet-node`, security headers, and the trace ID and format of problem documents;
 //! 3. the checks of browsers' requests (`browser`), then authentication and authorization (`auth`);
-//! 4. the limit on requests in flight, or on long polls and streams;
+//! 4. the limit on requests in flight, or on long polls and streams, and the body budget (`meter`);
 //! 5. the deadline (`timeout`);
 //! 6. sensitive headers, panics and the body limit (`handler`);
 //! 7. the route, or 404, or 405.
@@ -14,8 +14,10 @@
 //! **Invariant:** only step 1 reports a status, because every later step may replace the response.
 
 pub(crate) mod body;
+mod content_coding;
 mod handler;
 mod in_flight;
+mod meter;
 mod report;
 mod timeout;
 mod waiting;
@@ -47,6 +49,7 @@ use tower::{Service, layer::layer_fn, service_fn};
 use crate::auth::{After, Guard};
 use crate::bounds::{Bounds, Own, is_grpc};
 use crate::browser;
+use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::Limits;
 use crate::deadline::Deadline;
@@ -58,6 +61,7 @@ use crate::problem::{self, Problem};
 use crate::sse::Endless;
 use body::{BodyLimit, MaxBody};
 use in_flight::{InFlight, Permit};
+use meter::{BodyAdmission, Meter};
 pub(crate) use report::RejectionReporter;
 use report::{AccessLogSlot, ReportFuture};
 use waiting::Waiting;
@@ -98,6 +102,7 @@ pub(crate) struct Edge {
     pub(crate) limits: Limits,
     in_flight: Arc<InFlight>,
     waiting: Waiting,
+    bodies: BodyAdmission,
     pub(crate) clock: Clock,
     closing: Arc<AtomicBool>,
     pub(crate) faces: Faces,
@@ -109,12 +114,19 @@ pub(crate) struct Edge {
 }
 
 impl Edge {
-    pub(crate) fn new(node: &str, limits: Limits, clock: Clock, closing: Arc<AtomicBool>) -> Self {
+    pub(crate) fn new(
+        node: &str,
+        limits: Limits,
+        clock: Clock,
+        closing: Arc<AtomicBool>,
+        budget: Budget,
+    ) -> Self {
         let node = HeaderValue::try_from(node).unwrap_or(HeaderValue::from_static("unnamed"));
         Self {
             node,
             in_flight: Arc::new(InFlight::new(limits.max_in_flight)),
             waiting: Waiting::new(&limits),
+            bodies: BodyAdmission::new(budget, &limits),
             limits,
             clock,
             closing,
@@ -149,7 +161,8 @@ impl Edge {
             max_waiting: u32::MAX as usize,
             ..self.limits.clone()
         };
-        Self { waiting: Waiting::new(&limits), limits, ..self.unguarded() }
+        let bodies = self.bodies.for_peers();
+        Self { waiting: Waiting::new(&limits), bodies, limits, ..self.unguarded() }
             .with_browser_guard(browser::Guard::Closed)
     }
 
@@ -159,6 +172,7 @@ impl Edge {
             node: self.node.clone(),
             in_flight: Arc::clone(&self.in_flight),
             waiting: Waiting::new(&self.limits),
+            bodies: self.bodies.clone(),
             limits: self.limits.clone(),
             clock: self.clock.clone(),
             closing: Arc::clone(&self.closing),
@@ -269,6 +283,7 @@ struct Admission {
     timeout: Option<Duration>,
     /// `None` if the body is complete and within the limit, or is a gRPC stream.
     body_limit: Option<BodyLimit>,
+    meter: Meter,
     method: Method,
     bound: Bound,
 }
@@ -299,12 +314,14 @@ impl Bound {
 async fn run(
     handler: impl Future<Output = Response>,
     admission: Admission,
-    waiting: &Waiting,
+    edge: &Edge,
 ) -> Response {
-    let Admission { deadline, timeout, body_limit, method, bound } = admission;
+    let Admission { deadline, timeout, body_limit, mut meter, method, bound } = admission;
     let mut handler = pin!(for_whom(deadline, handler));
     let mut bound = Some(bound);
-    let counted = poll_fn(|cx| poll_counted(handler.as_mut(), &mut bound, waiting, cx));
+    let counted = poll_fn(|cx| {
+        meter.scope.enter(|| poll_counted(handler.as_mut(), &mut bound, &edge.waiting, cx))
+    });
     let mut response = match timeout {
         Some(limit) => timeout::enforce(counted, limit, &method).await,
         None => counted.await,
@@ -312,7 +329,7 @@ async fn run(
     if body_limit.is_some_and(|limit| limit.is_disconnected()) {
         response.extensions_mut().insert(Undelivered);
     }
-    response
+    meter.response(response, &edge.bodies)
 }
 
 /// Polls a handler. A request that becomes a long poll or a stream trades its permit for a waiting one.
@@ -397,12 +414,16 @@ impl Edge {
         let (manner, admitted) = self.judge(&mut request, responder);
         let admitted = admitted.map(|admission| {
             let body_limit = admission.as_ref().and_then(|it| it.body_limit.as_ref());
-            (handler::call(handler, request, body_limit), admission)
+            let mut metered = |request| match &admission {
+                Some(admission) => handler(admission.meter.request(request)),
+                None => handler(request),
+            };
+            (handler::call(&mut metered, request, body_limit), admission)
         });
         let edge = Arc::clone(self);
         async move {
             let response = match admitted {
-                Ok((handler, Some(admission))) => run(handler, admission, &edge.waiting).await,
+                Ok((handler, Some(admission))) => run(handler, admission, &edge).await,
                 Ok((probe, None)) => probe.await,
                 Err(problem) => problem.into_response(),
             };
@@ -438,11 +459,16 @@ impl Edge {
             Responder::Upstream => (None, Some(Own::Time)),
         };
         let manner = Manner { is_http1, face, after, client };
-        (manner, judged.and_then(|()| self.admit(request, own)))
+        (manner, judged.and_then(|()| self.admit(request, responder, own)))
     }
 
     /// Takes a permit and computes the limits of a request. `own` is the limit that the service enforces.
-    fn admit(&self, request: &mut Request, own: Option<Own>) -> Result<Option<Admission>, Problem> {
+    fn admit(
+        &self,
+        request: &mut Request,
+        responder: Responder,
+        own: Option<Own>,
+    ) -> Result<Option<Admission>, Problem> {
         if request.method() == Method::CONNECT {
             return Err(refuse_connect());
         }
@@ -470,6 +496,7 @@ impl Edge {
             deadline,
             timeout,
             body_limit: self.body_limit(request, own, peer.is_some_and(|peer| peer.is_read)),
+            meter: self.bodies.admit(request, responder, own)?,
             method: request.method().clone(),
             bound: Bound { address, place: Place::InProgress { _permit: permit } },
         }))

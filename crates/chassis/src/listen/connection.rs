@@ -55,6 +55,7 @@ pub(super) struct Server {
     identity: Option<Arc<Identity>>,
     header_timeout: Duration,
     idle_timeout: Duration,
+    body_timeout: Duration,
 }
 
 impl Server {
@@ -78,6 +79,7 @@ impl Server {
             identity,
             header_timeout: limits.header_timeout(),
             idle_timeout: limits.idle_timeout(),
+            body_timeout: limits.body_timeout(),
         }
     }
 
@@ -128,6 +130,10 @@ impl Server {
                     },
                     () = timer.as_mut() => {
                         timer.as_mut().reset(Instant::now() + tick);
+                        if progress.unsent.tick(tick, self.body_timeout) {
+                            tracing::debug!(peer = %address, "connection closed: response not read");
+                            break;
+                        }
                         match patience.tick(&progress) {
                             Verdict::Fine => (),
                             // hyper asks the wire for more of the head, and learns it there.
@@ -259,6 +265,7 @@ fn answer(
             let _in_progress = progress.begin();
             answering.await?
         };
+        progress.unsent.add(&response);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             progress.set_free();
         }

@@ -5,6 +5,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::Relaxed};
 
+use crate::budget::response::UnsentResponses;
+
 /// Between which of its messages an HTTP/1 connection is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -37,6 +39,7 @@ pub(super) struct Progress {
     lingers: AtomicBool,
     has_line: AtomicBool,
     requests: AtomicUsize,
+    pub(super) unsent: UnsentResponses,
 }
 
 impl Progress {

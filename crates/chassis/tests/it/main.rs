@@ -5,6 +5,8 @@ mod auth;
 #[cfg(test)]
 mod browser;
 #[cfg(test)]
+mod budget;
+#[cfg(test)]
 mod collector;
 #[cfg(test)]
 mod drain;
