@@ -58,6 +58,9 @@ pub(super) async fn txn(
     let txn = wire::txn(request)?;
     app.check_len(txn.payload_bytes())?;
     txn.check(app.max_txn_ops()).map_err(|error| error.problem())?;
+    if txn.is_read_only() {
+        chassis::budget::mark_read_only();
+    }
     let result = app.coordinator().once(name).txn(txn).await.map_err(refused)?;
     let now = [(REVISION_HEADER, result.revision.to_string())];
     Ok((now, Json(wire::txn_reply(&result))).into_response())

@@ -147,6 +147,24 @@ const NATIVE: &[(&str, &str, &str, [u16; 5])] = &[
 ];
 
 #[tokio::test]
+async fn large_etcd_request_without_a_token_is_rejected_before_its_body_is_read() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let server = secured().await;
+    let address = server.url("").replace("http://", "");
+    let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
+    let head = "POST /v3/kv/put HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1000000\r\n\r\n";
+    socket.write_all(head.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("etcdserver: user name is empty"), "{response}");
+
+    let put = json!({ "key": b64("w/large"), "value": b64(&"x".repeat(100_000)) });
+    let writer = token(&server, "writer").await;
+    assert_eq!(call(&server, &writer, "/v3/kv/put", put).await.status, 200);
+}
+
+#[tokio::test]
 async fn everybody_may_do_what_their_roles_say_and_nothing_else() {
     let server = secured().await;
     let mut tokens = Vec::new();

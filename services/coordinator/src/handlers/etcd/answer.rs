@@ -33,8 +33,7 @@ impl<T: DeserializeOwned + Default> FromRequest<App> for Message<T> {
     type Rejection = EtcdError;
 
     async fn from_request(request: Request, app: &App) -> Result<Self, EtcdError> {
-        let chassis::extract::Body(body) =
-            chassis::extract::Body::from_request(request, app).await?;
+        let body = super::request_body::read(request, app).await?;
         if encoded_bytes(app.max_request_bytes()) < body.len() {
             return Err(error::TOO_LARGE);
         }
@@ -71,6 +70,9 @@ impl IntoResponse for EtcdError {
         *response.status_mut() =
             StatusCode::from_u16(self.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         response.headers_mut().insert(header::CONTENT_TYPE, JSON);
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
         if trace::is_recorded() {
             // etcd's fixed messages identify the error. The others may quote the request.
             if let Cow::Borrowed(message) = self.message {

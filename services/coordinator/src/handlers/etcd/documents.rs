@@ -1,10 +1,11 @@
-//! A request body as a stream of JSON documents, which need not align with its chunks. It may be
-//! silent for as long as it likes: a caller that is gone is noticed by the answer. It may also be
-//! as long as it likes: each document has its bound.
+//! A request body as a stream of JSON documents, which need not align with its chunks. The body may be
+//! of any length and may be idle between documents. Each document has a size limit, is charged to the
+//! memory budget, and must not stall if it is large.
 
 use api::problem::Code;
 use axum::body::{Body, BodyDataStream};
 use bytes::BytesMut;
+use chassis::budget::{Charge, SMALL_BYTES};
 use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 
@@ -16,6 +17,7 @@ const BOM: &[u8] = "\u{feff}".as_bytes();
 pub(super) struct Documents {
     body: BodyDataStream,
     buffer: BytesMut,
+    charge: Charge,
     scan: Scan,
     ended: bool,
     max_bytes: usize,
@@ -78,6 +80,7 @@ impl Documents {
         Self {
             body: body.into_data_stream(),
             buffer: BytesMut::new(),
+            charge: Charge::current(),
             scan: Scan::default(),
             ended: false,
             max_bytes,
@@ -121,11 +124,17 @@ impl Documents {
             if self.max_bytes < self.buffer.len() {
                 return Err(error::TOO_LARGE);
             }
+            let is_large = self.buffer.len() as u64 > SMALL_BYTES;
+            self.charge.resize(self.buffer.len() as u64)?;
             match self.body.next().await {
                 Some(Ok(bytes)) => self.buffer.extend_from_slice(&bytes),
                 Some(Err(error)) => match chassis::extract::unreadable(&error) {
                     problem if problem.code() == Code::TooLarge => return Err(problem.into()),
-                    problem if problem.code() == Code::RequestTimeout => {}
+                    problem if problem.code() == Code::RequestTimeout => {
+                        if is_large {
+                            return Err(problem.into());
+                        }
+                    }
                     // A body that breaks off is one that ended; if the caller is gone, the response
                     // is dropped as well.
                     _ => self.ended = true,
@@ -150,6 +159,10 @@ impl Documents {
             Some(Ok(document)) => {
                 let read = documents.byte_offset();
                 let _ = self.buffer.split_to(read);
+                if read as u64 > SMALL_BYTES {
+                    // The rest would keep the allocation of the large document.
+                    self.buffer = BytesMut::from(&self.buffer[..]);
+                }
                 self.scan = Scan::default();
                 Ok(Some(document))
             }
@@ -163,6 +176,10 @@ impl Documents {
 impl EtcdError {
     /// How the gateway reports a stream whose first document is malformed.
     pub(super) fn as_unknown(&self) -> Self {
+        if self.code == GrpcCode::Unavailable {
+            // The memory budget is exhausted, and the client should retry.
+            return Self { code: self.code, message: self.message.clone() };
+        }
         Self { code: GrpcCode::Unknown, message: self.message.clone() }
     }
 }

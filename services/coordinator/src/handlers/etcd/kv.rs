@@ -17,6 +17,7 @@ pub(super) async fn range(
     let serializable = request.serializable;
     let query = request.query()?;
     crate::trace::read(&query.range);
+    chassis::budget::mark_read_only();
     let store = app.read(serializable).await?;
     app.coordinator().may_read(&store, &query.range)?;
     app.coordinator().metrics().ranges.inc();
@@ -58,6 +59,9 @@ pub(super) async fn txn(
     let serializable = request.is_serializable();
     let txn = request.txn()?;
     txn.check(app.max_txn_ops())?;
+    if txn.is_read_only() {
+        chassis::budget::mark_read_only();
+    }
     let result = if serializable && txn.is_read_only() {
         let store = app.read(serializable).await?;
         app.coordinator().check_txn(&store, &txn)?;

@@ -27,6 +27,7 @@ mod maintenance;
 mod message;
 mod operation_docs;
 mod refusal;
+mod request_body;
 mod require_leader;
 mod watch;
 mod watcher;

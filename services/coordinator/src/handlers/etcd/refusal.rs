@@ -3,6 +3,7 @@
 use api::problem::{Code, ProblemDetails};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use chassis::budget;
 use chassis::faces::Render;
 use chassis::problem::Problem;
 
@@ -23,6 +24,9 @@ fn render(details: &ProblemDetails) -> Response {
     match details.known_code() {
         Some(Code::NotFound) => text(StatusCode::NOT_FOUND, NOT_FOUND),
         Some(Code::MethodNotAllowed) => text(StatusCode::METHOD_NOT_ALLOWED, METHOD_NOT_ALLOWED),
+        Some(Code::UnsupportedMediaType) => {
+            (StatusCode::UNSUPPORTED_MEDIA_TYPE, EtcdError::from(details)).into_response()
+        }
         _ => EtcdError::from(details).into_response(),
     }
 }
@@ -37,6 +41,9 @@ impl From<&ProblemDetails> for EtcdError {
     fn from(details: &ProblemDetails) -> Self {
         match details.known_code() {
             Some(Code::TooLarge) => error::TOO_LARGE,
+            Some(Code::Overloaded) if details.extensions.contains_key(budget::PROBLEM_MEMBER) => {
+                Self::with_text(GrpcCode::Unavailable, &details.detail)
+            }
             Some(Code::Overloaded | Code::RateLimited) => error::TOO_MANY_REQUESTS,
             // All calls are POST, so the caller's time being over leaves the outcome open.
             Some(Code::DeadlineExceeded | Code::Indeterminate) => error::DEADLINE_EXCEEDED,
