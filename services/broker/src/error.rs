@@ -16,9 +16,10 @@ use crate::route::Port;
 /// A command did not go through the log of a group, or may not have. Brokers tell each other.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum LogError {
-    /// Nothing was done: too many commands wait.
+    /// Nothing was done: too many commands are pending, or the memory budget is exhausted.
     #[error(
-        "too many requests are waiting for the broker's disk; reduce the request rate and retry"
+        "too many requests are waiting for the broker's disk or for memory \
+         (`limits.max_buffered_bytes`); reduce the request rate and retry"
     )]
     Overloaded,
     /// Nothing was done: too long.

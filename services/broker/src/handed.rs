@@ -38,6 +38,16 @@ impl<K: Copy, M> Handed<K, M> {
     /// told: progress is to be reported.
     pub(crate) fn deliver(mut self, count: usize) {
         self.taken.drain(..count.min(self.taken.len()));
+        self.report();
+    }
+
+    /// Like [`Self::deliver`], for the messages of a partition whose offset is below `end`.
+    pub(crate) fn deliver_below(mut self, end: u64) {
+        self.taken.retain(|taken| taken.id >= end);
+        self.report();
+    }
+
+    fn report(self) {
         if self.taken.is_empty() {
             self.port.keeper.notify_one();
         }

@@ -1,5 +1,6 @@
 //! Messages read back from the log: of a partition by its [`Places`], of a queue by log index.
 
+mod batch;
 mod places;
 
 use bytes::Bytes;
@@ -13,9 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::LogError;
 use crate::hub::Place;
+use crate::receive::MAX_ANSWER_BYTES;
 use crate::recent::Recent;
 use crate::state_machine::{PartitionMachine, QueueMachine};
 
+pub(crate) use batch::{batch, reserve_fitting};
 pub(crate) use places::{Places, kept, published, published_at};
 
 /// Bytes asked of the log at once.
@@ -172,6 +175,9 @@ pub(crate) async fn stored(
     indexes.dedup();
     let bytes: u64 = wanted.iter().map(|stored| stored.size.total()).sum();
     let entries = entries(group, &indexes, bytes as usize, recent).await?;
+    if entries.len() < indexes.len() {
+        return Box::pin(scattered(group, wanted, &indexes, recent)).await;
+    }
     if let [one] = &entries[..]
         && 2 * bytes < one.payload.len() as u64
     {
@@ -188,7 +194,30 @@ pub(crate) async fn stored(
         .collect()
 }
 
-/// The entries at these indexes, which ascend. Neighbours are read together.
+/// Reads messages whose log entries are too large to be in memory together, by copying them out.
+async fn scattered(
+    group: &Group<QueueMachine>,
+    wanted: &[&Stored],
+    mut indexes: &[Index],
+    recent: &Recent,
+) -> Result<Vec<Record>, LogError> {
+    let mut records = vec![None; wanted.len()];
+    while !indexes.is_empty() {
+        let entries = entries(group, indexes, READ_BYTES, recent).await?;
+        indexes = &indexes[entries.len()..];
+        for (stored, record) in wanted.iter().zip(&mut records) {
+            if let Ok(at) = entries.binary_search_by_key(&stored.index, |entry| entry.index) {
+                let payload = &entries[at].payload;
+                let shared = frame::record(payload, stored.at as usize, stored.size);
+                *record = shared.map(|shared| places::alone(shared, payload));
+            }
+        }
+    }
+    records.into_iter().collect::<Option<_>>().ok_or(LogError::Unreadable { source: None })
+}
+
+/// The entries at these ascending indexes, or the first of them if they exceed twice the size of a
+/// response. Adjacent entries are read together.
 async fn entries(
     group: &Group<QueueMachine>,
     indexes: &[Index],
@@ -196,8 +225,12 @@ async fn entries(
     recent: &Recent,
 ) -> Result<Vec<Entry>, LogError> {
     let mut found: Vec<Entry> = Vec::with_capacity(indexes.len());
-    while let Some(next) = indexes.get(found.len()) {
+    let mut retained = 0;
+    while let Some(next) = indexes.get(found.len())
+        && retained <= 2 * MAX_ANSWER_BYTES
+    {
         if let Some(entry) = recent.get(group.id(), *next) {
+            retained += entry.payload.len() as u64;
             found.push(entry);
             continue;
         }
@@ -207,6 +240,7 @@ async fn entries(
         let before = found.len();
         for entry in entries {
             if indexes.get(found.len()) == Some(&entry.index) {
+                retained += entry.payload.len() as u64;
                 found.push(entry);
             }
         }

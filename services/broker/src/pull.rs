@@ -21,7 +21,7 @@ use crate::directory::{Part, PartitionHandle, SubscriptionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::handed::Handed;
 use crate::log::{self, Places, Published, Want};
-use crate::receive::{Ask, fitting};
+use crate::receive::{Ask, MAX_ANSWER_BYTES, record_bytes};
 use crate::route::{At, By, Kind, Moment, Op};
 use crate::state_machine::PartitionMachine;
 use crate::trace::{self, Destination};
@@ -97,9 +97,10 @@ impl Source for SubscriptionSource {
     async fn take(&mut self) -> Result<Looked<Delivered>, MessageError> {
         let begun = self.broker.shared.clock.now();
         let mut looked = Looked::default();
+        let mut bytes = 0;
         for number in self.subscription.order(self.topic.partition_count()) {
             let left = self.ask.max - looked.messages.len();
-            if left == 0 {
+            if left == 0 || bytes > MAX_ANSWER_BYTES / 2 {
                 break;
             }
             let partition = self.topic.partition(number)?;
@@ -111,6 +112,7 @@ impl Source for SubscriptionSource {
                 Ok(None) => return Err(self.gone().into()),
                 Ok(Some(here)) => {
                     self.seen[number as usize] = here.seen;
+                    bytes += here.messages.iter().map(|it| record_bytes(&it.record)).sum::<u64>();
                     looked.messages.extend(here.messages);
                     let due = here.due_in_ms.map(|due| self.broker.now_ms().saturating_add(due));
                     looked.next_due = looked.next_due.into_iter().chain(due).min();
@@ -279,12 +281,14 @@ impl PartitionSource<'_> {
     async fn feed(&self, range: Range<u64>, places: Places) -> Result<(), LogError> {
         let group = &self.at.group;
         let wanted = range.clone();
-        let messages = log::published(group, &places, move |offset| match offset {
+        let batch = log::batch(group, &places, move |offset| match offset {
             offset if offset < wanted.start => Want::Skip,
             offset if offset < wanted.end => Want::Take,
             _ => Want::Stop,
         });
-        let messages = messages.await?;
+        let batch = batch.await?;
+        let range = range.start..batch.truncated_at().unwrap_or(range.end);
+        let messages = batch.messages;
         let id = self.ask.subscription;
         let feed = move |machine: &mut PartitionMachine| {
             let Some(mut leading) = machine.0.subscription_mut(id) else { return };
@@ -314,17 +318,19 @@ impl PartitionSource<'_> {
         offsets.sort_unstable();
         let last = *offsets.last().expect("at least one message was leased");
         let group = &self.at.group;
-        let messages = log::published(group, &places, |offset| match offset {
+        let batch = log::batch(group, &places, |offset| match offset {
             offset if last < offset => Want::Stop,
             offset if offsets.binary_search(&offset).is_ok() => Want::Take,
             _ => Want::Skip,
         });
-        let (messages, confirmed) = tokio::join!(messages, self.at.confirm());
+        let (batch, confirmed) = tokio::join!(batch, self.at.confirm());
         confirmed?;
-        let messages = messages?;
+        let batch = batch?.reserve()?;
+        let end = batch.truncated_at().unwrap_or(u64::MAX);
+        let messages = batch.messages;
         let mut delivered = Vec::with_capacity(messages.len());
         for taken in handed.taken() {
-            // What was dropped meanwhile is settled already.
+            // A missing message is beyond `end`, or was removed and is therefore settled.
             let found = messages.binary_search_by_key(&taken.id, |message| message.offset);
             let Ok(at) = found else { continue };
             let Published { offset, at_ms, record } = messages[at].clone();
@@ -339,11 +345,7 @@ impl PartitionSource<'_> {
             let (partition, taken) = (self.at.handle.number, *taken);
             delivered.push(Delivered { ack_id, partition, taken, at_ms, record });
         }
-        let fits = fitting(delivered.iter().map(|message| message.record.body.len() as u64));
-        delivered.truncate(fits);
-        let last = delivered.last().map(|message| message.taken.id);
-        let kept = handed.taken().iter().position(|taken| Some(taken.id) == last);
-        handed.deliver(kept.map_or(usize::MAX, |at| at + 1));
+        handed.deliver_below(end);
         Ok(Looked { messages: delivered, next_due: None })
     }
 }

@@ -13,6 +13,7 @@ use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::hub::Live;
 use crate::log::{self, Places, Published, Want};
+use crate::receive::{MAX_ANSWER_BYTES, record_bytes};
 use crate::route::{At, By, Kind, Moment, Op};
 use crate::wait::{Looked, Source};
 
@@ -194,14 +195,14 @@ impl Op for Page {
         for _ in 0..LOOKS {
             let places = group.query(move |machine| Places::page(machine, from, max)).await?;
             let mut count = 0;
-            let messages = log::published(group, &places, |offset| {
+            let batch = log::batch(group, &places, |offset| {
                 if offset < from {
                     return Want::Skip;
                 }
                 count += 1;
                 if count <= max { Want::Take } else { Want::Stop }
             });
-            let messages = messages.await?;
+            let messages = batch.await?.reserve()?.messages;
             // An empty page says that this is the end.
             if !messages.is_empty() || places.is_empty() {
                 return Ok(Paged { messages, seen });
@@ -247,16 +248,22 @@ impl Source for Reader {
         let mut looked = Looked::default();
         let count = self.positions.len();
         let mut read_to = Vec::new();
+        let mut bytes = 0;
         for step in 0..count {
             let left = self.max - looked.messages.len();
-            if left == 0 {
+            if left == 0 || bytes > MAX_ANSWER_BYTES / 2 {
                 break;
             }
             let number = (self.turn + step) % count;
             let at = &mut self.positions[number];
             let page = Page { from: at.offset, max: left };
-            let paged = self.broker.run(self.topic.partition(at.partition)?, page).await?;
+            let paged = match self.broker.run(self.topic.partition(at.partition)?, page).await {
+                // The messages that were read may be the ones that exhaust the memory budget.
+                Err(MessageError::Log(LogError::Overloaded, _)) if bytes > 0 => break,
+                paged => paged?,
+            };
             let messages = paged.messages;
+            bytes += messages.iter().map(|message| record_bytes(&message.record)).sum::<u64>();
             at.seen = paged.seen;
             read_to.extend(messages.last().map(|last| (number, last.offset + 1)));
             let partition = at.partition;

@@ -113,7 +113,7 @@ impl Source for QueueSource {
         if received.receipts.is_empty() {
             return Ok(Looked { messages: Vec::new(), next_due: received.next_due });
         }
-        let fits = fitting(received.receipts.iter().map(|receipt| receipt.stored.size.total()));
+        let fits = log::reserve_fitting(&received.receipts, |receipt| receipt.stored.size.total())?;
         let receipts = &received.receipts[..fits];
         let stored: Vec<_> = receipts.iter().map(|receipt| &receipt.stored).collect();
         let records = log::stored(group, &stored, &broker.shared.recent);
@@ -153,6 +153,13 @@ impl QueueSource {
         };
         Ok(self.at.group.local(take).await??)
     }
+}
+
+/// The size of a message's body and attributes.
+pub(crate) fn record_bytes(record: &Record) -> u64 {
+    let attributes =
+        record.envelope.attributes.iter().map(|(name, value)| name.len() + value.len());
+    (record.body.len() + attributes.sum::<usize>()) as u64
 }
 
 /// How many messages fit into one answer.

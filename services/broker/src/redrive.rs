@@ -99,8 +99,7 @@ impl Op for Peek {
             machine.0.peek(max)
         };
         let mut peeked = at.group.local(peek).await?;
-        let sizes = peeked.iter().map(|(.., stored)| stored.size.total());
-        peeked.truncate(crate::receive::fitting(sizes));
+        peeked.truncate(log::reserve_fitting(&peeked, |(.., stored)| stored.size.total())?);
         let stored: Vec<_> = peeked.iter().map(|(.., stored)| stored).collect();
         let records = log::stored(&at.group, &stored, &at.broker.shared.recent).await?;
         at.confirm().await?;

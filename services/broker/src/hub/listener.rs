@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
@@ -14,9 +15,14 @@ use crate::directory::{Directory, PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::handlers::outgoing;
 use crate::read::{Page, ReadMessage};
+use crate::receive::record_bytes;
 
 /// Messages that are read at a time by one that is behind.
 const PAGE: usize = 100;
+/// Target size of such a page. A subscriber that stops reading keeps one page in memory.
+const PAGE_BYTES: u64 = 128 * 1024;
+/// Delay before a page is read again after the broker was overloaded.
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(250);
 
 /// Messages of one partition, some of a run.
 #[derive(Debug)]
@@ -112,12 +118,21 @@ struct Listener {
     tail: Arc<Tail>,
     changes: watch::Receiver<()>,
     offset: u64,
+    /// Messages to request with the next page, estimated from the sizes in the last one.
+    page_len: usize,
 }
 
 impl Listener {
     fn new(broker: &Broker, partition: &Arc<PartitionHandle>, offset: u64) -> Self {
         let (tail, changes) = broker.tail(partition);
-        Self { broker: broker.clone(), partition: partition.clone(), tail, changes, offset }
+        Self {
+            broker: broker.clone(),
+            partition: partition.clone(),
+            tail,
+            changes,
+            offset,
+            page_len: 1,
+        }
     }
 
     fn parts(self) -> BoxStream<'static, Result<News, MessageError>> {
@@ -168,8 +183,16 @@ impl Listener {
 
     /// What the ring, which begins at `start`, has no more.
     async fn page(&mut self, start: u64) -> Result<Option<Run>, MessageError> {
-        let page = Page { from: self.offset, max: PAGE };
-        let messages = self.broker.run_on(&self.partition, page).await?.messages;
+        let page = Page { from: self.offset, max: self.page_len };
+        let messages = match self.broker.run_on(&self.partition, page).await {
+            Err(MessageError::Log(LogError::Overloaded, _)) => {
+                tokio::time::sleep(OVERLOAD_BACKOFF).await;
+                return Ok(None);
+            }
+            paged => paged?.messages,
+        };
+        let largest = messages.iter().map(|message| record_bytes(&message.record)).max();
+        self.page_len = ((PAGE_BYTES / largest.unwrap_or(0).max(1)) as usize).clamp(1, PAGE);
         let Some(last) = messages.last() else {
             // Retention has dropped all that was before it.
             self.offset = start;

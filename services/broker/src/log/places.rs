@@ -152,7 +152,7 @@ pub(crate) async fn kept(
 }
 
 /// Of a batch there may be one message left, and it must not keep all of it in memory.
-fn alone(record: Record, entry: &Bytes) -> Record {
+pub(super) fn alone(record: Record, entry: &Bytes) -> Record {
     if entry.len() <= 2 * record.body.len() + 1_024 {
         return record;
     }

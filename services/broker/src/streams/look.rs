@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chassis::budget::Charge;
 use consensus::Index;
 use messaging::frame::{self, Decoded};
 use messaging::stream::{
@@ -179,6 +180,9 @@ async fn bodies(
 ) -> Result<Option<(Vec<Bytes>, Position)>, MessageError> {
     let start = plan.start;
     let (mut appends, mut end) = (Vec::new(), start);
+    let mut charge = Charge::current();
+    let unread = plan.stream.tail.bytes.saturating_sub(start.bytes);
+    charge.wait_for(unread.min(MAX_ANSWER_BYTES)).await.map_err(|_| LogError::Overloaded)?;
     for piece in &plan.pieces {
         let mut at = piece.start;
         let (mut index, last) = (piece.first.0, *piece.indexes().end());

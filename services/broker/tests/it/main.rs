@@ -15,6 +15,7 @@ mod force;
 mod growth;
 mod json_input;
 mod keyed;
+mod large_responses;
 mod live;
 mod metrics;
 mod openapi;
