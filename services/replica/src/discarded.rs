@@ -18,7 +18,7 @@ use replication::{Entry, Hash, Position, discarded, wire};
 /// Size at which a new file is started.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Size of the commands in one page, beyond its first position.
-const PAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+const PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// One page of discarded entries, in the order of their positions.
 pub(crate) struct Page {

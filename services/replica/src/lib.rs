@@ -27,6 +27,7 @@ mod forward;
 mod lease;
 mod promotion;
 mod read;
+mod read_limits;
 mod slots;
 mod status;
 mod survey;
@@ -174,6 +175,7 @@ fn assemble(
     let replica = ReplicaHandle {
         shared: Arc::new(Shared {
             config: Arc::clone(&context.config),
+            read_limits: read_limits::ReadLimits::default(),
             node: context.node.clone(),
             clock: context.clock.clone(),
             time,

@@ -74,6 +74,11 @@ pub(crate) enum ReadError {
     Damaged,
     #[error("the key's hash slot is moving to another group; retry shortly")]
     SlotMoving,
+    #[error(
+        "this node has no memory left for the page (`limits.max_buffered_bytes`); retry with \
+         backoff, or use a lower limit"
+    )]
+    Overloaded,
     #[error(transparent)]
     Engine(#[from] EngineError),
 }
@@ -127,10 +132,13 @@ impl ReplicaHandle {
     ) -> Result<Found<Page>, ReadError> {
         let view = self.fresh(freshness, until).await?;
         let (pinned, now_ms) = (Arc::clone(&view), self.now_ms());
-        let listed = tokio::task::spawn_blocking(move || pinned.list(&range, now_ms)).await;
-        let listed = listed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        let listed = self.shared.read_limits.page(move || pinned.list(&range, now_ms)).await;
         let (page, position) = listed.map_err(|error| self.unread(&view.engine, error))?;
         if freshness.is_strong() {
+            // The values stay in memory for as long as the quorum takes.
+            let bytes = page.records.iter().map(|(_, record)| record.value.len() as u64).sum();
+            let mut charge = chassis::budget::Charge::current();
+            charge.resize(bytes).map_err(|_| ReadError::Overloaded)?;
             self.committed(&view, position.index, until).await?;
         }
         let committed = position.index <= self.view().commit;

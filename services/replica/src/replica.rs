@@ -38,6 +38,7 @@ pub(crate) struct Shared {
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) urgent: watch::Receiver<Urgent>,
     pub(crate) log: Log,
+    pub(crate) read_limits: crate::read_limits::ReadLimits,
     pub(crate) digests: Digests,
     pub(crate) marks: Marks,
     pub(crate) forward: Forward,

@@ -5,13 +5,13 @@ use std::time::Instant;
 
 use api::headers;
 use api::problem::Code;
-use api::replica::{Item, Page};
+use api::replica::{Item, MAX_BATCH_BYTES, Page};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use chassis::extract::Json;
 use chassis::problem::Problem;
 use client::http::Reply;
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
 use replication::Position;
@@ -25,6 +25,9 @@ use crate::read::{Found, Freshness};
 use crate::replica::ReplicaHandle;
 use crate::slots::{Group, Groups};
 use crate::view::Range;
+
+/// Groups whose pages are in flight concurrently for one request.
+const CONCURRENT_GROUPS: usize = 8;
 
 /// What one group has of a page.
 struct Part {
@@ -68,9 +71,20 @@ async fn list_once(
     (parts, asked): (&Parts, &Asked),
     until: Instant,
 ) -> Result<Response, Problem> {
-    let pages =
-        groups.all().iter().map(|group| part(replica, groups, group, (parts, asked, until)));
-    let mut pages = try_join_all(pages).await?;
+    let reads: Vec<_> = groups
+        .all()
+        .iter()
+        .map(|group| part(replica, groups, group, (parts, asked, until)))
+        .collect();
+    let mut reads = stream::iter(reads).buffered(CONCURRENT_GROUPS);
+    // Each group gets an equal share of the page, so that its size does not grow with their number.
+    let share = MAX_BATCH_BYTES / groups.all().len().max(1);
+    let mut pages = Vec::new();
+    while let Some(mut part) = reads.try_next().await? {
+        let bytes = truncate(&mut part.page, share);
+        chassis::budget::reserve(bytes as u64)?;
+        pages.push(part);
+    }
     let limit = asked.0.limit;
     let seen = pages.iter_mut().flat_map(|part| std::mem::take(&mut part.seen)).collect();
     let lags = pages.iter().map(|part| part.lag_ms).collect::<Option<Vec<_>>>();
@@ -91,6 +105,23 @@ async fn list_once(
     let name = HeaderName::from_static(headers::SESSION);
     set(response.headers_mut(), name, join(marks, seen));
     Ok(response)
+}
+
+/// Shortens a page to `max_bytes`, but to no less than one item, and returns its size.
+fn truncate(page: &mut Page, max_bytes: usize) -> usize {
+    let mut bytes = 0;
+    for (index, item) in page.items.iter().enumerate() {
+        let value = item.value.as_ref().or(item.value_base64.as_ref());
+        let size = item.key.len() + value.map_or(0, String::len);
+        if index > 0 && bytes + size > max_bytes {
+            page.items.truncate(index);
+            let last = page.items.last().and_then(|last| decode(&last.key));
+            page.next = last.map(|key| input::cursor(&key));
+            break;
+        }
+        bytes += size;
+    }
+    bytes
 }
 
 /// Has one group list what it has.
@@ -195,6 +226,14 @@ mod tests {
         let next = items.last().filter(|_| more).map(|item| item.key.clone());
         let page = Page { items, next, ..Page::default() };
         Part { page, covered, seen: Vec::new(), lag_ms: None, committed: true, found: None }
+    }
+
+    #[test]
+    fn truncated_page_continues_after_its_last_key() {
+        let mut page = part(&["a", "b", "c"], false, SlotSet::ALL).page;
+        assert_eq!((truncate(&mut page, 3), page.next.as_deref()), (3, None));
+        assert_eq!((truncate(&mut page, 2), page.next.as_deref()), (2, Some("b")));
+        assert_eq!((truncate(&mut page, 0), page.next.as_deref()), (1, Some("a")));
     }
 
     #[test]

@@ -70,6 +70,7 @@ pub(super) fn not_read(error: ReadError, advice: &str) -> Problem {
         ReadError::Fenced { .. } => Code::Fenced,
         ReadError::NoPrimary => Code::NoLeader,
         ReadError::SlotMoving => Code::SlotMoving,
+        ReadError::Overloaded => Code::Overloaded,
         ReadError::Engine(_) => Code::Internal,
     };
     let problem = match error {

@@ -152,8 +152,7 @@ pub(super) async fn discarded(
 ) -> Result<Json<DiscardedWrites>, Problem> {
     let files = replica.shared.discarded.clone();
     let after = query.after.map(from_wire);
-    let read = tokio::task::spawn_blocking(move || files.page(after, PAGE)).await;
-    let read = read.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+    let read = replica.shared.read_limits.discarded(move || files.page(after, PAGE)).await;
     let page = read.map_err(|error| Problem::internal(&error))?;
     let skew = replica.shared.time.skew();
     let items = page.entries.iter().filter_map(|entry| change_event(entry, skew)).collect();

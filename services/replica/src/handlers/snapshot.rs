@@ -36,7 +36,7 @@ use crate::replica::ReplicaHandle;
 use crate::status::position;
 
 /// Chunks that wait for the network.
-const CHUNKS_MAX: usize = 8;
+const CHUNKS_MAX: usize = 2;
 const CHUNK_BYTES: usize = 256 * 1024;
 /// How long the log is kept for whoever has loaded a snapshot, to follow from there.
 const RETURNS_WITHIN: Duration = Duration::from_secs(60);
@@ -75,7 +75,7 @@ pub(super) struct SnapshotQuery {
         (status = 200, content_type = "application/x-ndjson", body = String,
             description = "The snapshot, one JSON object per line."),
         (status = 503, body = ProblemDetails,
-            description = "`too-stale`: this node is not caught up, or has never held data.")
+            description = "`too-stale`: this node is not caught up, or has never held data. `overloaded`: it is already serving 8 downloads.")
     )
 )]
 pub(super) async fn snapshot(
@@ -88,6 +88,7 @@ pub(super) async fn snapshot(
         let caught_up = replica.catch_up(&parts.headers, give_up_at(&replica, &parts)).await;
         caught_up.map_err(|reason| not_caught_up(&replica, &reason))?;
     }
+    let permit = replica.shared.read_limits.snapshot()?;
     let view = replica.view();
     let engine = Arc::clone(&view.engine);
     // The client may continue with the changes after the snapshot.
@@ -118,7 +119,7 @@ pub(super) async fn snapshot(
     });
     let body = ReceiverStream::new(body).map(move |chunk| {
         // Ends with the body.
-        let _held = &hold;
+        let _held = (&hold, &permit);
         Ok::<Bytes, std::convert::Infallible>(chunk)
     });
     let ndjson = HeaderValue::from_static(headers::NDJSON);

@@ -1,0 +1,85 @@
+//! Concurrency limits for reads that load much data on a blocking thread, where the body budget of
+//! `chassis` cannot see it yet.
+
+use std::sync::Arc;
+
+use api::problem::Code;
+use chassis::problem::Problem;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// List pages that are read concurrently. Further requests wait.
+const MAX_PAGE_READS: usize = 8;
+/// Concurrent snapshot downloads. Each occupies a thread for as long as its client takes.
+const MAX_SNAPSHOT_DOWNLOADS: usize = 8;
+
+/// The permits of one node.
+#[derive(Debug)]
+pub(crate) struct ReadLimits {
+    pages: Arc<Semaphore>,
+    discarded: Arc<Semaphore>,
+    snapshots: Arc<Semaphore>,
+}
+
+impl Default for ReadLimits {
+    fn default() -> Self {
+        Self {
+            pages: Arc::new(Semaphore::new(MAX_PAGE_READS)),
+            discarded: Arc::new(Semaphore::new(1)),
+            snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOT_DOWNLOADS)),
+        }
+    }
+}
+
+impl ReadLimits {
+    /// Runs `read`, which loads one page of keys, on a blocking thread.
+    pub(crate) async fn page<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        run_blocking(&self.pages, read).await
+    }
+
+    /// Runs `read`, which loads whole files of discarded writes, on a blocking thread.
+    pub(crate) async fn discarded<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        run_blocking(&self.discarded, read).await
+    }
+
+    /// Admits a snapshot download, or rejects it with 503.
+    pub(crate) fn snapshot(&self) -> Result<OwnedSemaphorePermit, Problem> {
+        Arc::clone(&self.snapshots).try_acquire_owned().map_err(|_| {
+            let detail = format!(
+                "this node is already serving {MAX_SNAPSHOT_DOWNLOADS} snapshot downloads; retry \
+                 when one has finished, or use another node"
+            );
+            Problem::new(Code::Overloaded, detail)
+        })
+    }
+}
+
+async fn run_blocking<T: Send + 'static>(
+    permits: &Arc<Semaphore>,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let permit = Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed");
+    // The permit travels with the result: the thread continues if the request is cancelled.
+    let joined = tokio::task::spawn_blocking(move || (read(), permit)).await;
+    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())).0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_beyond_the_limit_is_rejected_until_one_ends() {
+        let limits = ReadLimits::default();
+        let mut downloads: Vec<_> =
+            (0..MAX_SNAPSHOT_DOWNLOADS).map(|_| limits.snapshot().unwrap()).collect();
+        assert_eq!(limits.snapshot().unwrap_err().code(), Code::Overloaded);
+        downloads.pop();
+        assert!(limits.snapshot().is_ok());
+    }
+}
