@@ -25,6 +25,9 @@ use crate::dial::Socket;
 /// Lines that the head of an answer may have.
 const LINES: usize = 1000;
 
+/// Size limit of the read and write buffers. They stay full while a client or an endpoint is not reading.
+const BUFFER_BYTES: usize = 128 * 1024;
+
 /// See the module.
 pub(crate) struct Line {
     /// It takes answers of any number of lines.
@@ -45,6 +48,8 @@ impl Line {
         let mut http = http1::Builder::new();
         if is_wide {
             http.max_headers(LINES);
+        } else {
+            http.max_buf_size(BUFFER_BYTES);
         }
         let (sender, connection) = http.handshake(socket).await?;
         Ok(Self { is_wide, sender, connection: Some(Box::pin(connection.with_upgrades())) })

@@ -100,6 +100,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let worker = Worker {
         later: later.clone(),
         clock: clock.clone(),
+        budget: context.budget.clone(),
         tasks: tasks.clone(),
         draining: context.draining.clone(),
     };

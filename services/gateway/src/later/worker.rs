@@ -43,6 +43,7 @@ const UNVERIFIED: &str = "the gateway cannot verify the caller of this call, bec
 pub(crate) struct Worker {
     pub(crate) later: Later,
     pub(crate) clock: Clock,
+    pub(crate) budget: chassis::budget::Budget,
     pub(crate) tasks: TaskTracker,
     pub(crate) draining: CancellationToken,
 }
@@ -93,6 +94,7 @@ impl Worker {
 
     fn begin(&self, queue: &'static str, delivery: Delivery, place: Option<OwnedSemaphorePermit>) {
         let (later, clock) = (self.later.clone(), self.clock.clone());
+        let budget = self.budget.clone();
         self.tasks.spawn(async move {
             let mut span = process(queue, &delivery);
             let done = async {
@@ -101,7 +103,7 @@ impl Worker {
                     _ => later.deliver(&delivery, &clock).await,
                 }
             };
-            let done = done.in_span(&span).await;
+            let done = budget.scope(done).in_span(&span).await;
             if let Err(problem) = done {
                 let detail = problem.details().detail.clone();
                 span.fail_with_problem(problem.code().as_str(), &detail);

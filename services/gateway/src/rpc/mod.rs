@@ -1,6 +1,7 @@
 //! Calls by name: a method is a request to a service, under a name that hides where it is.
 
 pub(crate) mod builtin;
+mod gather;
 pub(crate) mod request;
 pub(crate) mod schema;
 pub(crate) mod template;
@@ -11,17 +12,15 @@ use std::pin::Pin;
 use api::gateway::{MethodSpec, RpcId, RpcRequest, RpcResponse, RpcStatus};
 use api::headers::IDEMPOTENCY_KEY;
 use api::problem::{Code, ProblemDetails};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use chassis::clock::Clock;
 use chassis::problem::Problem;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, RETRY_AFTER};
-use http::{HeaderValue, Request, Response, StatusCode};
-use http_body_util::BodyExt;
+use http::{HeaderValue, Request, StatusCode};
 use resilience::retry::Repeat;
 use serde_json::value::{RawValue, to_raw_value};
 use telemetry::trace::{self, InSpan as _};
 
-use crate::body::BoxBody;
 use crate::cause;
 use crate::gateway::{Gateway, Outbound};
 use crate::refusals;
@@ -30,6 +29,7 @@ use crate::spans::{self, UrlTemplate};
 use crate::table::{Policy, SERVICE_POLICY};
 
 use self::builtin::Builtin;
+use self::gather::{Access, check_total, gather};
 use self::request::Built;
 use self::schema::Schemas;
 use self::template::Template;
@@ -133,8 +133,11 @@ impl Rpc {
             Prepared::Done(outcome) => outcome,
             Prepared::Send { outbound, shape } => {
                 let service = outbound.upstream.clone();
+                let access = Access::of(&outbound.head.method);
                 match fetch(self.gateway.clone(), *outbound).await {
-                    Ok((head, body)) => answer(&service, &head, &body, &shape),
+                    Ok((head, body)) => {
+                        answer(&service, &head, &body, &shape).reserve_beyond(body.len(), access)
+                    }
                     Err(problem) => Outcome::problem(&problem),
                 }
             }
@@ -168,10 +171,12 @@ pub(crate) fn fetch(
     Box::pin(async move {
         let service = outbound.upstream.clone();
         let timeout = outbound.policy.timeout;
+        let access = Access::of(&outbound.head.method);
+        check_total()?;
         let fetched = async {
             let response = gateway.send(outbound).await;
             let response = response.map_err(|error| refusals::problem(&gateway, error))?;
-            gather(&service, response).await
+            gather(&service, response, access).await
         };
         tokio::time::timeout(timeout, fetched).await.unwrap_or_else(|_| {
             let detail = format!("`{service}` did not complete its response within {timeout:?}; the request may have been applied");
@@ -232,30 +237,6 @@ fn registered(spec: &MethodSpec, data: Option<&RawValue>, caller: &Caller) -> Pr
         outbound.head.extensions.insert(UrlTemplate(spec.path.clone()));
     }
     Prepared::Send { outbound: Box::new(outbound), shape: Shape::AsIs }
-}
-
-/// Reads a response to its end, up to a bound.
-async fn gather(service: &str, response: Response<BoxBody>) -> Fetched {
-    let (head, mut body) = response.into_parts();
-    let mut gathered = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| {
-            let detail =
-                format!("the response from `{service}` was truncated: {error}; retry the call");
-            Problem::new(Code::BadGateway, detail)
-        })?;
-        if let Ok(data) = frame.into_data() {
-            gathered.extend_from_slice(&data);
-        }
-        if ANSWER_MAX_BYTES < gathered.len() {
-            let detail = format!(
-                "the response from `{service}` exceeds {ANSWER_MAX_BYTES} bytes; request less data, \
-                 or call the service through a route"
-            );
-            return Err(Problem::new(Code::BadGateway, detail));
-        }
-    }
-    Ok((head, gathered.freeze()))
 }
 
 fn outbound(
@@ -323,6 +304,19 @@ fn as_json(headers: &HeaderMap, body: &Bytes) -> Option<Box<RawValue>> {
 impl Outcome {
     fn ok(data: Option<Box<RawValue>>) -> Self {
         Self { status: StatusCode::OK, retry_after: None, result: Ok(data) }
+    }
+
+    /// Reserves the bytes by which JSON escapes or base64 made the result exceed `reserved`.
+    fn reserve_beyond(self, reserved: usize, access: Access) -> Self {
+        let (Ok(data) | Err(Failed { data, .. })) = &self.result;
+        let len = data.as_ref().map_or(0, |data| data.get().len());
+        if len <= reserved {
+            return self;
+        }
+        match gather::reserve(len - reserved, access) {
+            Ok(()) => self,
+            Err(problem) => Self::problem(&problem),
+        }
     }
 
     fn failed(code: Code, error: String) -> Self {

@@ -10,6 +10,7 @@ mod async_authorization;
 mod balance;
 mod bodies;
 mod browser;
+mod budget;
 mod causes;
 mod check_config;
 mod clusters;

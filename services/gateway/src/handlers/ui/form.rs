@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::problem::Code;
 use axum::extract::{FromRequest, Request};
+use chassis::budget::SMALL_BYTES;
 use chassis::extract::Body;
 use chassis::problem::Problem;
 use http::header::{HOST, ORIGIN};
@@ -42,7 +43,11 @@ impl FromRequest<State> for Form {
                 "cross-site form submissions are not allowed; submit the form from the dashboard";
             return Err(Problem::new(Code::Forbidden, detail));
         }
-        let Body(body) = Body::from_request(request, state).await?;
+        // These forms need no token, so their clients must not make the gateway buffer much.
+        let Body(body) = match request.uri().path() {
+            "/ui/login" | "/ui/logout" => Body::at_most(request, SMALL_BYTES).await?,
+            _ => Body::from_request(request, state).await?,
+        };
         Ok(Self(form_urlencoded::parse(&body).into_owned().collect()))
     }
 }
