@@ -50,7 +50,7 @@ pub struct Envelope {
     pub key: Option<String>,
     /// As the publisher named it.
     pub content_type: String,
-    /// In the order they came; names are lower case and distinct.
+    /// In the order they came; names are distinct, and lower case if they came from headers.
     pub attributes: Vec<(String, String)>,
     /// Where the message was before, if it was dead-lettered.
     pub dead_letter: Option<Box<DeadLetterNote>>,
