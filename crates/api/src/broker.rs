@@ -45,8 +45,8 @@ pub use settle::{
     AckOutcome, AckRequest, AckResult, ExtendRequest, NackRequest, PullRequest, Settled,
 };
 pub use subscriptions::{
-    Condition, Retry, SeekRequest, Sought, SubscriptionList, SubscriptionSpec, SubscriptionStats,
-    SubscriptionView,
+    Condition, DeliveryPause, Retry, SeekRequest, Sought, SubscriptionList, SubscriptionSpec,
+    SubscriptionStats, SubscriptionView,
 };
 pub use topics::{PartitionView, Retention, TopicList, TopicSpec, TopicView};
 

@@ -5,7 +5,6 @@
 //! message is never in neither queue. Where there is no room for all, the first ones move.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use chassis::operation_span::OperationSpan;
 use messaging::dispatch::{Doomed, Reason};
@@ -173,16 +172,20 @@ async fn store(
     let Some(first) = moves.first() else { return Ok(None) };
     let target = broker.directory().queue(target)?;
     // A full queue is retried indefinitely, so only the first failed attempt starts a trace.
-    let is_retry = target.port.rejects_dead_letters.load(Ordering::Relaxed);
+    let is_retry = target.port.dead_letter_error.borrow().is_some();
     let envelopes = moves.iter().map(|one| &one.record.envelope);
     let describe = || trace::dead_letter(&first.source, &target.name, envelopes);
     let span =
         if is_retry { OperationSpan::child(describe) } else { OperationSpan::start(describe()) };
     let stored = span.instrument(append(broker, &target, moves)).await;
-    target.port.rejects_dead_letters.store(!matches!(stored, Ok(None)), Ordering::Relaxed);
-    match &stored {
-        Ok(None) => span.succeed(),
-        Ok(Some(Full { error, .. })) | Err(error) => span.fail(error.code(), error),
+    let error = match &stored {
+        Ok(None) => None,
+        Ok(Some(Full { error, .. })) | Err(error) => Some(error),
+    };
+    target.port.dead_letter_error.send_replace(error.map(ToString::to_string));
+    match error {
+        None => span.succeed(),
+        Some(error) => span.fail(error.code(), error),
     }
     stored
 }

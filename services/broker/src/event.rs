@@ -4,6 +4,9 @@
 //! and its other attributes are attributes that begin with `ce-`. So whatever mode it came in, it
 //! leaves in the mode that is asked for.
 
+mod json;
+mod validate;
+
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
@@ -13,7 +16,13 @@ use messaging::frame::Envelope;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::handlers::{embed, is_json, rfc3339};
+use crate::handlers::{embed, rfc3339};
+
+pub(crate) use json::{
+    DATA, DATA_BASE64, JSON_HINTS, declares_json, default_member, is_binary_event,
+    is_integer_or_boolean,
+};
+pub(crate) use validate::{CORE, validate};
 
 /// The content type of one event as a JSON document.
 pub(crate) const STRUCTURED: &str = "application/cloudevents+json";
@@ -24,82 +33,93 @@ pub(crate) const VERSION: &str = "1.0";
 
 const PREFIX: &str = api::headers::CLOUD_EVENT_PREFIX;
 
-/// The attributes of an event, without its data and what type that has.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Event(BTreeMap<String, String>);
+/// A stored message as a valid CloudEvent.
+#[derive(Debug)]
+pub(crate) struct Event<'a> {
+    /// The context attributes, except `datacontenttype`.
+    attributes: BTreeMap<String, String>,
+    envelope: &'a Envelope,
+}
 
-impl Event {
-    /// A message as an event. One that is none is given what an event must have: `id`, the topic as
-    /// its source, and a type.
-    pub(crate) fn of(envelope: &Envelope, (topic, id, at_ms): (&str, &str, u64)) -> Self {
-        let attributes = envelope.attributes.iter();
-        let own = attributes.clone().filter_map(|(name, value)| {
-            Some((name.strip_prefix(PREFIX)?.to_owned(), value.clone()))
-        });
-        let mut event: BTreeMap<String, String> = own.collect();
-        if !event.contains_key("specversion") {
-            let made = [
-                ("specversion", VERSION.to_owned()),
-                ("id", id.to_owned()),
-                ("source", format!("/v1/topics/{topic}")),
-                ("type", "quartet.message".to_owned()),
-                ("time", rfc3339(at_ms)),
-            ];
-            event.extend(made.map(|(name, value)| (name.to_owned(), value)));
-        }
-        // Its other attributes are extensions, where they can have that name.
-        for (name, value) in attributes {
-            if is_name(name) && !["data", "datacontenttype"].contains(&&**name) {
-                event.entry(name.clone()).or_insert_with(|| value.clone());
+impl<'a> Event<'a> {
+    /// Converts a message. Missing required attributes are generated, and attributes that are not
+    /// valid in a CloudEvent are omitted: NDJSON lines and `x-attr-*` headers are not validated.
+    pub(crate) fn of(envelope: &'a Envelope, (topic, id, at_ms): (&str, &str, u64)) -> Self {
+        let mut attributes = BTreeMap::new();
+        let mut add = |name: &str, value: &str| {
+            let name = name.to_ascii_lowercase();
+            if name != "datacontenttype" && validate(&name, value).is_ok() {
+                attributes.entry(name).or_insert_with(|| value.to_owned());
+            }
+        };
+        let is_event = envelope.attribute("ce-specversion").is_some();
+        for (name, value) in &envelope.attributes {
+            // Without `ce-specversion`, the publisher does not guarantee a unique source and id.
+            match name.strip_prefix(PREFIX) {
+                Some(name) if is_event || !(REQUIRED.contains(&name) || name == "time") => {
+                    add(name, value);
+                }
+                _ => (),
             }
         }
-        if let Some(key) = &envelope.key {
-            event.entry("partitionkey".to_owned()).or_insert_with(|| key.clone());
+        add("specversion", VERSION);
+        add("id", id);
+        add("source", &format!("/v1/topics/{topic}"));
+        add("type", "quartet.message");
+        if !is_event {
+            add("time", &rfc3339(at_ms));
         }
-        Self(event)
+        for (name, value) in &envelope.attributes {
+            add(name, value);
+        }
+        if let Some(key) = &envelope.key {
+            add("partitionkey", key);
+        }
+        Self { attributes, envelope }
     }
 
-    /// In binary mode.
+    /// The `ce-*` headers of the binary mode.
     pub(crate) fn headers(&self) -> impl Iterator<Item = (String, String)> {
-        self.0.iter().map(|(name, value)| (format!("{PREFIX}{name}"), encode(value)))
+        self.attributes.iter().map(|(name, value)| (format!("{PREFIX}{name}"), encode(value)))
     }
 
-    /// In structured mode.
-    pub(crate) fn document(&self, content_type: &str, body: &[u8]) -> Bytes {
+    /// The JSON document of the structured mode.
+    pub(crate) fn document(&self, body: &[u8]) -> Bytes {
         let text = |text: &str| to_raw_value(text).expect("encoding a string as JSON cannot fail");
+        let (envelope, content_type) = (self.envelope, &self.envelope.content_type);
         let mut document: BTreeMap<&str, Box<RawValue>> = BTreeMap::new();
-        for (name, value) in &self.0 {
-            document.insert(name, text(value));
+        for (name, value) in &self.attributes {
+            let is_typed = json::has_hint(envelope, name)
+                && !CORE.contains(&name.as_str())
+                && is_integer_or_boolean(value);
+            document.insert(
+                name,
+                is_typed.then(|| embed(value)).flatten().unwrap_or_else(|| text(value)),
+            );
         }
         document.insert("datacontenttype", text(content_type));
-        let data = std::str::from_utf8(body).ok();
-        let data = match is_json(content_type) {
-            // What says JSON and is none goes as bytes, or it would be taken for JSON text.
-            true => data.and_then(embed),
-            false => data.filter(|_| is_text(content_type)).map(text),
-        };
-        match data {
-            _ if body.is_empty() => None,
-            Some(data) => document.insert("data", data),
-            None => document.insert("data_base64", text(&BASE64.encode(body))),
-        };
+        let data = std::str::from_utf8(body).ok().filter(|_| !json::is_binary(envelope));
+        // Malformed JSON is sent as bytes, because a string would be read as a JSON string.
+        let data = if declares_json(content_type) { data.and_then(embed) } else { data.map(text) };
+        if !body.is_empty() || [DATA, DATA_BASE64].iter().any(|it| json::has_hint(envelope, it)) {
+            match data {
+                Some(data) => document.insert(DATA, data),
+                None => document.insert(DATA_BASE64, text(&BASE64.encode(body))),
+            };
+        }
         serde_json::to_vec(&document).expect("encoding a map of JSON values cannot fail").into()
     }
 }
 
-/// Whether a payload that is UTF-8 is text, and not bytes that happen to look like it. What nobody has
-/// given a type may be.
-fn is_text(content_type: &str) -> bool {
-    const KINDS: [&str; 7] =
-        ["octet-stream", "xml", "yaml", "javascript", "ndjson", "sql", "x-www-form-urlencoded"];
-    let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let is_kind = |kind: &str| essence.ends_with(kind);
-    essence.starts_with("text/") || KINDS.into_iter().any(is_kind)
+/// A media type without its parameters.
+pub(crate) fn essence(content_type: &str) -> &str {
+    content_type.split(';').next().unwrap_or_default().trim()
 }
 
-/// Whether an attribute of an event may be called this.
-pub(crate) fn is_name(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
+/// Returns true if the content type selects the structured or batch mode of the HTTP binding.
+pub(crate) fn is_format(content_type: &str) -> bool {
+    const START: &str = "application/cloudevents";
+    essence(content_type).get(..START.len()).is_some_and(|start| start.eq_ignore_ascii_case(START))
 }
 
 /// A value as a header carries it: what is not printable ASCII, and space, quote and percent, as
@@ -157,7 +177,7 @@ mod tests {
         let envelope = envelope("text/plain", &[("kind", "x"), ("not-a-name", "y")]);
         let event = Event::of(&envelope, ("t", "msg_7_1", 0));
         let document: serde_json::Value =
-            serde_json::from_slice(&event.document("text/plain", b"hello")).unwrap();
+            serde_json::from_slice(&event.document(b"hello")).unwrap();
         let expected = serde_json::json!({
             "specversion": "1.0", "id": "msg_7_1", "source": "/v1/topics/t",
             "type": "quartet.message", "time": "1970-01-01T00:00:00.000Z", "kind": "x",
@@ -168,32 +188,59 @@ mod tests {
 
     #[test]
     fn what_is_no_text_by_its_type_stays_bytes() {
-        let event = Event::of(&envelope("image/png", &[]), ("t", "msg_7_1", 0));
         for (content_type, body, member) in [
             ("image/png", "PNG", r#""data_base64":"UE5H""#),
             ("application/protobuf", "\u{8}\u{1}", r#""data_base64":"CAE=""#),
-            ("application/octet-stream", "PNG", r#""data":"PNG""#),
+            ("application/octet-stream", "PNG", r#""data_base64":"UE5H""#),
+            ("text/plain; charset=UTF-16LE", "a\0", r#""data_base64":"YQA=""#),
+            ("example/JSON", "[1]", r#""data":[1]"#),
             ("text/csv; charset=utf-8", "a,b", r#""data":"a,b""#),
             ("application/xml", "<a/>", r#""data":"<a/>""#),
             ("application/soap+xml", "<a/>", r#""data":"<a/>""#),
             ("application/json", "\"\\ud800\"", r#""data_base64":"Ilx1ZDgwMCI=""#),
         ] {
-            let document = event.document(content_type, body.as_bytes());
+            let envelope = envelope(content_type, &[]);
+            let document = Event::of(&envelope, ("t", "msg_7_1", 0)).document(body.as_bytes());
             let document = std::str::from_utf8(&document).unwrap();
             assert!(document.contains(member), "{document}");
         }
     }
 
     #[test]
+    fn unvalidated_attributes_produce_valid_event() {
+        let attributes = [
+            ("ce-specversion", "0.3"),
+            ("ce-type", "x"),
+            ("ce-data", "x"),
+            ("ce-data_base64", "x"),
+            ("ce-datacontenttype", "a/b"),
+            ("time", "noon"),
+            ("note", "a\nb"),
+            ("eventType", "created"),
+            (JSON_HINTS, "eventtype"),
+        ];
+        let envelope = envelope("text/plain", &attributes);
+        let event = Event::of(&envelope, ("t", "msg_7_1", 0));
+        let document: serde_json::Value = serde_json::from_slice(&event.document(b"")).unwrap();
+        let expected = serde_json::json!({
+            "specversion": "1.0", "id": "msg_7_1", "source": "/v1/topics/t", "type": "x",
+            "eventtype": "created", "partitionkey": "k", "datacontenttype": "text/plain",
+        });
+        assert_eq!(document, expected);
+        assert!(event.headers().all(|(name, _)| name != "ce-datacontenttype"));
+    }
+
+    #[test]
     fn an_event_stays_what_it_was() {
         let own =
             [("ce-specversion", "1.0"), ("ce-id", "1"), ("ce-source", "/s"), ("ce-type", "é")];
-        let event = Event::of(&envelope("application/json", &own), ("t", "msg_7_1", 0));
+        let envelope = envelope("application/json", &own);
+        let event = Event::of(&envelope, ("t", "msg_7_1", 0));
         let headers: BTreeMap<_, _> = event.headers().collect();
         assert_eq!(headers["ce-id"], "1");
         assert_eq!(headers["ce-type"], "%C3%A9");
         assert!(!headers.contains_key("ce-time"));
-        let text = |body: &[u8]| event.document("application/json", body);
+        let text = |body: &[u8]| event.document(body);
         let exact = String::from_utf8(text(b"{\"a\": 1.0}").to_vec()).unwrap();
         assert!(exact.contains(r#""data":{"a": 1.0}"#), "{exact}");
         let broken = String::from_utf8(text(b"{").to_vec()).unwrap();

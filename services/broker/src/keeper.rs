@@ -158,6 +158,7 @@ async fn tend_partition(at: &At<PartitionHandle>) -> Result<Next, MessageError> 
         propose_leading(group, term, trim).await?;
     }
     let mut more = look.trim;
+    let mut moved = Ok(());
     for subscription in look.subscriptions {
         let SubscriptionLook { id, delivered, doomed, .. } = &subscription;
         more |= doomed.len() == MAX_DOOMED;
@@ -183,9 +184,11 @@ async fn tend_partition(at: &At<PartitionHandle>) -> Result<Next, MessageError> 
                 subscription: (*id, &subscription.name, subscription.generation),
                 doomed,
             };
-            given_up.give_up(subscription.dead_letter.as_ref()).await?;
+            // One full dead-letter queue must not hold up the other subscriptions.
+            moved = moved.and(given_up.give_up(subscription.dead_letter.as_ref()).await);
         }
     }
+    moved?;
     Ok(if more { Next::Now } else { Next::Due(look.next_due) })
 }
 

@@ -45,6 +45,7 @@ mod streams;
 mod subjects;
 
 mod handed;
+mod pause;
 mod pull;
 mod receive;
 mod settle;

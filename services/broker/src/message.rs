@@ -18,7 +18,7 @@ pub(crate) struct NewMessage {
     pub key: Option<String>,
     /// What the body is.
     pub content_type: String,
-    /// Names are lower case and distinct.
+    /// Names are distinct, and lower case if they came from headers.
     pub attributes: Vec<(String, String)>,
     /// Opaque.
     pub body: Bytes,

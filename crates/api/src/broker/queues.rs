@@ -208,7 +208,7 @@ pub struct PeekedMessage {
     #[serde(default, deserialize_with = "super::present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// The payload in base64, if it is not UTF-8.
+    /// The payload in base64, if it is not UTF-8 or is the binary data of a CloudEvent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_base64: Option<String>,
     /// Media type that the message was sent with.

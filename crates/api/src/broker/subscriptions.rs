@@ -33,6 +33,8 @@ pub struct SubscriptionSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<String>,
     /// Up to 32 conditions, by attribute name. Only messages that meet all of them are delivered.
+    /// Names are case-insensitive, and `NAME` also matches the CloudEvents attribute `ce-NAME`.
+    /// Values are case-sensitive.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub filter: BTreeMap<String, Condition>,
     /// If true, messages with the same key are delivered in order, to one consumer at a time. A
@@ -94,9 +96,30 @@ pub struct SubscriptionView {
     /// dead-lettered according to the settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub push_failing: Option<PushFailing>,
+    /// The reasons for which delivery is currently paused. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused: Vec<DeliveryPause>,
     /// Lag and counters.
     #[schema(inline)]
     pub stats: SubscriptionStats,
+}
+
+/// One reason for which a subscription is not delivering messages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DeliveryPause {
+    /// Kind of pause: `webhook-paused`, `retry-after`, `circuit-open`, `max-in-flight`,
+    /// `retry-backoff`, `unsettled-limit` or `dead-letter-queue`. Later releases may add values.
+    pub cause: String,
+    /// Human-readable explanation.
+    pub reason: String,
+    /// Time of the next delivery attempt (RFC 3339, UTC). Absent if the end of the pause depends
+    /// only on the event in `resumes_when`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
+    /// Human-readable condition that ends the pause.
+    pub resumes_when: String,
+    /// The affected partitions.
+    pub partitions: Vec<u32>,
 }
 
 /// Lag and counters of a subscription, summed over all partitions.

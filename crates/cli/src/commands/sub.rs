@@ -3,7 +3,8 @@
 mod create;
 
 use api::broker::{
-    PushFailing, PushPaused, PushTested, RotateSecretRequest, SubscriptionList, SubscriptionView,
+    DeliveryPause, PushFailing, PushPaused, PushTested, RotateSecretRequest, SubscriptionList,
+    SubscriptionView,
 };
 use clap::Subcommand;
 use client::broker::Source;
@@ -182,7 +183,11 @@ async fn test(session: &Session, request: Request<PushTested>) -> anyhow::Result
 
 async fn list(session: &Session, request: Request<SubscriptionList>) -> anyhow::Result<()> {
     let Some(list) = session.ask(request).await? else { return Ok(()) };
+    let pauses: Vec<_> = list.subscriptions.iter().flat_map(pause_lines).collect();
     table(list.subscriptions);
+    for line in pauses {
+        say!("{line}");
+    }
     Ok(())
 }
 
@@ -194,9 +199,13 @@ fn print(session: &Session, response: &Response<SubscriptionView>) -> anyhow::Re
     let Some(mut view) = session.render(response)? else { return Ok(()) };
     let (paused, failing) = (view.push_paused.take(), view.push_failing.take());
     let drawn = view.config.push.as_mut().and_then(|push| push.secret.take());
+    let pauses = pause_lines(&view);
     table(vec![view]);
     if let Some(secret) = drawn {
         say!("webhook signing secret (shown only once): {secret}");
+    }
+    for line in pauses {
+        say!("{line}");
     }
     if let Some(PushPaused { reason, since }) = paused {
         say!("the webhook has been paused since {since}: {reason}");
@@ -207,6 +216,16 @@ fn print(session: &Session, response: &Response<SubscriptionView>) -> anyhow::Re
         say!("the webhook has been failing since {since}: {reason}{next_try}");
     }
     Ok(())
+}
+
+/// One line for each reason for which the subscription is not delivering.
+fn pause_lines(view: &SubscriptionView) -> Vec<String> {
+    let line = |pause: &DeliveryPause| {
+        let DeliveryPause { cause, reason, until, resumes_when, .. } = pause;
+        let until = until.as_ref().unwrap_or(resumes_when);
+        format!("{} is paused until {until} ({cause}): {reason}", view.name)
+    };
+    view.paused.iter().map(line).collect()
 }
 
 fn table(views: Vec<SubscriptionView>) {

@@ -168,6 +168,12 @@ impl Leading<'_> {
         if is_ready { Some(0) } else { dispatcher.next_waiting() }
     }
 
+    /// Returns true if too many messages are unsettled for the subscription to read further ones.
+    #[must_use]
+    pub fn is_at_unsettled_limit(&self) -> bool {
+        self.room() == 0 || self.subscription.settled.len() >= MAX_RANGES
+    }
+
     /// Lets time pass, so that a verdict is about now.
     pub fn advance(&mut self, now: Millis) {
         let policy = self.subscription.config.policy;

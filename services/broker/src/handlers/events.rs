@@ -9,12 +9,9 @@ use bytes::Bytes;
 use chassis::extract::decode_json;
 use chassis::problem::Problem;
 use serde_json::value::RawValue;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-use super::is_json;
 use super::settings::invalid;
-use crate::event::{self, REQUIRED, VERSION};
+use crate::event::{self, DATA, DATA_BASE64, JSON_HINTS, REQUIRED};
 use crate::message::NewMessage;
 
 const PREFIX: &str = api::headers::CLOUD_EVENT_PREFIX;
@@ -32,12 +29,10 @@ pub(super) enum Mode {
 
 /// By content type, as the HTTP binding has it.
 pub(super) fn mode(content_type: &str) -> Result<Mode, Problem> {
-    const EVENTS: &str = "application/cloudevents";
-    let essence = content_type.split(';').next().unwrap_or_default().trim();
-    if !essence.get(..EVENTS.len()).is_some_and(|text| text.eq_ignore_ascii_case(EVENTS)) {
+    if !event::is_format(content_type) {
         return Ok(Mode::Binary);
     }
-    match &*essence.to_ascii_lowercase() {
+    match &*event::essence(content_type).to_ascii_lowercase() {
         event::STRUCTURED => Ok(Mode::Structured),
         "application/cloudevents-batch+json" => Ok(Mode::Batch),
         other => {
@@ -88,9 +83,6 @@ pub(super) fn batch(
     max: usize,
 ) -> Result<Vec<NewMessage>, Problem> {
     let events: Vec<BTreeMap<String, Box<RawValue>>> = decode_json(document)?;
-    if events.is_empty() {
-        return Err(invalid("the batch is empty; send an array with at least one event"));
-    }
     if max < events.len() {
         let detail = format!("the batch exceeds the limit of {max} messages; split it");
         return Err(Problem::new(Code::TooLarge, detail).with("max_messages", max));
@@ -111,33 +103,47 @@ fn read(
     mut fields: BTreeMap<String, Box<RawValue>>,
     defaults: &NewMessage,
 ) -> Result<NewMessage, Problem> {
-    // A member that is null is one that is not there; `data` may be null.
-    let data = fields.remove("data");
-    let data_base64 = fields.remove("data_base64");
+    let payload = Payload::take(&mut fields)?;
     let mut own: BTreeMap<String, String> = BTreeMap::new();
-    for (name, value) in fields {
-        if let Some(value) = text(&name, &value)? {
-            own.insert(name, value);
+    let mut hints = Vec::new();
+    for (name, json) in fields {
+        let Some(value) = text(&name, &json)? else { continue };
+        if event::is_integer_or_boolean(json.get()) {
+            hints.push(name.clone());
         }
+        own.insert(name, value);
     }
     check(&own)?;
     let content_type = own.remove("datacontenttype");
-    let (body, content_type) = payload(data, data_base64, content_type)?;
+    let content_type = content_type.unwrap_or_else(|| payload.default_type().to_owned());
+    let member = payload.member(&content_type);
+    let body = payload.into_body(&content_type)?;
+    let differs =
+        |member: &&str| body.is_empty() || *member != event::default_member(&content_type);
+    hints.extend(member.filter(differs).map(str::to_owned));
     let key = key(defaults.key.clone(), &own);
-    let is_own = |name: &str| name.strip_prefix(PREFIX).is_some_and(|name| own.contains_key(name));
+    let is_own = |name: &str| {
+        name == JSON_HINTS || name.strip_prefix(PREFIX).is_some_and(|name| own.contains_key(name))
+    };
     let rest = defaults.attributes.iter().filter(|(name, _)| !is_own(name)).cloned();
     let mut attributes: Vec<_> = rest.collect();
     attributes.extend(own.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value)));
+    if !hints.is_empty() {
+        attributes.push((JSON_HINTS.to_owned(), hints.join(",")));
+    }
     Ok(NewMessage { key, content_type, attributes, body })
 }
 
-/// An attribute's value as text: strings, numbers and booleans are all there are.
+/// The canonical string of an attribute's value. `null` means that the attribute is not set.
 fn text(name: &str, value: &RawValue) -> Result<Option<String>, Problem> {
     match value.get().as_bytes().first() {
         Some(b'n') => Ok(None),
         Some(b'"') => serde_json::from_str(value.get()).map(Some).map_err(|_| {
             Problem::new(Code::InvalidJson, format!("attribute `{name}` is not valid Unicode"))
         }),
+        _ if event::CORE.contains(&name) => {
+            Err(invalid(format!("attribute `{name}` must be a JSON string")))
+        }
         Some(b'{' | b'[') => Err(invalid(format!(
             "attribute `{name}` must be a string, number or boolean; put arrays and objects in \
              `data`"
@@ -146,40 +152,70 @@ fn text(name: &str, value: &RawValue) -> Result<Option<String>, Problem> {
     }
 }
 
-fn payload(
-    data: Option<Box<RawValue>>,
-    data_base64: Option<Box<RawValue>>,
-    content_type: Option<String>,
-) -> Result<(Bytes, String), Problem> {
-    let json = || "application/json".to_owned();
-    match (data, data_base64) {
-        (Some(_), Some(_)) => Err(invalid("set at most one of `data` and `data_base64`")),
-        (None, None) => Ok((Bytes::new(), content_type.unwrap_or_else(json))),
-        (Some(data), None) => {
-            let content_type = content_type.unwrap_or_else(json);
-            // Text of another type is in a string; what is no string is JSON whatever is said.
-            let text =
-                (!is_json(&content_type)).then(|| serde_json::from_str::<String>(data.get()));
-            let body = match text {
-                Some(Ok(text)) => text,
-                _ => String::from(Box::<str>::from(data)),
-            };
-            Ok((Bytes::from(body), content_type))
+/// The data of a structured event.
+enum Payload {
+    Absent,
+    Data(Box<RawValue>),
+    Base64(Box<RawValue>),
+}
+
+impl Payload {
+    /// Removes the data members from an event. Some serializers write the unused one as `null`.
+    fn take(fields: &mut BTreeMap<String, Box<RawValue>>) -> Result<Self, Problem> {
+        let base64 = fields.remove(DATA_BASE64).filter(|json| json.get() != "null");
+        match (fields.remove(DATA), base64) {
+            (Some(data), Some(_)) if data.get() != "null" => {
+                Err(invalid("set at most one of `data` and `data_base64`"))
+            }
+            (_, Some(base64)) => Ok(Self::Base64(base64)),
+            (Some(data), None) => Ok(Self::Data(data)),
+            (None, None) => Ok(Self::Absent),
         }
-        (None, Some(text)) => {
-            let text = serde_json::from_str::<String>(text.get()).ok();
-            let bytes = text.and_then(|text| BASE64.decode(text).ok());
-            let wrong =
-                || invalid("`data_base64` must be a string in standard base64 with padding");
-            let bytes = bytes.ok_or_else(wrong)?;
-            let content_type =
-                content_type.unwrap_or_else(|| "application/octet-stream".to_owned());
-            Ok((Bytes::from(bytes), content_type))
+    }
+
+    /// The content type of an event without `datacontenttype`.
+    const fn default_type(&self) -> &'static str {
+        match self {
+            Self::Absent | Self::Data(_) => "application/json",
+            Self::Base64(_) => "application/octet-stream",
+        }
+    }
+
+    /// The member that holds the data. `null` is data only if the content type is JSON.
+    fn member(&self, content_type: &str) -> Option<&'static str> {
+        match self {
+            Self::Data(data) if data.get() != "null" || event::declares_json(content_type) => {
+                Some(DATA)
+            }
+            Self::Absent | Self::Data(_) => None,
+            Self::Base64(_) => Some(DATA_BASE64),
+        }
+    }
+
+    fn into_body(self, content_type: &str) -> Result<Bytes, Problem> {
+        match self {
+            Self::Absent => Ok(Bytes::new()),
+            Self::Data(data) => {
+                let text = (!event::declares_json(content_type))
+                    .then(|| serde_json::from_str::<Option<String>>(data.get()));
+                // A value that is not a string is stored as JSON text, whatever the content type.
+                Ok(Bytes::from(match text {
+                    Some(Ok(text)) => text.unwrap_or_default(),
+                    _ => String::from(Box::<str>::from(data)),
+                }))
+            }
+            Self::Base64(text) => {
+                let text = serde_json::from_str::<String>(text.get()).ok();
+                let bytes = text.and_then(|text| BASE64.decode(text).ok());
+                bytes.map(Bytes::from).ok_or_else(|| {
+                    invalid("`data_base64` must be a string in standard base64 with padding")
+                })
+            }
         }
     }
 }
 
-/// What makes attributes those of an event.
+/// Validates the context attributes of an event.
 fn check(own: &BTreeMap<String, String>) -> Result<(), Problem> {
     for name in REQUIRED {
         if own.get(name).is_none_or(String::is_empty) {
@@ -189,19 +225,8 @@ fn check(own: &BTreeMap<String, String>) -> Result<(), Problem> {
             )));
         }
     }
-    if own["specversion"] != VERSION {
-        let found = &own["specversion"];
-        return Err(invalid(format!("unsupported specversion `{found}`; use `{VERSION}`")));
-    }
-    if let Some(name) = own.keys().find(|name| !event::is_name(name)) {
-        let detail =
-            format!("invalid attribute name `{name}`: use only lowercase letters and digits");
-        return Err(invalid(detail));
-    }
-    match own.get("time") {
-        Some(time) if OffsetDateTime::parse(time, &Rfc3339).is_err() => Err(invalid(format!(
-            "time `{time}` is not an RFC 3339 timestamp such as 2026-01-31T12:00:00Z"
-        ))),
-        _ => Ok(()),
-    }
+    own.iter().try_for_each(|(name, value)| {
+        event::validate(name, value)
+            .map_err(|error| invalid(format!("invalid CloudEvents attribute `{name}`: {error}")))
+    })
 }

@@ -52,7 +52,8 @@ pub(super) fn messages(
             return (1..).zip(events).map(check).collect();
         }
     }
-    if !is_batch(request) {
+    // The content type of an event in binary mode describes its data, so NDJSON is not a batch.
+    if !is_batch(request) || request.contains_key("ce-specversion") {
         let mut message = NewMessage { body, ..defaults };
         // An event may have no data.
         if !events::binary(&mut message)? && !compacted {
@@ -206,12 +207,13 @@ fn attributes(request: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
     Ok(attributes)
 }
 
-/// A line's own attributes win over those of the request.
+/// A line's own attributes replace those of the request, whose names have lost their case.
 fn merged(
     defaults: &[(String, String)],
     own: std::collections::BTreeMap<String, String>,
 ) -> Vec<(String, String)> {
-    let rest = defaults.iter().filter(|(name, _)| !own.contains_key(name)).cloned();
+    let is_own = |name: &str| own.keys().any(|own| own.eq_ignore_ascii_case(name));
+    let rest = defaults.iter().filter(|(name, _)| !is_own(name)).cloned();
     let mut merged: Vec<_> = rest.collect();
     merged.extend(own);
     merged
@@ -390,7 +392,7 @@ fn is_batch(request: &HeaderMap) -> bool {
 }
 
 /// Whether a content type says that its payload is JSON.
-pub(crate) fn is_json(content_type: &str) -> bool {
+pub(super) fn is_json(content_type: &str) -> bool {
     let essence = content_type.split(';').next().unwrap_or_default().trim();
     let is = |name: &str| essence.eq_ignore_ascii_case(name);
     is(JSON) || is("text/json") || essence.to_ascii_lowercase().ends_with("+json")

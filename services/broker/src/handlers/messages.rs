@@ -84,7 +84,8 @@ pub(super) struct PublishQuery {
     responses(
         (status = 201, body = Vec<Appended>, description = "The appended offsets, per partition."),
         (status = 200, body = Vec<Object>, description = "A duplicate from an idempotent producer \
-            (an array of `Appended`), or a dry run (the partition, brokers and subscriptions of \
+            (an array of `Appended`), an empty CloudEvents batch (`[]`), \
+            or a dry run (the partition, brokers and subscriptions of \
             each message)."),
         (status = 404, description = "`topic-not-found`"),
         (status = 409, description = "`producer-gap` (with `expected`) or `producer-fenced`"),
@@ -100,6 +101,10 @@ pub(super) async fn publish(
 ) -> Result<Response, Problem> {
     let compacted = broker.directory().topic(&topic)?.entry.compacted;
     let messages = incoming::messages(&request, body, compacted, broker.limits())?;
+    // The CloudEvents batch format allows an empty batch.
+    if messages.is_empty() {
+        return Ok(Json(Vec::<Appended>::new()).into_response());
+    }
     if dry_run {
         let producer = incoming::producer(&request)?.map(|producer| producer.id);
         let remembered = producer.or(incoming::scoped_idempotency_key(&request, &caller)?);

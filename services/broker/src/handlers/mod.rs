@@ -27,7 +27,6 @@ mod subscriptions;
 mod topics;
 
 pub(crate) use embed::embed;
-pub(crate) use incoming::is_json;
 pub(crate) use outgoing::rfc3339;
 pub(crate) use rules::RULES;
 pub(crate) use snapshot::BOUNDS;

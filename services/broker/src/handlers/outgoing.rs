@@ -13,6 +13,7 @@ use time::OffsetDateTime;
 
 use super::embed::embed;
 use super::incoming::is_json;
+use crate::event;
 use crate::pull::Delivered;
 use crate::read::ReadMessage;
 use crate::receive::Job;
@@ -54,8 +55,8 @@ fn write_digits(place: &mut [u8], mut number: u32) {
 /// A message of a topic.
 pub(super) fn message(read: ReadMessage, skew: Skew) -> Message {
     let ReadMessage { partition, message } = read;
-    let Envelope { key, content_type, attributes, .. } = message.record.envelope;
-    let (data, data_base64) = data(&content_type, &message.record.body);
+    let Parts { key, data, data_base64, content_type, attributes, .. } =
+        Parts::new(message.record, skew);
     Message {
         partition,
         offset: message.offset,
@@ -63,7 +64,7 @@ pub(super) fn message(read: ReadMessage, skew: Skew) -> Message {
         data,
         data_base64,
         content_type,
-        attributes: attributes.into_iter().collect(),
+        attributes,
         published_at: rfc3339(skew.to_wall(message.at_ms)),
     }
 }
@@ -148,9 +149,15 @@ struct Parts {
 
 impl Parts {
     fn new(record: Record, skew: Skew) -> Self {
+        let (data, data_base64) =
+            if !record.body.is_empty() && event::is_binary_event(&record.envelope) {
+                (None, Some(BASE64.encode(&record.body)))
+            } else {
+                data(&record.envelope.content_type, &record.body)
+            };
         let Envelope { key, content_type, attributes, dead_letter } = record.envelope;
-        let (data, data_base64) = data(&content_type, &record.body);
-        let attributes = attributes.into_iter().collect();
+        let attributes =
+            attributes.into_iter().filter(|(name, _)| name != event::JSON_HINTS).collect();
         let dead_letter = dead_letter.map(|note| shown(*note, skew));
         Self { key, data, data_base64, content_type, attributes, dead_letter }
     }

@@ -60,7 +60,7 @@ async fn put(
 
 /// Get a subscription
 ///
-/// Returns the settings, lag and counters.
+/// Returns the settings, lag and counters. `paused` reports why delivery is paused, and until when.
 #[utoipa::path(get, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
     params(
         ("topic" = String, Path, description = "Topic name.", example = "orders"),
@@ -197,6 +197,7 @@ pub(super) async fn describe(
             .push_failing(topic, &subscription)
             .await
             .map(|it| push::shown_failing(broker, it)),
+        paused: broker.delivery_pauses(topic, &subscription).await,
         stats: SubscriptionStats {
             lag: stats.lag,
             in_flight: stats.depth.in_flight,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use client::Url;
@@ -10,6 +10,7 @@ use messaging::ids::SubscriptionId;
 use resilience::breaker::{self, BreakerHandle, Guard};
 use tokio::sync::Notify;
 
+use super::attribution::Attribution;
 use super::health::{Failing, Health};
 
 /// A call that was lost ends at its own time limit, the longest of which is 300 seconds.
@@ -18,7 +19,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(330);
 /// All endpoints that are pushed to from here.
 #[derive(Debug, Default)]
 pub(crate) struct Endpoints {
-    gates: Mutex<BTreeMap<String, Weak<Gate>>>,
+    hosts: Mutex<BTreeMap<String, Weak<BreakerHandle>>>,
     slots: Mutex<BTreeMap<SubscriptionId, Weak<Slots>>>,
     webhooks: Mutex<BTreeMap<SubscriptionId, Weak<Webhook>>>,
 }
@@ -27,10 +28,13 @@ pub(crate) struct Endpoints {
 #[derive(Debug)]
 pub(super) struct Webhook {
     pub(super) url: Url,
-    /// That of the host, which others push to as well.
-    pub(super) gate: Arc<Gate>,
-    /// Its own: see [`Health::is_hopeless`].
-    own: Gate,
+    /// Counts connection failures. All webhooks with the same scheme, host and port share it.
+    host: Arc<BreakerHandle>,
+    /// Counts failed requests. It is not shared, so one failing path does not pause the others.
+    own: BreakerHandle,
+    /// End of the delay that the endpoint requested.
+    closed_until: Mutex<Option<Instant>>,
+    attribution: Mutex<Attribution>,
     pub(super) health: Health,
 }
 
@@ -44,49 +48,88 @@ pub(super) struct Permit {
 impl Webhook {
     /// The right to make one call, or for how long there is none.
     pub(super) fn enter(&self, now: Instant) -> Result<Permit, Duration> {
-        let own = self.own.enter(now)?;
-        Ok(Permit { of_host: self.gate.enter(now)?, own })
+        if let Some(left) = self.requested_delay(now) {
+            return Err(left);
+        }
+        let admit = |breaker: &BreakerHandle| breaker.try_admit().map_err(|it| it.retry_after);
+        let own = admit(&self.own)?;
+        Ok(Permit { of_host: admit(&self.host)?, own })
+    }
+
+    /// Admits no request before `until`.
+    pub(super) fn close(&self, until: Instant) {
+        let mut closed_until = self.closed_until.lock().unwrap_or_else(PoisonError::into_inner);
+        *closed_until = (*closed_until).max(Some(until));
+    }
+
+    /// The rest of the delay that the endpoint requested.
+    pub(super) fn requested_delay(&self, now: Instant) -> Option<Duration> {
+        let until = (*self.closed_until.lock().unwrap_or_else(PoisonError::into_inner))?;
+        (until > now).then(|| until - now)
+    }
+
+    /// The time until the next probe, and the trigger of the breaker that is open.
+    pub(super) fn open_breaker(&self) -> Option<(Duration, &'static str)> {
+        let host = self.host.retry_after().map(|left| (left, "connections to the host fail"));
+        let own = self.own.retry_after().map(|left| (left, "requests for several messages failed"));
+        host.max(own)
+    }
+
+    /// Returns true while one of the breakers waits for the result of its probe.
+    pub(super) fn is_probing(&self) -> bool {
+        [&*self.host, &self.own].iter().any(|it| it.state() == breaker::State::HalfOpen)
+    }
+
+    pub(super) fn attribution(&self) -> MutexGuard<'_, Attribution> {
+        self.attribution.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Permit {
-    /// Reports what a call says of the host, and whether there is hope for the webhook.
-    pub(super) fn record(self, of_host: breaker::Outcome, is_hopeless: bool) {
+    /// Reports the result of a request to the breakers of the host and of the webhook.
+    pub(super) fn record(self, of_host: breaker::Outcome, own: breaker::Outcome) {
         self.of_host.record(of_host);
-        self.own.record(match is_hopeless {
-            true => breaker::Outcome::Failure,
-            false => breaker::Outcome::Success,
-        });
+        self.own.record(own);
     }
 }
 
 impl Endpoints {
     /// How another URL went says nothing of this one.
     pub(super) fn webhook(&self, id: SubscriptionId, url: &Url) -> Arc<Webhook> {
-        let gate = self.gate(url);
+        let host = self.host(url);
         let mut webhooks = self.webhooks.lock().unwrap_or_else(PoisonError::into_inner);
         webhooks.retain(|_, webhook| 0 < webhook.strong_count());
         let known = webhooks.get(&id).and_then(Weak::upgrade);
         if let Some(known) = known.filter(|known| known.url == *url) {
             return known;
         }
-        let (url, own, health) = (url.clone(), Gate::new(), Health::default());
-        let webhook = Arc::new(Webhook { url, gate, own, health });
+        let webhook = Arc::new(Webhook {
+            url: url.clone(),
+            host,
+            own: new_breaker(),
+            closed_until: Mutex::default(),
+            attribution: Mutex::default(),
+            health: Health::default(),
+        });
         webhooks.insert(id, Arc::downgrade(&webhook));
         webhook
     }
 
-    /// How a webhook fails, if it does, and for how long it is left alone.
-    pub(super) fn failing(&self, id: SubscriptionId, now: Instant) -> Option<(Failing, Duration)> {
-        let webhooks = self.webhooks.lock().unwrap_or_else(PoisonError::into_inner);
-        let webhook = webhooks.get(&id)?.upgrade()?;
-        let left = webhook.gate.closed_for(now).max(webhook.own.closed_for(now));
-        Some((webhook.health.failing()?, left))
+    /// The webhook of a subscription, if this broker is pushing to it.
+    pub(super) fn find(&self, id: SubscriptionId) -> Option<Arc<Webhook>> {
+        self.webhooks.lock().unwrap_or_else(PoisonError::into_inner).get(&id)?.upgrade()
     }
 
-    /// Of one scheme, host and port.
-    fn gate(&self, url: &Url) -> Arc<Gate> {
-        shared(&self.gates, url.origin().ascii_serialization(), Gate::new)
+    /// The failure of a webhook, if it is failing, and the time until it admits a request.
+    pub(super) fn failing(&self, id: SubscriptionId, now: Instant) -> Option<(Failing, Duration)> {
+        let webhook = self.find(id)?;
+        let left = webhook.requested_delay(now).max(webhook.open_breaker().map(|(left, _)| left));
+        Some((webhook.health.failing()?, left.unwrap_or_default()))
+    }
+
+    /// The breaker of one scheme, host and port.
+    fn host(&self, url: &Url) -> Arc<BreakerHandle> {
+        shared(&self.hosts, url.origin().ascii_serialization(), new_breaker)
     }
 
     /// Of one subscription, over its partitions that are led here.
@@ -106,44 +149,8 @@ fn shared<K: Ord, T>(map: &Mutex<BTreeMap<K, Weak<T>>>, key: K, new: impl FnOnce
     value
 }
 
-/// Says whether an endpoint may be called now.
-#[derive(Debug)]
-pub(super) struct Gate {
-    breaker: BreakerHandle,
-    /// It has asked to be left alone until then.
-    closed_until: Mutex<Option<Instant>>,
-}
-
-impl Gate {
-    fn new() -> Self {
-        let config = breaker::Config { probe_timeout: PROBE_TIMEOUT, ..Default::default() };
-        Self { breaker: BreakerHandle::new(config), closed_until: Mutex::default() }
-    }
-
-    /// The right to make one call, or for how long there is none.
-    pub(super) fn enter(&self, now: Instant) -> Result<Guard, Duration> {
-        match self.asked_for(now) {
-            Duration::ZERO => self.breaker.try_admit().map_err(|rejected| rejected.retry_after),
-            left => Err(left),
-        }
-    }
-
-    /// For how long it is not called.
-    fn closed_for(&self, now: Instant) -> Duration {
-        self.asked_for(now).max(self.breaker.retry_after().unwrap_or_default())
-    }
-
-    /// For how long it has asked not to be called.
-    fn asked_for(&self, now: Instant) -> Duration {
-        let closed_until = *self.closed_until.lock().unwrap_or_else(PoisonError::into_inner);
-        closed_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
-    }
-
-    /// Nobody calls it until then.
-    pub(super) fn close(&self, until: Instant) {
-        let mut closed_until = self.closed_until.lock().unwrap_or_else(PoisonError::into_inner);
-        *closed_until = (*closed_until).max(Some(until));
-    }
+fn new_breaker() -> BreakerHandle {
+    BreakerHandle::new(breaker::Config { probe_timeout: PROBE_TIMEOUT, ..Default::default() })
 }
 
 /// Calls of one subscription that run here.
@@ -158,6 +165,11 @@ impl Slots {
     pub(super) fn take(self: &Arc<Self>, max: usize) -> Option<Slot> {
         let one_more = |taken| (taken < max).then_some(taken + 1);
         self.taken.fetch_update(Relaxed, Relaxed, one_more).ok().map(|_| Slot(self.clone()))
+    }
+
+    /// Number of requests in flight.
+    pub(super) fn taken(&self) -> usize {
+        self.taken.load(Relaxed)
     }
 
     /// Resolves when one has ended.
@@ -184,7 +196,7 @@ mod tests {
     #[test]
     fn an_endpoint_is_known_by_its_origin_while_somebody_calls_it() {
         let endpoints = Endpoints::default();
-        let gate = |url: &str| endpoints.gate(&url.parse().unwrap());
+        let gate = |url: &str| endpoints.host(&url.parse().unwrap());
         let one = gate("http://a/x");
         assert!(Arc::ptr_eq(&one, &gate("http://a:80/y")));
         assert!(!Arc::ptr_eq(&one, &gate("http://a:81/x")));
@@ -198,24 +210,26 @@ mod tests {
         assert!(Arc::ptr_eq(&one, &webhook("http://a/x")));
         one.health.failed(5, "500");
         let other = webhook("http://a/y");
-        assert!(Arc::ptr_eq(&one.gate, &other.gate) && other.health.failing().is_none());
+        assert!(Arc::ptr_eq(&one.host, &other.host) && other.health.failing().is_none());
     }
 
     #[tokio::test]
-    async fn without_hope_one_webhook_is_left_alone_and_not_its_host() {
+    async fn failing_webhook_does_not_pause_others_on_its_host() {
         let endpoints = Endpoints::default();
         let webhook = |id, url: &str| endpoints.webhook(SubscriptionId(id), &url.parse().unwrap());
         let (bad, good) = (webhook(1, "http://a/typo"), webhook(2, "http://a/x"));
         let now = tokio::time::Instant::now().into_std();
         for _ in 0..5 {
-            bad.enter(now).unwrap().record(breaker::Outcome::Success, true);
+            bad.enter(now).unwrap().record(breaker::Outcome::Success, breaker::Outcome::Failure);
         }
+        bad.close(now + Duration::from_secs(3));
+        assert!(bad.open_breaker().is_some() && good.open_breaker().is_none());
         assert!(bad.enter(now).is_err() && good.enter(now).is_ok());
     }
 
     #[tokio::test]
     async fn who_asked_to_be_left_alone_is() {
-        let gate = Gate::new();
+        let gate = Endpoints::default().webhook(SubscriptionId(1), &"http://a/".parse().unwrap());
         let now = tokio::time::Instant::now().into_std();
         gate.close(now + Duration::from_secs(3));
         gate.close(now + Duration::from_secs(2));

@@ -17,8 +17,6 @@ use crate::state_machine::PartitionMachine;
 const MAX_REASON: usize = 512;
 /// A webhook that fails for so long is worth a line in the log, and not worth many calls.
 const LONG_MS: u64 = 60_000;
-/// As long as fewer calls than this have failed in a row, they are no burden.
-const MANY: u64 = 100;
 
 /// Calls that have come to nothing, since one succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +50,6 @@ struct Seen {
     failing: Failing,
     /// It has been so for long.
     is_long: bool,
-    calls: u64,
 }
 
 /// What there is to log.
@@ -79,16 +76,14 @@ impl Health {
         let was_long = seen.as_ref().is_some_and(|seen| seen.is_long);
         let is_long = LONG_MS <= now.saturating_sub(since_ms);
         let failing = Failing { since_ms, last_ms: now, reason, next_ms: None };
-        let calls = seen.as_ref().map_or(1, |seen| seen.calls + 1);
-        *seen = Some(Seen { failing, is_long, calls });
+        *seen = Some(Seen { failing, is_long });
         (since_ms, (is_long && !was_long).then_some(News::Fails(since_ms)))
     }
 
-    /// Many calls have failed for long, and none has succeeded. Where messages wait for ever, trying
-    /// them all again and again would fill the log with deliveries: a call now and then is enough.
-    pub(super) fn is_hopeless(&self) -> bool {
+    /// Returns true if every request has failed for at least a minute.
+    pub(super) fn is_long(&self) -> bool {
         let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.as_ref().is_some_and(|seen| seen.is_long && MANY <= seen.calls)
+        seen.as_ref().is_some_and(|seen| seen.is_long)
     }
 
     /// Whatever was is not held against who is asked to go on.
@@ -142,14 +137,13 @@ mod tests {
         let health = Health::default();
         let fail = |at: u64| health.failed(at * 1_000, "500").1;
         let news: Vec<_> = (0..99).filter_map(fail).collect();
-        assert!(!health.is_hopeless(), "that was long, but little");
-        assert!((99..1_000).all(|at| fail(at).is_none()) && health.is_hopeless());
+        assert!((99..1_000).all(|at| fail(at).is_none()) && health.is_long());
         assert_eq!(news, [News::Fails(0)]);
         let failing = health.failing().unwrap();
         assert_eq!((failing.since_ms, failing.last_ms), (0, 999_000));
         assert_eq!(health.succeeded(), Some(News::IsWell(0)));
         assert_eq!((health.failing(), health.succeeded()), (None, None));
-        assert!(!health.is_hopeless());
+        assert!(!health.is_long());
         assert_eq!(health.failed(7, "x"), (7, None));
         assert_eq!(health.succeeded(), None, "that was short");
     }

@@ -1,137 +1,113 @@
-//! What an answer means: for the message, and for the endpoint.
+//! Classifies the result of a webhook request.
 
 use std::time::Duration;
 
 use client::webhook::{Answered, CallError};
-use resilience::breaker;
 
-/// What becomes of the message.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Judgement {
-    /// It has arrived.
+/// Delay after a 429 response without `Retry-After`.
+const THROTTLE_DELAY: Duration = Duration::from_secs(1);
+
+/// The class of a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Class {
+    /// 2xx.
     Delivered,
-    /// It failed; that counts.
-    Failed {
-        /// For the dead letter.
-        reason: String,
-    },
-    /// The endpoint is not there or has no time, whatever the message: that does not count.
-    Away {
-        /// For people.
-        reason: String,
-    },
-    /// Nothing goes there any more, until somebody says so.
-    Stop {
-        /// For people.
-        reason: String,
-    },
+    /// 3xx and most 4xx: a working endpoint rejected the message.
+    Rejected,
+    /// 500 and the other 5xx that the application itself returns.
+    ServerError,
+    /// 502, 504, a timeout or a reset, which the message or an outage may have caused.
+    NoResult,
+    /// 429 or 503: like [`Self::NoResult`], but a rate limiter also returns these.
+    Overloaded,
+    /// No connection was established, so the message was not sent.
+    Unreachable,
+    /// 410 or a forbidden address: the subscription must be paused.
+    Stop,
 }
 
-impl Judgement {
-    pub(super) const fn name(&self) -> &'static str {
-        match self {
-            Self::Delivered => "delivered",
-            Self::Failed { .. } => "failed",
-            Self::Away { .. } => "away",
-            Self::Stop { .. } => "stopped",
-        }
-    }
+/// The classified result of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Outcome {
+    pub(super) class: Class,
+    /// Description of the failure. Empty for a delivered message.
+    pub(super) reason: String,
+    /// The delay that the endpoint requested.
+    pub(super) retry_after: Option<Duration>,
+}
 
-    /// Why the message has not arrived. None: it has.
-    pub(super) fn reason(&self) -> Option<&str> {
-        match self {
-            Self::Delivered => None,
-            Self::Failed { reason } | Self::Away { reason } | Self::Stop { reason } => Some(reason),
+pub(super) fn classify(result: &Result<Answered, CallError>) -> Outcome {
+    match result {
+        Ok(response) => classify_response(response),
+        Err(error) => {
+            let (class, hint) = match error {
+                CallError::NotReached { .. } => (Class::Unreachable, ""),
+                CallError::Untrusted { .. } => {
+                    (Class::Unreachable, "; see broker.webhooks.ca_file")
+                }
+                CallError::HungUp | CallError::TimedOut(_) => (Class::NoResult, ""),
+                CallError::Forbidden(_) => (Class::Stop, "; see broker.webhooks.allow_private"),
+            };
+            Outcome { class, reason: format!("{error}{hint}"), retry_after: None }
         }
     }
 }
 
-/// What the answer says of the message, of the endpoint, and how long the endpoint asks to be left
-/// alone.
-pub(super) fn judge(
-    result: &Result<Answered, CallError>,
-) -> (Judgement, breaker::Outcome, Option<Duration>) {
-    use breaker::Outcome::{Cancelled, Failure, Success};
-    /// For who has too much to do and does not say for how long.
-    const PAUSE: Duration = Duration::from_secs(1);
-    let failed = |reason: String| Judgement::Failed { reason };
-    let away = |reason: String| Judgement::Away { reason };
-    let answered = match result {
-        Ok(answered) => answered,
-        Err(error @ CallError::NotReached { .. }) => {
-            return (away(error.to_string()), Failure, None);
+fn classify_response(response: &Answered) -> Outcome {
+    let Answered { status, retry_after, .. } = *response;
+    let (class, hint, retry_after) = match status {
+        200..=299 => {
+            return Outcome { class: Class::Delivered, reason: String::new(), retry_after: None };
         }
-        Err(error @ CallError::Untrusted { .. }) => {
-            let reason = format!("{error}; see broker.webhooks.ca_file");
-            return (away(reason), Failure, None);
-        }
-        Err(error @ (CallError::HungUp | CallError::TimedOut(_))) => {
-            return (failed(error.to_string()), Failure, None);
-        }
-        Err(error @ CallError::Forbidden(_)) => {
-            let reason = format!("{error}; see broker.webhooks.allow_private");
-            return (Judgement::Stop { reason }, Cancelled, None);
-        }
+        300..=399 => (Class::Rejected, "; redirects are not followed", retry_after),
+        410 => (Class::Stop, " Gone", None),
+        429 => (Class::Overloaded, "", retry_after.or(Some(THROTTLE_DELAY))),
+        503 => (Class::Overloaded, "", retry_after),
+        502 | 504 => (Class::NoResult, "", retry_after),
+        500.. => (Class::ServerError, "", retry_after),
+        _ => (Class::Rejected, "", retry_after),
     };
-    let wait = answered.retry_after;
-    let status = answered.status;
-    let said = format!("the endpoint returned {status}");
-    match status {
-        200..=299 => (Judgement::Delivered, Success, None),
-        410 => {
-            let reason = "the endpoint returned 410 Gone".to_owned();
-            (Judgement::Stop { reason }, Cancelled, None)
-        }
-        // Who says for how long is well; who does not is left alone ever longer.
-        429 if wait.is_some() => (away(said), Cancelled, wait),
-        429 => (away(said), Failure, Some(PAUSE)),
-        502..=504 => (away(said), Failure, wait),
-        500.. => (failed(said), Failure, wait),
-        300..=399 => (failed(format!("{said}; redirects are not followed")), Success, wait),
-        _ => (failed(said), Success, wait),
-    }
+    Outcome { class, reason: format!("the endpoint returned {status}{hint}"), retry_after }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn answered(status: u16, retry_after: Option<u64>) -> Result<Answered, CallError> {
+    fn response(status: u16, retry_after: Option<u64>) -> Outcome {
         let retry_after = retry_after.map(Duration::from_secs);
-        Ok(Answered { status, retry_after, body: Default::default() })
-    }
-
-    #[track_caller]
-    fn check(status: u16, name: &str, outcome: breaker::Outcome, wait: Option<u64>) {
-        let (judgement, said, waits) = judge(&answered(status, Some(7)));
-        assert_eq!((judgement.name(), said), (name, outcome), "{status}");
-        assert_eq!(waits.map(|wait| wait.as_secs()), wait, "{status}");
+        classify(&Ok(Answered { status, retry_after, body: bytes::Bytes::new() }))
     }
 
     #[test]
-    fn only_a_success_delivers_and_only_what_the_message_may_have_caused_counts() {
-        use breaker::Outcome::{Cancelled, Failure, Success};
-        check(204, "delivered", Success, None);
-        check(302, "failed", Success, Some(7));
-        check(400, "failed", Success, Some(7));
-        check(410, "stopped", Cancelled, None);
-        check(429, "away", Cancelled, Some(7));
-        check(500, "failed", Failure, Some(7));
-        check(503, "away", Failure, Some(7));
-        check(504, "away", Failure, Some(7));
-        let (_, outcome, wait) = judge(&answered(429, None));
-        assert!(outcome == Failure && wait.is_some());
+    fn status_selects_class_and_delay() {
+        for (status, class, delay) in [
+            (204, Class::Delivered, None),
+            (302, Class::Rejected, Some(7)),
+            (400, Class::Rejected, Some(7)),
+            (410, Class::Stop, None),
+            (429, Class::Overloaded, Some(7)),
+            (500, Class::ServerError, Some(7)),
+            (502, Class::NoResult, Some(7)),
+            (503, Class::Overloaded, Some(7)),
+            (504, Class::NoResult, Some(7)),
+        ] {
+            let outcome = response(status, Some(7));
+            let seconds = outcome.retry_after.map(|delay| delay.as_secs());
+            assert_eq!((outcome.class, seconds), (class, delay), "{status}");
+        }
+        assert_eq!(response(429, None).retry_after, Some(THROTTLE_DELAY));
     }
 
     #[test]
-    fn who_cannot_be_reached_costs_no_delivery_and_who_hangs_up_does() {
+    fn connection_errors_are_distinguished_from_lost_responses() {
         let (host, reason) = ("h".to_owned(), "UnknownIssuer".to_owned());
-        let away = CallError::NotReached { host: host.clone(), reason: reason.clone() };
-        assert_eq!(judge(&Err(away)).0.name(), "away");
-        let (judgement, ..) = judge(&Err(CallError::Untrusted { host, reason }));
-        assert_eq!(judgement.name(), "away");
-        assert!(judgement.reason().unwrap().contains("ca_file"));
-        assert_eq!(judge(&Err(CallError::HungUp)).0.name(), "failed");
-        assert_eq!(judge(&Err(CallError::TimedOut(Duration::ZERO))).0.name(), "failed");
+        let refused = CallError::NotReached { host: host.clone(), reason: reason.clone() };
+        assert_eq!(classify(&Err(refused)).class, Class::Unreachable);
+        let untrusted = classify(&Err(CallError::Untrusted { host, reason }));
+        assert_eq!(untrusted.class, Class::Unreachable);
+        assert!(untrusted.reason.contains("ca_file"));
+        assert_eq!(classify(&Err(CallError::HungUp)).class, Class::NoResult);
+        assert_eq!(classify(&Err(CallError::TimedOut(Duration::ZERO))).class, Class::NoResult);
     }
 }

@@ -5,7 +5,9 @@ use client::Url;
 use client::webhook::{Letter, sign};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use messaging::catalog::{Push, PushFormat};
-use messaging::frame::Envelope;
+use messaging::frame::{Envelope, Record};
+use messaging::ids::Millis;
+use sha2::{Digest as _, Sha256};
 
 use crate::event::{self, Event};
 use crate::pull::Delivered;
@@ -13,21 +15,39 @@ use crate::time::Time;
 
 /// What a letter is about.
 pub(super) struct Subject<'a> {
+    /// The `webhook-id`.
+    pub(super) id: &'a str,
     pub(super) topic: &'a str,
     pub(super) subscription: &'a str,
     pub(super) message: &'a Delivered,
 }
 
-/// The name of a message at a webhook: the same however often it comes, whoever sends it, and
-/// never that of another message, also when a topic is deleted and made again. It has no dots, as
-/// they separate what is signed.
-pub(super) fn id(message: &Delivered) -> String {
-    format!("msg_{}_{}", message.ack_id.group, message.taken.id)
+/// The `webhook-id` of a message, for the subscription that was created at `created_ms`.
+///
+/// It is a digest of replicated, immutable data, so every leader computes the same id for every
+/// delivery. The group, subscription and offset make it unique within a cluster, also after a
+/// restore or forced recovery. The creation time and the content, which normally includes a random
+/// `traceparent`, distinguish clusters. It has no dots, which separate the signed parts.
+pub(super) fn id(created_ms: Millis, message: &Delivered) -> String {
+    let Record { envelope, body } = &message.record;
+    let mut digest = Sha256::new();
+    for number in [created_ms, message.ack_id.group, message.ack_id.subscription, message.taken.id]
+    {
+        digest.update(number.to_be_bytes());
+    }
+    let attributes = envelope.attributes.iter().flat_map(|(name, value)| [name, value]);
+    for part in attributes.map(String::as_bytes).chain([&body[..]]) {
+        digest.update((part.len() as u64).to_be_bytes());
+        digest.update(part);
+    }
+    let digest = digest.finalize();
+    let start = digest.first_chunk().expect("a SHA-256 digest has 32 bytes");
+    format!("msg_{:032x}", u128::from_be_bytes(*start))
 }
 
 /// The webhook request for a message. It carries the context of the current span.
 pub(super) fn write(subject: &Subject<'_>, (url, push): (&Url, &Push), time: &Time) -> Letter {
-    let (id, message) = (id(subject.message), subject.message);
+    let (id, message) = (subject.id, subject.message);
     let mut headers = HeaderMap::new();
     let place = |headers: &mut HeaderMap| {
         put(headers, "x-topic", subject.topic);
@@ -42,18 +62,20 @@ pub(super) fn write(subject: &Subject<'_>, (url, push): (&Url, &Push), time: &Ti
     if let PushFormat::Raw = push.format {
         raw(&mut headers, envelope);
     } else {
-        let event = Event::of(envelope, (subject.topic, &id, time.skew().to_wall(message.at_ms)));
-        if push.format == PushFormat::CloudeventsBinary {
+        let event = Event::of(envelope, (subject.topic, id, time.skew().to_wall(message.at_ms)));
+        // In binary mode, a receiver would mistake data of a CloudEvents type for the event itself.
+        if push.format == PushFormat::CloudeventsBinary && !event::is_format(&envelope.content_type)
+        {
             put(&mut headers, header::CONTENT_TYPE.as_str(), &envelope.content_type);
             for (name, value) in event.headers() {
                 put(&mut headers, &name, &value);
             }
         } else {
             put(&mut headers, header::CONTENT_TYPE.as_str(), event::STRUCTURED);
-            body = event.document(&envelope.content_type, &body);
+            body = event.document(&body);
         }
     }
-    sign_and_seal((headers, body), (url, push), (&id, time))
+    sign_and_seal((headers, body), (url, push), (id, time))
 }
 
 /// A made-up message, to see whether anybody is there.
@@ -61,7 +83,7 @@ pub(super) fn test((url, push): (&Url, &Push), time: &Time) -> Letter {
     let mut headers = HeaderMap::new();
     put(&mut headers, header::CONTENT_TYPE.as_str(), "application/json");
     let body = Bytes::from_static(br#"{"type":"quartet.test"}"#);
-    let id = format!("msg_test_{}", time.now_ms());
+    let id = format!("msg_test_{:032x}", rand::random::<u128>());
     sign_and_seal((headers, body), (url, push), (&id, time))
 }
 
@@ -89,7 +111,7 @@ fn raw(headers: &mut HeaderMap, envelope: &Envelope) {
     }
     for (name, value) in &envelope.attributes {
         match &**name {
-            api::headers::TRACEPARENT | api::headers::TRACESTATE => (),
+            api::headers::TRACEPARENT | api::headers::TRACESTATE | event::JSON_HINTS => (),
             name if name.starts_with(api::headers::CLOUD_EVENT_PREFIX) => {
                 put(headers, name, &event::encode(value));
             }

@@ -10,11 +10,14 @@
 //! **Invariant:** redirects are not followed, and addresses within the site are not called unless
 //! the configuration says so.
 
+mod attribution;
 mod endpoint;
 mod health;
 mod judge;
 mod letter;
 mod pusher;
+mod settlement;
+mod status;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,10 +35,11 @@ use crate::config::Config;
 use crate::directory::{PartitionHandle, SubscriptionHandle, TopicHandle};
 use crate::route::At;
 use endpoint::Endpoints;
-use judge::{Judgement, judge};
+use judge::{Class, classify};
 use pusher::Pusher;
 
 pub(crate) use health::{Failing, PushLook};
+pub(crate) use status::pauses;
 
 /// What pushers share.
 #[derive(Debug)]
@@ -151,7 +155,7 @@ impl Broker {
         let url: Url = push.url.parse().ok()?;
         let letter = letter::test((&url, push), &self.shared.time);
         let called = self.shared.pushing.caller.post(letter).await;
-        let (judgement, ..) = judge(&called);
+        let delivered = classify(&called).class == Class::Delivered;
         let detail = match &called {
             Ok(answered) => {
                 let shown = &answered.body[..answered.body.len().min(SHOWN)];
@@ -160,6 +164,6 @@ impl Broker {
             Err(error) => error.to_string(),
         };
         let status = called.ok().map(|answered| answered.status);
-        Some(Tested { delivered: judgement == Judgement::Delivered, status, detail })
+        Some(Tested { delivered, status, detail })
     }
 }

@@ -8,13 +8,13 @@ use chassis::operation_span::OperationSpan;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use messaging::catalog::Push;
-use messaging::config::Backoff;
 use messaging::dispatch::{PerGroup, Release};
 
 use super::endpoint::{Permit, Slot, Slots, Webhook};
 use super::health::News;
-use super::judge::{Judgement, judge};
+use super::judge::{Class, Outcome, classify};
 use super::letter::{self, Subject};
+use super::settlement::{Attempt, Settlement};
 use crate::directory::{PartitionHandle, SubscriptionHandle};
 use crate::pull::{Delivered, Take};
 use crate::route::{At, Moment, Op as _};
@@ -25,15 +25,10 @@ use crate::trace::{self, Destination};
 const MAX_TAKE: usize = 64;
 /// How much longer than its call a message is held: for the ack.
 const GRACE_MS: u64 = 10_000;
-/// Longest wait of a message whose endpoint is away: then the breaker decides.
-const MAX_AWAY_MS: u64 = 60_000;
 /// After something that passes, such as a partition that is not configured yet.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Looks at least this often: clocks are set.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// What a message waits after its first failure where the subscription says `at once`: whoever
-/// refuses everything would be asked without end.
-const FIRST_RETRY_MS: u64 = 1_000;
 /// How often an ack is tried while the log is too busy.
 const ACK_TRIES: u32 = 5;
 
@@ -58,6 +53,14 @@ enum Wait {
     For(Duration),
     Freed,
     More(Moment, Duration),
+}
+
+/// This broker's part of `max_in_flight`, in proportion to the partitions that it leads.
+pub(super) fn share(at: &At<PartitionHandle>, push: &Push) -> usize {
+    let max = push.max_in_flight as usize;
+    let Some(topic) = at.handle.topic_in(&at.broker.directory()) else { return 1 };
+    let led = topic.partitions.iter().filter(|one| one.port.led().is_some()).count();
+    (max * led / topic.partitions.len()).max(1)
 }
 
 impl Pusher {
@@ -113,7 +116,7 @@ impl Pusher {
 
     fn admit(&self) -> Result<Vec<Admitted>, Wait> {
         let now = self.at.broker.shared.clock.now();
-        let share = self.share();
+        let share = share(&self.at, &self.push);
         let mut admitted = Vec::new();
         while admitted.len() < MAX_TAKE
             && let Some(slot) = self.slots.take(share)
@@ -125,15 +128,6 @@ impl Pusher {
             }
         }
         if admitted.is_empty() { Err(Wait::Freed) } else { Ok(admitted) }
-    }
-
-    /// How many of the subscription's calls may be made from here: as large a part as of its
-    /// partitions is led here.
-    fn share(&self) -> usize {
-        let max = self.push.max_in_flight as usize;
-        let Some(topic) = self.at.handle.topic_in(&self.at.broker.directory()) else { return 1 };
-        let led = topic.partitions.iter().filter(|one| one.port.led().is_some()).count();
-        (max * led / topic.partitions.len()).max(1)
     }
 
     async fn wait(&self, wait: Wait) {
@@ -152,6 +146,10 @@ impl Pusher {
     }
 
     async fn deliver(&self, message: Delivered, Admitted { permit, slot }: Admitted) {
+        if let Some(release) = self.skip_probe(&message).await {
+            drop(permit);
+            return self.apply(&message, Act::Nack(release)).await;
+        }
         let broker = &self.at.broker;
         let (topic, begun) = (&self.at.handle.topic, broker.shared.clock.now());
         let correlation = broker.shared.correlation;
@@ -159,7 +157,9 @@ impl Pusher {
         let envelope = &message.record.envelope;
         let from = Destination::subscription(topic, subscription);
         let mut span = OperationSpan::start(trace::process(correlation, from, envelope));
+        let id = letter::id(self.subscription.entry.created_ms, &message);
         let subject = Subject {
+            id: &id,
             topic: topic.as_str(),
             subscription: subscription.as_str(),
             message: &message,
@@ -171,54 +171,46 @@ impl Pusher {
         };
         let called = span.instrument(call).await;
         if let Some(span) = span.recorded() {
-            span.set("messaging.message.id", letter::id(&message));
+            span.set("messaging.message.id", id.clone());
             span.set("quartet.delivery", message.taken.delivery);
             if let Ok(answered) = &called {
                 span.set("http.response.status_code", answered.status);
             }
         }
-        let (judgement, outcome, alone) = judge(&called);
-        let judgement = self.note(judgement);
-        // What becomes a dead letter some day is tried as often as it may be until then.
-        let waits_for_ever = self.subscription.entry.config.policy.max_deliveries.is_none();
-        permit.record(outcome, waits_for_ever && self.webhook.health.is_hopeless());
-        let now = broker.shared.clock.now();
-        if let Some(alone) = alone {
-            self.webhook.gate.close(now + alone);
-        }
+        let outcome = self.note(classify(&called));
+        let elapsed = broker.shared.clock.now() - begun;
+        let attempt = Attempt { message: &message, outcome: &outcome, elapsed };
+        let settlement = self.settlement(&attempt, permit).await;
         let metrics = &self.subscription.metrics;
-        metrics.consumed(1, now - begun);
-        metrics.pushed(judgement.name(), now - begun);
-        let failure = judgement.reason().map(str::to_owned);
-        let code = match judgement {
-            Judgement::Away { .. } => Code::Unavailable,
-            _ => Code::BadGateway,
-        };
-        span.instrument(self.settle(&message, judgement, alone)).await;
-        match failure {
-            Some(reason) => span.fail(code, reason),
-            None => span.succeed(),
+        metrics.consumed(1, elapsed);
+        metrics.pushed(settlement.label(), elapsed);
+        span.instrument(self.settle(&attempt, settlement)).await;
+        match outcome.class {
+            Class::Delivered => span.succeed(),
+            Class::Overloaded | Class::Unreachable => span.fail(Code::Unavailable, outcome.reason),
+            _ => span.fail(Code::BadGateway, outcome.reason),
         }
         drop(slot);
     }
 
-    /// Keeps how it went, and stops after too long a time without a success.
-    fn note(&self, judgement: Judgement) -> Judgement {
+    /// Records the outcome, and turns it into a stop after `pause_after_seconds` without a success.
+    fn note(&self, outcome: Outcome) -> Outcome {
         let broker = &self.at.broker;
         let (now, max) = (broker.now_ms(), broker.limits().webhooks.pause_after_seconds * 1_000);
-        let Some(reason) = judgement.reason() else {
+        if outcome.class == Class::Delivered {
             self.log(self.webhook.health.succeeded(), "");
-            return judgement;
-        };
+            return outcome;
+        }
+        let reason = &outcome.reason;
         let (since, news) = self.webhook.health.failed(now, reason);
         self.log(news, reason);
-        let is_over = 0 < max && max <= now.saturating_sub(since);
-        if !is_over || matches!(judgement, Judgement::Stop { .. }) {
-            return judgement;
+        let is_over = max > 0 && now.saturating_sub(since) >= max;
+        if !is_over || outcome.class == Class::Stop {
+            return outcome;
         }
         let reason =
             format!("every webhook request has failed for {} s; last error: {reason}", max / 1_000);
-        Judgement::Stop { reason }
+        Outcome { class: Class::Stop, reason, retry_after: None }
     }
 
     fn log(&self, news: Option<News>, reason: &str) {
@@ -236,36 +228,19 @@ impl Pusher {
         }
     }
 
-    /// How long a message waits that came to nothing so often, if the subscription leaves it to us.
-    fn own_backoff(&self, message: &Delivered) -> Option<u64> {
-        let Backoff::Doubling { initial_ms: 0, max_ms } =
-            self.subscription.entry.config.policy.backoff
-        else {
-            return None;
-        };
-        let backoff = Backoff::Doubling { initial_ms: FIRST_RETRY_MS.min(max_ms), max_ms };
-        Some(backoff.after(message.taken.id, message.taken.delivery))
-    }
-
-    async fn settle(&self, message: &Delivered, judgement: Judgement, alone: Option<Duration>) {
-        let alone = alone.map(|alone| u64::try_from(alone.as_millis()).unwrap_or(u64::MAX));
-        let act = match judgement {
-            Judgement::Delivered => Act::Ack,
-            Judgement::Failed { reason } => {
-                let delay_ms = alone.or_else(|| self.own_backoff(message));
-                Act::Nack(Release::Failed { delay_ms, reason: Some(reason) })
-            }
-            Judgement::Away { .. } => {
-                let backoff = self.subscription.entry.config.policy.backoff;
-                let wait = backoff.after(message.taken.id, message.taken.delivery);
-                let delay_ms = alone.unwrap_or(wait.min(MAX_AWAY_MS));
-                Act::Nack(Release::Free { delay_ms })
-            }
-            Judgement::Stop { reason } => {
-                self.stop(reason).await;
+    async fn settle(&self, attempt: &Attempt<'_>, settlement: Settlement) {
+        let act = match settlement {
+            Settlement::Ack => Act::Ack,
+            Settlement::Nack(release) => Act::Nack(release),
+            Settlement::Pause => {
+                self.stop(attempt.outcome.reason.clone()).await;
                 Act::Nack(Release::Free { delay_ms: 0 })
             }
         };
+        self.apply(attempt.message, act).await;
+    }
+
+    async fn apply(&self, message: &Delivered, act: Act) {
         for _ in 0..ACK_TRIES {
             let (subscription, ids) = (self.subscription.entry.id, vec![message.ack_id]);
             let op = SettleMessages { subscription, ids, act: act.clone() };
@@ -294,7 +269,7 @@ impl Pusher {
         if let Err(error) = paused {
             tracing::warn!(%error, "cannot record a webhook pause in the catalog");
             // Until the next answer says the same.
-            self.webhook.gate.close(broker.shared.clock.now() + MAX_PAUSE);
+            self.webhook.close(broker.shared.clock.now() + MAX_PAUSE);
         }
     }
 }

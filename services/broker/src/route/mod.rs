@@ -86,7 +86,8 @@ impl Broker {
         }
     }
 
-    async fn try_once<O: Op>(
+    /// Makes one attempt to execute an operation. `tries` counts the earlier attempts.
+    pub(crate) async fn try_once<O: Op>(
         &self,
         on: &Arc<O::On>,
         op: &O,

@@ -113,6 +113,7 @@ pub(crate) enum Kind {
     WriteCatalog,
     Backup,
     RecoverReplica,
+    PauseQuery,
 }
 
 /// Who can carry out an operation.

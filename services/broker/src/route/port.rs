@@ -1,7 +1,7 @@
 //! A group as this node reaches it: whether it has a copy, whether it leads, who else may.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use consensus::{GroupId, Index, NodeId, Term};
 use messaging::catalog::Placement;
@@ -29,8 +29,8 @@ pub(crate) struct Port<M> {
     changes: watch::Sender<u64>,
     /// Cancelled when the group is deleted.
     pub(crate) gone: CancellationToken,
-    /// Set while this node's attempts to move dead letters into the group fail.
-    pub(crate) rejects_dead_letters: AtomicBool,
+    /// The error of this node's latest attempt to move dead letters into the group, if it failed.
+    pub(crate) dead_letter_error: watch::Sender<Option<String>>,
 }
 
 /// What this node has of a group.
@@ -102,7 +102,7 @@ impl<M> Port<M> {
             keeper: Arc::default(),
             changes: watch::Sender::new(0),
             gone: CancellationToken::new(),
-            rejects_dead_letters: AtomicBool::new(false),
+            dead_letter_error: watch::Sender::new(None),
         }
     }
 

@@ -74,6 +74,7 @@ pub(crate) async fn serve(late: &Late, body: &[u8]) -> Result<Vec<u8>, Problem> 
         Kind::HandOverPartition => run::<HandOver<PartitionHandle>>(broker, group, op).await,
         Kind::HandOverStreams => run::<HandOver<StreamsHandle>>(broker, group, op).await,
         Kind::PushLook => run::<push::PushLook>(broker, group, op).await,
+        Kind::PauseQuery => run::<crate::pause::PauseQuery>(broker, group, op).await,
         Kind::OldestLook => run::<stats::OldestLook>(broker, group, op).await,
         Kind::WriteCatalog => write_catalog(broker, op).await,
         Kind::Backup => backup(broker, group, op).await,

@@ -99,7 +99,8 @@ async fn a_batch_of_events_is_stored_as_a_whole_or_not() {
     let refused = problem(broker.raw(PATH, &header, &bad).await, 400).await;
     assert_eq!(refused["event"], 2, "{refused}");
     assert_eq!(stored(&broker).await.len(), 3);
-    problem(broker.raw(PATH, &header, "[]").await, 400).await;
+    let empty = broker.raw(PATH, &header, "[]").await;
+    assert_eq!((empty.status().as_u16(), &*empty.text().await.unwrap()), (200, "[]"));
     broker.stop().await;
 }
 
@@ -109,6 +110,8 @@ async fn what_is_no_event_is_refused_with_what_is_wrong() {
     for (document, named) in [
         (json!({ "specversion": "1.0", "id": "1", "source": "/s" }), "type"),
         (json!({ "specversion": "1.0", "id": "", "source": "/s", "type": "x" }), "id"),
+        (json!({ "specversion": "1.0", "id": 1, "source": "/s", "type": "x" }), "`id`"),
+        (json!({ "specversion": "1.0", "id": "1", "source": "/s", "type": "x\n" }), "`type`"),
         (json!({ "specversion": "0.3", "id": "1", "source": "/s", "type": "x" }), "specversion"),
         (json!({ "specversion": "1.0", "id": "1", "source": "/s", "type": "x", "A": 1 }), "`A`"),
         (json!({ "specversion": "1.0", "id": "1", "source": "/", "type": "x", "a": [] }), "`a`"),

@@ -7,17 +7,17 @@ use crate::server::{Broker, data, problem};
 use crate::trio::Trio;
 use crate::webhook::{Act, Endpoint, OK};
 
-const BASE: &str = "/v1/topics/t/subscriptions/s";
+pub(crate) const BASE: &str = "/v1/topics/t/subscriptions/s";
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
-async fn pushing(endpoint: &Endpoint, more: Value) -> Broker {
+pub(crate) async fn pushing(endpoint: &Endpoint, more: Value) -> Broker {
     let broker = Broker::start().await;
     broker.put("/v1/queues/dead", json!({})).await;
     broker.put("/v1/topics/t", json!({})).await;
     let mut spec = json!({ "push": { "url": endpoint.url, "secret": SECRET } });
     for (name, value) in more.as_object().unwrap() {
         match name.as_str() {
-            "format" | "timeout_seconds" => spec["push"][name] = value.clone(),
+            "format" | "timeout_seconds" | "max_in_flight" => spec["push"][name] = value.clone(),
             _ => spec[name] = value.clone(),
         }
     }
@@ -25,7 +25,7 @@ async fn pushing(endpoint: &Endpoint, more: Value) -> Broker {
     broker
 }
 
-async fn publish(broker: &Broker, headers: &[(&str, &str)], body: &str) {
+pub(crate) async fn publish(broker: &Broker, headers: &[(&str, &str)], body: &str) {
     let answer = broker.raw("/v1/topics/t/messages", headers, body).await;
     assert_eq!(answer.status(), 201);
 }
@@ -92,34 +92,13 @@ async fn what_fails_comes_again_under_its_id_and_then_goes_to_the_dead_letters()
 }
 
 #[tokio::test]
-async fn an_endpoint_without_time_or_away_costs_no_delivery() {
-    let script = [
-        Act::Answer("429 Too Many Requests\r\nretry-after: 1\r\n"),
-        Act::Answer("503 Service Unavailable\r\n"),
-        Act::Answer("502 Bad Gateway\r\n"),
-    ];
-    let endpoint = Endpoint::start(&script, OK).await;
-    let more = json!({ "max_deliveries": 1, "dead_letter": "dead" });
-    let broker = pushing(&endpoint, more).await;
-    publish(&broker, &[], "x").await;
-    assert_eq!(endpoint.calls(4).await.len(), 4);
-    until_done(&broker, 1).await;
-    assert_eq!(broker.get(BASE).await["stats"]["dead_lettered"], 0);
-    broker.stop().await;
-}
-
-#[tokio::test]
 async fn while_an_endpoint_is_down_messages_wait_and_none_is_used_up() {
     let endpoint = Endpoint::start(&[], Act::Answer("503 Service Unavailable\r\n")).await;
     let more = json!({ "max_deliveries": 2, "dead_letter": "dead" });
     let broker = pushing(&endpoint, more).await;
-    for n in 0..50 {
-        publish(&broker, &[], &n.to_string()).await;
-    }
-    let _ = endpoint.calls(6).await;
-    broker.until(BASE, |seen| seen["stats"]["in_flight"] == 0).await;
-    let before = endpoint.count();
-    assert!(before < 50, "the breaker should have opened: {before} calls");
+    let lines = "{\"data\":1}\n".repeat(50);
+    publish(&broker, &[("content-type", "application/x-ndjson")], &lines).await;
+    broker.until(BASE, |seen| seen["paused"][0]["cause"] == "circuit-open").await;
     endpoint.now(OK);
     until_done(&broker, 50).await;
     assert_eq!(broker.get(BASE).await["stats"]["dead_lettered"], 0);
@@ -213,6 +192,9 @@ async fn who_is_gone_is_left_alone_until_somebody_says_otherwise() {
     broker.until(BASE, |seen| !seen["push_paused"].is_null()).await;
     let seen = broker.get(BASE).await;
     assert!(seen["push_paused"]["reason"].as_str().unwrap().contains("410"), "{seen}");
+    let pause = &seen["paused"][0];
+    assert_eq!((&pause["cause"], &pause["until"]), (&json!("webhook-paused"), &Value::Null));
+    assert_eq!(pause["reason"], seen["push_paused"]["reason"]);
     assert_eq!(seen["stats"]["lag"], 1);
     publish(&broker, &[], "y").await;
     assert_eq!(endpoint.count(), 1);

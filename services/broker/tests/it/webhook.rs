@@ -23,6 +23,8 @@ pub(crate) enum Act {
     Hang,
     /// Takes the call and closes the connection.
     HangUp,
+    /// Applies the action to bodies that start with `poison`, and accepts all others.
+    OnPoison(&'static Act),
 }
 
 pub(crate) const OK: Act = Act::Answer("204 No Content\r\n");
@@ -162,6 +164,11 @@ async fn serve(
             let rest = script.1.clone();
             script.0.pop_front().unwrap_or(rest)
         };
+        let act = match act {
+            Act::OnPoison(act) if received.body.starts_with(b"poison") => act.clone(),
+            Act::OnPoison(_) => OK,
+            act => act,
+        };
         calls.send_modify(|calls| calls.push(received));
         match act {
             Act::Answer(head) => {
@@ -171,7 +178,7 @@ async fn serve(
                 }
             }
             Act::Hang => std::future::pending().await,
-            Act::HangUp => return,
+            Act::HangUp | Act::OnPoison(_) => return,
         }
     }
 }
