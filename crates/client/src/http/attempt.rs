@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use api::headers;
 use bytes::{Bytes, BytesMut};
@@ -12,7 +13,7 @@ use http::header::{AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use reqwest::Response;
 use resilience::balance::{Picked, Report, Tried};
-use resilience::deadline::{Deadline, within};
+use resilience::deadline::{Deadline, of_caller, within};
 use resilience::retry::BufferedAttempt;
 use resilience::{Clock, SystemClock};
 use telemetry::client::Peer;
@@ -20,7 +21,7 @@ use telemetry::trace::InSpan as _;
 use tower::Service;
 use url::Url;
 
-use super::failure::AttemptError;
+use super::failure::{AttemptError, Feedback};
 use super::path::request_url;
 use super::{Call, span};
 use crate::Outcome;
@@ -106,25 +107,44 @@ impl ActiveCall {
             Some(span) => exchange.in_span(span).await,
             None => exchange.await,
         };
-        let report = match &mut result {
-            Ok(_) if self.call.waits && self.reading == Reading::Whole => Some(Report::Waited),
-            Ok(_) => Some(Report::Answered),
-            Err(AttemptError { error, report, .. }) => {
+        let feedback = match &mut result {
+            Ok(_) if self.call.waits && self.reading == Reading::Whole => {
+                Some(Feedback::Report(Report::Waited))
+            }
+            Ok(_) => Some(Feedback::Report(Report::Answered)),
+            Err(AttemptError { error, feedback, .. }) => {
                 if let Some(span) = span.as_ref().filter(|_| error.trace_id.is_none()) {
                     error.trace_id = Some(span.context().trace_id.to_string().into());
                 }
                 // Only failures of the endpoint itself: other details describe one caller's request.
-                if matches!(report, Some(Report::Failed { .. })) {
+                if matches!(feedback, Some(Feedback::Report(Report::Failed { .. }))) {
                     shared.last_failure.send_replace(error.detail.clone());
                 }
-                *report
+                *feedback
             }
         };
         span::finish(span, base, &result);
-        if let Some(report) = report {
-            picked.report(report);
+        match feedback {
+            Some(Feedback::Report(report)) => picked.report_once(report, &self.tried),
+            Some(Feedback::Penalize { retry_after }) => picked.penalize(retry_after),
+            Some(Feedback::Abandon) => picked.abandon(),
+            None => (),
         }
         result
+    }
+
+    /// The error for an attempt that started at `began` and reached the deadline. It is a failure of
+    /// the endpoint only if the attempt had at least half of the client's configured timeout.
+    fn timed_out(&self, base: &Url, began: Instant) -> AttemptError {
+        let allowed = self.deadline.remaining(began).unwrap_or_default();
+        let feedback = if of_caller() == Some(self.deadline) {
+            Feedback::Abandon
+        } else if allowed < self.call.client.shared.config.timeout / 2 {
+            Feedback::Penalize { retry_after: None }
+        } else {
+            Feedback::Report(Report::Failed { retry_after: None })
+        };
+        AttemptError::timed_out(base, feedback)
     }
 
     async fn exchange(
@@ -135,6 +155,7 @@ impl ActiveCall {
     ) -> Result<Answer, AttemptError> {
         let (call, base) = (&self.call, &picked.endpoint.key);
         let shared = &call.client.shared;
+        let began = SystemClock.now();
         let headers = self.headers(retries)?;
         let measured = picked.endpoint.value.begin(&call.method);
         let sent = shared.transport.send(call.method.clone(), url, headers, call.body.clone());
@@ -148,7 +169,7 @@ impl ActiveCall {
             }
             Err(_) => {
                 measured.failed("timeout");
-                return Err(AttemptError::timed_out(base));
+                return Err(self.timed_out(base, began));
             }
         };
         let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
@@ -158,7 +179,7 @@ impl ActiveCall {
             return Ok(Answer { status, headers, body: Body::Streaming(Box::new(response)) });
         }
         let body = within(self.deadline, self.read_body(base, &mut response)).await;
-        let body = body.map_err(|_| AttemptError::timed_out(base))??;
+        let body = body.map_err(|_| self.timed_out(base, began))??;
         if success {
             return Ok(Answer { status, headers, body: Body::Whole(body) });
         }

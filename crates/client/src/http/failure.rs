@@ -1,5 +1,7 @@
 //! Classifies a failed attempt for the caller, the retry policy and the load balancer.
 
+use std::time::Duration;
+
 use api::headers;
 use api::problem::Code;
 use bytes::Bytes;
@@ -8,7 +10,7 @@ use resilience::balance::{PickError, Report};
 use resilience::retry::{Failed, Failure, retry_after};
 use url::Url;
 
-use super::Dialect;
+use super::{Dialect, is_from_running_node};
 use crate::transport::{find_cause, root_cause};
 use crate::{Error, Outcome};
 
@@ -18,8 +20,19 @@ pub(super) struct AttemptError {
     /// Boxed to keep the `Result` of a successful attempt small.
     pub(super) error: Box<Error>,
     /// `None` if the failure says nothing about the endpoint.
-    pub(super) report: Option<Report>,
+    pub(super) feedback: Option<Feedback>,
     failure: Failure,
+}
+
+/// The effect of a failed attempt on the endpoint's breaker and load estimate.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Feedback {
+    /// The endpoint caused the result.
+    Report(Report),
+    /// Other endpoints are preferred for a while, but the breaker counts nothing.
+    Penalize { retry_after: Option<Duration> },
+    /// The deadline of the request that this call serves has expired.
+    Abandon,
 }
 
 impl Failed for AttemptError {
@@ -29,12 +42,12 @@ impl Failed for AttemptError {
 }
 
 impl AttemptError {
-    fn new(error: Error, failure: Failure, report: Option<Report>) -> Self {
-        Self { error: Box::new(error), report, failure }
+    fn new(error: Error, failure: Failure, feedback: Option<Feedback>) -> Self {
+        Self { error: Box::new(error), feedback, failure }
     }
 
     fn endpoint_failed(error: Error, failure: Failure) -> Self {
-        Self::new(error, failure, Some(Report::Failed { retry_after: None }))
+        Self::new(error, failure, Some(Feedback::Report(Report::Failed { retry_after: None })))
     }
 
     /// The request cannot be sent to any endpoint.
@@ -83,17 +96,21 @@ impl AttemptError {
         Self::endpoint_failed(error, Failure::NoResponse)
     }
 
-    pub(super) fn timed_out(base: &Url) -> Self {
+    pub(super) fn timed_out(base: &Url, feedback: Feedback) -> Self {
         let detail = format!("the request to {base} timed out");
         let error = Error::local(Code::Indeterminate, Outcome::Unknown, detail);
-        Self::endpoint_failed(error, Failure::NoResponse)
+        Self::new(error, Failure::NoResponse, Some(feedback))
     }
 
     pub(super) fn too_large(base: &Url, max_bytes: usize) -> Self {
         let detail = format!(
             "the response from {base} exceeds the limit of {max_bytes} bytes; request a smaller page"
         );
-        Self::new(Error::bad_answer(detail), Failure::Final, Some(Report::Answered))
+        Self::new(
+            Error::bad_answer(detail),
+            Failure::Final,
+            Some(Feedback::Report(Report::Answered)),
+        )
     }
 
     /// The endpoint returned an error response.
@@ -112,9 +129,10 @@ impl AttemptError {
             let trace_id = headers.get(headers::TRACE_ID).and_then(|id| id.to_str().ok());
             error.trace_id = trace_id.map(Into::into);
         }
-        let (failure, report) = (failure(status, &headers, &error), report(status, &error));
+        let failure = failure(status, &headers, &error);
+        let feedback = feedback(dialect, status, &headers, &error);
         error.keep_answer(headers, body);
-        Self::new(error, failure, Some(report))
+        Self::new(error, failure, Some(feedback))
     }
 }
 
@@ -128,18 +146,25 @@ fn failure(status: StatusCode, headers: &HeaderMap, error: &Error) -> Failure {
 }
 
 /// Classifies an error response for the load balancer.
-fn report(status: StatusCode, error: &Error) -> Report {
-    match status.as_u16() {
-        502..=504 if is_endpoint_fault(error) => Report::Failed { retry_after: error.retry_after },
-        429 | 502..=504 => Report::Refused,
+fn feedback(dialect: Dialect, status: StatusCode, headers: &HeaderMap, error: &Error) -> Feedback {
+    let retry_after = error.retry_after;
+    Feedback::Report(match status.as_u16() {
+        502..=504 if may_be_endpoint_fault(error) => {
+            // An etcd member serves a single Raft group, so its errors concern the whole member.
+            if matches!(dialect, Dialect::Problem) && is_from_running_node(headers) {
+                return Feedback::Penalize { retry_after };
+            }
+            Report::Failed { retry_after }
+        }
+        429 | 501..=505 => Report::Refused,
         500.. => Report::Erred,
         _ => Report::Answered,
-    }
+    })
 }
 
-/// Returns true if a 502, 503 or 504 describes the endpoint itself. A gateway without a healthy
+/// Returns true if a 502, 503 or 504 may describe the endpoint itself. A gateway without a healthy
 /// upstream for one service is healthy and still serves the others.
-fn is_endpoint_fault(error: &Error) -> bool {
+fn may_be_endpoint_fault(error: &Error) -> bool {
     matches!(error.known_code(), Some(Code::Overloaded | Code::Unavailable) | None)
 }
 

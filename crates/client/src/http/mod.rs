@@ -18,6 +18,7 @@ mod config;
 mod events;
 mod failure;
 mod lines;
+mod node_state;
 mod path;
 mod reply;
 mod span;
@@ -38,6 +39,7 @@ use url::Url;
 use crate::Error;
 use crate::transport::Transport;
 use attempt::AttemptService;
+pub use node_state::{NODE_STATE, is_from_running_node};
 
 pub use call::Call;
 pub use config::Config;

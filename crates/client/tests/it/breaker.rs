@@ -7,20 +7,42 @@ use client::http::{Client, Config};
 use http::Method;
 use tokio::sync::watch;
 
-use crate::peer::{Peer, client, nowhere, ok, problem};
+use crate::peer::{Peer, Step, client, nowhere, ok, problem};
 
 #[tokio::test]
-async fn a_dead_endpoint_is_left_alone_after_a_few_failures() {
+async fn dead_endpoint_opens_breaker_after_five_calls() {
     let client = Client::new(Config::default(), [nowhere().await]).unwrap();
     let mut codes = Vec::new();
-    for _ in 0..4 {
+    for _ in 0..6 {
         let call = client.call(Method::GET, "/x").timeout(std::time::Duration::from_millis(300));
         let error = call.send().await.unwrap_err();
         assert_eq!(error.outcome, Outcome::NotDone);
         assert!(error.detail.contains("Connection refused"), "the cause is kept: {error}");
         codes.push(error.code);
     }
-    assert_eq!((&*codes[0], &*codes[3]), ("unavailable", "breaker-open"));
+    assert_eq!((&*codes[4], &*codes[5]), ("unavailable", "breaker-open"));
+}
+
+#[tokio::test]
+async fn short_call_timeouts_leave_breaker_closed() {
+    let peer = Peer::start([Step::Hang]).await;
+    let client = client(&[&peer]);
+    for _ in 0..7 {
+        let call = client.call(Method::POST, "/x").timeout(std::time::Duration::from_millis(20));
+        assert_ne!(&*call.send().await.unwrap_err().code, "breaker-open");
+    }
+}
+
+#[tokio::test]
+async fn unavailable_resource_of_running_node_leaves_breaker_closed() {
+    let response =
+        "HTTP/1.1 503 x\r\nx-quartet-node: a\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+    let peer = Peer::start([Step::Send(response.to_owned())]).await;
+    let client = client(&[&peer]);
+    for _ in 0..7 {
+        let error = client.call(Method::POST, "/x").send().await.unwrap_err();
+        assert_eq!(error.status, Some(http::StatusCode::SERVICE_UNAVAILABLE), "{error}");
+    }
 }
 
 #[tokio::test]

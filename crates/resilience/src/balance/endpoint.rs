@@ -104,6 +104,8 @@ const PLACES: usize = 8;
 pub(super) struct Places {
     last: [usize; PLACES],
     count: usize,
+    /// Bit `i` is set once a failure of the endpoint in `last[i]` has been counted.
+    counted: u8,
 }
 
 impl Places {
@@ -113,7 +115,18 @@ impl Places {
 
     pub(super) fn push<K, V, C>(&mut self, endpoint: &Arc<Endpoint<K, V, C>>) {
         self.last[self.count % PLACES] = Arc::as_ptr(endpoint).addr();
+        self.counted &= !(1 << (self.count % PLACES));
         self.count += 1;
+    }
+
+    /// Marks an endpoint as failed. Returns false if it was already marked.
+    fn mark_failed<K, V, C>(&mut self, endpoint: &Arc<Endpoint<K, V, C>>) -> bool {
+        let address = Arc::as_ptr(endpoint).addr();
+        let slots = (0..PLACES).filter(|slot| self.last[*slot] == address);
+        let mask = slots.fold(0_u8, |mask, slot| mask | 1 << slot);
+        let is_first = self.counted & mask == 0;
+        self.counted |= mask;
+        is_first
     }
 }
 
@@ -172,6 +185,33 @@ impl<K, V, C: Clock> Picked<K, V, C> {
         self.endpoint.record.count(matches!(report, Report::Erred | Report::Failed { .. }));
         if let Some(permit) = self.permit {
             permit.record(outcome);
+        }
+    }
+
+    /// Like [`Picked::report`], for an attempt of a request that may be retried or hedged. The
+    /// breaker and outlier detection count at most one failure per request and endpoint.
+    pub fn report_once(self, report: Report, tried: &Tried) {
+        let is_failure = matches!(report, Report::Erred | Report::Failed { .. });
+        if !is_failure || tried.lock().mark_failed(&self.endpoint) {
+            self.report(report);
+        } else if let Report::Failed { retry_after } = report {
+            self.penalize(retry_after);
+        }
+    }
+
+    /// Ends a call whose failure may concern only this request or one resource. The load balancer
+    /// prefers other endpoints for a while, but the breaker and outlier detection count nothing.
+    pub fn penalize(self, retry_after: Option<Duration>) {
+        self.in_flight.finish(Sample::Failed { retry_after }, self.clock.now());
+    }
+
+    /// Ends a call that was cut short by its caller's deadline. This is not a failure, but the
+    /// elapsed time is a lower bound of the endpoint's latency, so it may raise the estimate.
+    pub fn abandon(self) {
+        let now = self.clock.now();
+        let elapsed = now.saturating_duration_since(self.began);
+        if elapsed > self.endpoint.latency(now) {
+            self.in_flight.finish(Sample::Answered(elapsed), now);
         }
     }
 }
