@@ -6,6 +6,10 @@ use std::sync::{Arc, OnceLock};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
 
+/// A timeout restarts each time this much of a request body has arrived. An upload that keeps flowing
+/// is not cut off, but a client cannot hold a request open by sending single bytes.
+pub const UPLOAD_STEP_BYTES: usize = 256;
+
 /// What of a path the service bounds itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Own {

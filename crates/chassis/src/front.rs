@@ -10,6 +10,7 @@
 //! does not match on ([`Front::requests`]).
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::Request;
@@ -28,6 +29,17 @@ pub type Answering = BoxFuture<'static, Response>;
 pub struct Front {
     ways: Vec<Way>,
     pub(crate) access_log: Option<Arc<dyn AccessLog>>,
+    pub(crate) trusted_proxies: Option<TrustedProxies>,
+}
+
+/// The peers whose `X-Forwarded-Prefix` applies to the service's own responses.
+#[derive(Clone)]
+pub(crate) struct TrustedProxies(pub(crate) Arc<dyn Fn(IpAddr) -> bool + Send + Sync>);
+
+impl fmt::Debug for TrustedProxies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TrustedProxies")
+    }
 }
 
 /// One thing that a [`Front`] takes.
@@ -89,6 +101,16 @@ impl Front {
     #[must_use]
     pub fn access_log(self, log: impl AccessLog + 'static) -> Self {
         Self { access_log: Some(Arc::new(log)), ..self }
+    }
+
+    /// Accepts `X-Forwarded-Prefix` only from the addresses for which `is_trusted` returns true. By
+    /// default it is accepted from every peer; see [`crate::forwarded`].
+    #[must_use]
+    pub fn trusted_proxies(
+        self,
+        is_trusted: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self { trusted_proxies: Some(TrustedProxies(Arc::new(is_trusted))), ..self }
     }
 
     fn with(

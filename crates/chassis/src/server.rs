@@ -295,6 +295,7 @@ impl House {
         let unavailable = || async {
             let detail = "the service is starting; retry shortly";
             Problem::new(api::problem::Code::Unavailable, detail)
+                .with_header(http::HeaderName::from_static(client::http::NODE_STATE), "starting")
         };
         let router = Router::new()
             .route("/", axum::routing::any(unavailable))

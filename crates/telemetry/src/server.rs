@@ -96,6 +96,14 @@ where
 }
 
 impl Observer {
+    /// Also traces and measures the paths of [`Lookup::is_quiet`]. On a proxied route they belong
+    /// to the upstream and are ordinary requests.
+    #[must_use]
+    pub fn without_quiet_paths(mut self) -> Self {
+        self.lookup.is_quiet = |_| false;
+        self
+    }
+
     /// Has a request answered.
     pub fn observe<B, F, R, E>(
         &self,

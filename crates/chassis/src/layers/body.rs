@@ -8,8 +8,8 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use tower::{BoxError, Service as _, service_fn};
 use tower_http::body::Limited;
 use tower_http::limit::RequestBodyLimit;
 
+use crate::bounds::UPLOAD_STEP_BYTES;
 use crate::extract::too_large;
 use crate::problem::Problem;
 
@@ -57,17 +58,29 @@ impl BodyError {
 pub(super) struct BodyLimit {
     max: MaxBody,
     idle_timeout: Duration,
-    disconnected: Arc<AtomicBool>,
+    progress: Arc<Progress>,
+}
+
+/// The state that a body shares with the middleware around its handler.
+#[derive(Debug, Default)]
+struct Progress {
+    disconnected: AtomicBool,
+    last_data: Mutex<Option<Instant>>,
 }
 
 impl BodyLimit {
     pub(super) fn new(max: MaxBody, idle_timeout: Duration) -> Self {
-        Self { max, idle_timeout, disconnected: Arc::default() }
+        Self { max, idle_timeout, progress: Arc::default() }
     }
 
     /// Whether the client closed the connection before it had sent the whole body.
     pub(super) fn is_disconnected(&self) -> bool {
-        self.disconnected.load(Ordering::Relaxed)
+        self.progress.disconnected.load(Ordering::Relaxed)
+    }
+
+    /// The time at which the handler last completed [`UPLOAD_STEP_BYTES`] of the body.
+    pub(super) fn last_data(&self) -> Option<Instant> {
+        *self.progress.last_data.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Calls `handler` with the limited body, or responds with 413 if `Content-Length` is too large.
@@ -84,7 +97,8 @@ impl BodyLimit {
         let service = service_fn(|request: Request<Limited<axum::body::Body>>| {
             is_accepted = true;
             let limit = self.clone();
-            let timed = |inner| IdleTimeoutBody { inner, limit, has_length, timer: None };
+            let timed =
+                |inner| IdleTimeoutBody { inner, limit, has_length, step_bytes: 0, timer: None };
             handler(request.map(timed).map(axum::body::Body::new))
         });
         let max = self.max;
@@ -105,7 +119,7 @@ impl BodyLimit {
         let is_malformed = std::iter::successors(Some(first), |&error| error.source())
             .filter_map(|error| error.downcast_ref::<io::Error>().map(io::Error::kind))
             .any(|kind| matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput));
-        self.disconnected.fetch_or(!is_malformed, Ordering::Relaxed);
+        self.progress.disconnected.fetch_or(!is_malformed, Ordering::Relaxed);
         BodyError::Broken(error)
     }
 }
@@ -118,6 +132,8 @@ pin_project! {
         limit: BodyLimit,
         // `Limited` derives a size hint from the limit, which must not be taken for the body's length.
         has_length: bool,
+        // Bytes read since `last_data` was updated.
+        step_bytes: usize,
         // Created when the body is first pending.
         #[pin]
         timer: Option<Sleep>,
@@ -144,6 +160,14 @@ impl Body for IdleTimeoutBody {
                 Some(Err(BodyError::Stalled { after }))
             }
         };
+        if let Some(Ok(frame)) = &frame {
+            *this.step_bytes += frame.data_ref().map_or(0, Bytes::len);
+        }
+        if *this.step_bytes >= UPLOAD_STEP_BYTES {
+            *this.step_bytes = 0;
+            let last_data = &this.limit.progress.last_data;
+            *last_data.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
         if let Some(timer) = this.timer.as_pin_mut() {
             timer.reset(Instant::now() + after);
         }

@@ -8,8 +8,8 @@
 //! 6. sensitive headers, panics and the body limit (`handler`);
 //! 7. the route, or 404, or 405.
 //!
-//! Probes and `/metrics` skip the limits and the deadline, so an overloaded server still reports that
-//! it is alive.
+//! The service's own probes and `/metrics` skip the limits and the deadline, so an overloaded server
+//! still reports that it is alive. Proxied requests with such a path do not.
 //!
 //! **Invariant:** only step 1 reports a status, because every later step may replace the response.
 
@@ -26,8 +26,8 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -54,7 +54,8 @@ use crate::clock::Clock;
 use crate::config::Limits;
 use crate::deadline::Deadline;
 use crate::faces::{Faces, Render};
-use crate::front::{Front, Way};
+use crate::forwarded;
+use crate::front::{Front, TrustedProxies, Way};
 use crate::listen::Peer;
 use crate::long_poll;
 use crate::problem::{self, Problem};
@@ -111,6 +112,7 @@ pub(crate) struct Edge {
     guard: Option<Arc<Guard>>,
     browser: Arc<browser::Guard>,
     pub(crate) access_log: AccessLogSlot,
+    trusted_proxies: Arc<OnceLock<TrustedProxies>>,
 }
 
 impl Edge {
@@ -135,6 +137,7 @@ impl Edge {
             guard: None,
             browser: Arc::new(browser::Guard::Closed),
             access_log: AccessLogSlot::default(),
+            trusted_proxies: Arc::default(),
         }
     }
 
@@ -181,6 +184,7 @@ impl Edge {
             guard: None,
             browser: Arc::clone(&self.browser),
             access_log: Arc::clone(&self.access_log),
+            trusted_proxies: Arc::clone(&self.trusted_proxies),
         }
     }
 }
@@ -236,7 +240,13 @@ impl Fronted {
         if let Some(log) = &front.access_log {
             edge.access_log.get_or_init(|| Arc::clone(log));
         }
-        let ways = front.ways().map(|way| (way, server.observer()));
+        if let Some(proxies) = &front.trusted_proxies {
+            edge.trusted_proxies.get_or_init(|| proxies.clone());
+        }
+        let ways = front.ways().map(|way| match way.passes_on() {
+            true => (way, server.observer().without_quiet_paths()),
+            false => (way, server.observer()),
+        });
         Self { ways: ways.collect(), edge }
     }
 
@@ -266,6 +276,13 @@ enum Responder {
     Upstream,
 }
 
+impl Responder {
+    /// Returns true for a probe or metrics scrape of this service.
+    fn is_probe(self, path: &str) -> bool {
+        self == Self::Local && is_quiet(path)
+    }
+}
+
 /// What of a request decides how its answer looks.
 struct Manner {
     is_http1: bool,
@@ -273,6 +290,8 @@ struct Manner {
     /// What is left to do about it.
     after: Option<After>,
     client: browser::Client,
+    /// The `X-Forwarded-Prefix` to prepend to `Location`.
+    prefix: Option<HeaderValue>,
 }
 
 /// The limits of an admitted request. A probe has none.
@@ -281,6 +300,8 @@ struct Admission {
     deadline: Option<Deadline>,
     /// The shorter of the client's deadline and the request timeout, if either applies.
     timeout: Option<Duration>,
+    /// The request timeout, if it is the shorter one. Progress of the request body restarts it.
+    restart: Option<timeout::Restart>,
     /// `None` if the body is complete and within the limit, or is a gRPC stream.
     body_limit: Option<BodyLimit>,
     meter: Meter,
@@ -316,14 +337,15 @@ async fn run(
     admission: Admission,
     edge: &Edge,
 ) -> Response {
-    let Admission { deadline, timeout, body_limit, mut meter, method, bound } = admission;
+    let Admission { deadline, timeout, restart, body_limit, mut meter, method, bound } = admission;
     let mut handler = pin!(for_whom(deadline, handler));
     let mut bound = Some(bound);
     let counted = poll_fn(|cx| {
         meter.scope.enter(|| poll_counted(handler.as_mut(), &mut bound, &edge.waiting, cx))
     });
+    let extension = || restart?.remaining(body_limit.as_ref()?.last_data()?);
     let mut response = match timeout {
-        Some(limit) => timeout::enforce(counted, limit, &method).await,
+        Some(limit) => timeout::enforce(counted, limit, extension, &method).await,
         None => counted.await,
     };
     if body_limit.is_some_and(|limit| limit.is_disconnected()) {
@@ -390,7 +412,7 @@ impl Edge {
     {
         let mut entry = None;
         if let Some(log) = self.access_log.get()
-            && (responder == Responder::Upstream || !is_quiet(request.uri().path()))
+            && !responder.is_probe(request.uri().path())
         {
             let (mut head, body) = request.into_parts();
             entry = Some(log.start(&mut head));
@@ -443,7 +465,10 @@ impl Edge {
             Err(problem) => {
                 // The error format of a compatible API could drop the name of the setting, or add CORS headers.
                 let client = browser::Client::Browser;
-                return (Manner { is_http1, face: None, after: None, client }, Err(problem));
+                return (
+                    Manner { is_http1, face: None, after: None, client, prefix: None },
+                    Err(problem),
+                );
             }
         };
         let (after, judged) = match &self.guard {
@@ -458,8 +483,25 @@ impl Edge {
             Responder::Local => (self.faces.of(path, request.headers()), self.bounds.at(path)),
             Responder::Upstream => (None, Some(Own::Time)),
         };
-        let manner = Manner { is_http1, face, after, client };
+        let prefix = self.prefix(request, responder);
+        let manner = Manner { is_http1, face, after, client, prefix };
         (manner, judged.and_then(|()| self.admit(request, responder, own)))
+    }
+
+    /// The `X-Forwarded-Prefix` of a request that this service handles itself. The header is removed
+    /// if the peer is not trusted.
+    fn prefix(&self, request: &mut Request, responder: Responder) -> Option<HeaderValue> {
+        if responder == Responder::Upstream {
+            return None;
+        }
+        let prefix = crate::field(request.headers(), forwarded::PREFIX)?.clone();
+        if let Some(TrustedProxies(is_trusted)) = self.trusted_proxies.get()
+            && !crate::peer_address(request.extensions()).is_some_and(|peer| is_trusted(peer.ip()))
+        {
+            request.headers_mut().remove(forwarded::PREFIX);
+            return None;
+        }
+        Some(prefix)
     }
 
     /// Takes a permit and computes the limits of a request. `own` is the limit that the service enforces.
@@ -472,7 +514,7 @@ impl Edge {
         if request.method() == Method::CONNECT {
             return Err(refuse_connect());
         }
-        if is_quiet(request.uri().path()) {
+        if responder.is_probe(request.uri().path()) {
             return Ok(None);
         }
         let Some(permit) = self.in_flight.try_enter() else {
@@ -495,6 +537,8 @@ impl Edge {
         Ok(Some(Admission {
             deadline,
             timeout,
+            restart: (ours == until)
+                .then(|| timeout::Restart { limit: self.limits.request_timeout(), deadline }),
             body_limit: self.body_limit(request, own, peer.is_some_and(|peer| peer.is_read)),
             meter: self.bodies.admit(request, responder, own)?,
             method: request.method().clone(),
@@ -527,6 +571,9 @@ impl Edge {
         }
         problem::finish(&mut response, manner.face);
         manner.client.protect(&mut response);
+        if let Some(prefix) = &manner.prefix {
+            forwarded::prefix_location(response.headers_mut(), prefix);
+        }
         if let Some(After::Note(act)) = &manner.after {
             act.log(response.status());
         }

@@ -7,30 +7,62 @@ use api::problem::Code;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
 use http::{Method, Request, StatusCode};
+use tokio::time::Instant;
 use tower::{Service as _, service_fn};
 use tower_http::timeout::Timeout;
 
+use crate::deadline::Deadline;
 use crate::problem::Problem;
 
-/// Waits at most `limit` for the response of a handler.
+/// A request timeout that restarts as the request body arrives, so that it does not cut off an
+/// upload that keeps flowing.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Restart {
+    pub(super) limit: Duration,
+    /// The client's deadline, which is never extended.
+    pub(super) deadline: Option<Deadline>,
+}
+
+impl Restart {
+    /// The time that is left if the body last made progress at `last_data`.
+    pub(super) fn remaining(self, last_data: Instant) -> Option<Duration> {
+        let ours = Deadline((last_data + self.limit).into_std());
+        self.deadline.map_or(ours, |theirs| theirs.min(ours)).remaining(Instant::now().into_std())
+    }
+}
+
+/// Waits at most `limit` for the response of a handler, and then for as long as `extension` grants more
+/// time.
 ///
 /// `Timeout` checks its timer before the handler. A handler that observes the same deadline has a more
 /// precise error, such as the upstream that did not respond, so `Timeout` only borrows the handler,
 /// which is polled once more after the timer has fired.
-pub(super) async fn enforce<F>(mut handler: F, limit: Duration, method: &Method) -> Response
+pub(super) async fn enforce<F>(
+    mut handler: F,
+    mut limit: Duration,
+    extension: impl Fn() -> Option<Duration>,
+    method: &Method,
+) -> Response
 where
     F: Future<Output = Response> + Unpin,
 {
-    let mut borrowed = Some(&mut handler);
-    let service = service_fn(move |_: Request<()>| {
-        borrowed.take().expect("the service is called once").map(with_body)
-    });
-    let timed = Timeout::with_status_code(service, StatusCode::GATEWAY_TIMEOUT, limit)
-        .call(Request::new(()));
-    let Ok(response) = timed.await;
-    match response.into_parts() {
-        (head, Some(body)) => Response::from_parts(head, body),
-        (_, None) => handler.now_or_never().unwrap_or_else(|| expired(method).into_response()),
+    loop {
+        let mut borrowed = Some(&mut handler);
+        let service = service_fn(move |_: Request<()>| {
+            borrowed.take().expect("the service is called once").map(with_body)
+        });
+        let timed = Timeout::with_status_code(service, StatusCode::GATEWAY_TIMEOUT, limit)
+            .call(Request::new(()));
+        let Ok(response) = timed.await;
+        if let (head, Some(body)) = response.into_parts() {
+            return Response::from_parts(head, body);
+        }
+        match extension() {
+            Some(more) => limit = more,
+            None => {
+                return handler.now_or_never().unwrap_or_else(|| expired(method).into_response());
+            }
+        }
     }
 }
 
@@ -63,7 +95,23 @@ mod tests {
         for (takes, expected) in [(limit, 502), (limit * 2, 504)] {
             let handler =
                 tokio::time::sleep(takes).map(|()| StatusCode::BAD_GATEWAY.into_response());
-            assert_eq!(enforce(pin!(handler), limit, &Method::GET).await.status(), expected);
+            assert_eq!(
+                enforce(pin!(handler), limit, || None, &Method::GET).await.status(),
+                expected
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn body_data_restarts_timeout_but_not_client_deadline() {
+        let (limit, start) = (Duration::from_secs(10), Instant::now());
+        let deadline = Deadline((start + limit * 3).into_std());
+        for (deadline, expected) in [(Some(deadline), limit * 3), (None, limit * 6)] {
+            // The body flows for 50 s, and the handler never responds.
+            let last_data = || Instant::now().min(start + limit * 5);
+            let extension = || Restart { limit, deadline }.remaining(last_data());
+            let response = enforce(std::future::pending(), limit, extension, &Method::PUT).await;
+            assert_eq!((response.status().as_u16(), start.elapsed()), (504, expected));
         }
     }
 }

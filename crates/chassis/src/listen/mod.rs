@@ -66,6 +66,12 @@ pub fn is_secure(extensions: &http::Extensions) -> bool {
     extensions.get::<Peer>().is_some_and(|peer| peer.is_secure)
 }
 
+/// Returns true if the listener received the whole request body together with the headers.
+#[must_use]
+pub fn is_body_received(extensions: &http::Extensions) -> bool {
+    extensions.get::<Peer>().is_some_and(|peer| peer.is_read)
+}
+
 /// What a listener serves: one router while the service starts, another from then on.
 #[derive(Debug)]
 pub(crate) struct App {

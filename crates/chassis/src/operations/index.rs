@@ -8,8 +8,8 @@ use http::{HeaderMap, header};
 use serde_json::{Map, json};
 
 use super::Operations;
-use crate::VERSION;
 use crate::extract::Json;
+use crate::{VERSION, forwarded};
 
 struct Link {
     name: &'static str,
@@ -36,19 +36,27 @@ pub(super) async fn index(State(operations): State<Operations>, headers: HeaderM
     let service = format!("quartet-{}", operations.service);
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let vary = [(header::VARY, "accept")];
+    let prefix = forwarded::prefix(&headers);
     if accept.is_some_and(|accept| accept.contains("text/html")) {
         let policy = [(header::CONTENT_SECURITY_POLICY, POLICY)];
-        return (vary, policy, Html(page(&service, &operations.node, links))).into_response();
+        let page = page(&service, &operations.node, prefix.unwrap_or("."), links);
+        return (vary, policy, Html(page)).into_response();
     }
-    let links: Map<_, _> = links.map(|link| (link.name.to_owned(), link.path.into())).collect();
+    let url = |link: &Link| format!("{}{}", prefix.unwrap_or_default(), link.path);
+    let links: Map<_, _> = links.map(|link| (link.name.to_owned(), url(link).into())).collect();
     let node = &*operations.node;
     let index = json!({ "service": service, "version": VERSION, "node": node, "links": links });
     (vary, Json(index)).into_response()
 }
 
-/// Links are relative, so that they work behind a gateway's path prefix. Node names are restricted
-/// to characters that need no escaping.
-fn page(service: &str, node: &str, links: impl Iterator<Item = &'static Link>) -> String {
+/// `root` is the proxy's path prefix, or `.` for relative links. Like node names, it is restricted to
+/// characters that need no escaping.
+fn page(
+    service: &str,
+    node: &str,
+    root: &str,
+    links: impl Iterator<Item = &'static Link>,
+) -> String {
     let mut page = format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width\">\
@@ -58,7 +66,7 @@ fn page(service: &str, node: &str, links: impl Iterator<Item = &'static Link>) -
          padding:0 1rem\"><h1>{service}</h1><p>Version {VERSION}, node {node}</p><ul>"
     );
     for Link { path, description, .. } in links {
-        let _ = write!(page, "<li><a href=\".{path}\">{path}</a>: {description}</li>");
+        let _ = write!(page, "<li><a href=\"{root}{path}\">{path}</a>: {description}</li>");
     }
     page + "</ul></body></html>\n"
 }

@@ -49,7 +49,10 @@ impl Operations {
             ("/readyz/{check}", get(health::readyz_check)),
             ("/metrics", get(metrics)),
             ("/version", get(version)),
-            ("/openapi.json", get(move || async move { document })),
+            (
+                "/openapi.json",
+                get(move |headers: HeaderMap| async move { with_server(document, &headers) }),
+            ),
             ("/docs", get(docs::page)),
             ("/docs/{asset}", get(docs::asset)),
         ];
@@ -62,6 +65,13 @@ impl Operations {
         let is_taken = openapi.paths.paths.get("/").is_some_and(|item| item.get.is_some());
         (!is_taken).then(|| Router::new().route("/", get(index::index)).with_state(self))
     }
+}
+
+/// Adds a proxy's path prefix to the OpenAPI document as its `servers` entry, which defaults to `/`.
+fn with_server(document: JsonBytes, headers: &HeaderMap) -> JsonBytes {
+    let Some(prefix) = crate::forwarded::prefix(headers) else { return document };
+    let start = format!(r#"{{"servers":[{{"url":"{prefix}"}}],"#);
+    JsonBytes([start.as_bytes(), &document.0[1..]].concat().into())
 }
 
 async fn metrics(State(operations): State<Operations>, headers: HeaderMap) -> Response {

@@ -11,6 +11,8 @@ mod collector;
 #[cfg(test)]
 mod drain;
 #[cfg(test)]
+mod forwarded;
+#[cfg(test)]
 mod front;
 #[cfg(test)]
 mod h2;

@@ -34,8 +34,6 @@ pub(crate) use snapshot::BOUNDS;
 use axum::Router;
 use axum::response::IntoResponseParts;
 use chassis::{Front, RouteTable};
-use http::header::HOST;
-use http::uri::Authority;
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use messaging::catalog::Changed;
 use messaging::ids::Millis;
@@ -116,14 +114,10 @@ pub(crate) fn faces(faces: &chassis::faces::Faces) {
     faces.set([(streams::ROOT, streams::render as chassis::faces::Render)]);
 }
 
-/// The address under which a caller has reached this broker.
+/// The URL under which the client reached this broker, including the path prefix of a proxy.
 fn base_url(broker: &Broker, uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> String {
-    let scheme = if chassis::is_secure(extensions) { "https" } else { "http" };
-    // HTTP/2 has it in the URI.
-    let authority = uri.authority().map(Authority::as_str);
-    let host = authority.or_else(|| headers.get(HOST)?.to_str().ok());
-    let announced = || broker.shared.announced.client_url.clone();
-    host.map_or_else(announced, |host| format!("{scheme}://{host}"))
+    chassis::forwarded::base_url(uri, headers, extensions)
+        .unwrap_or_else(|| broker.shared.announced.client_url.clone())
 }
 
 const fn created(changed: Changed) -> StatusCode {
