@@ -3,11 +3,12 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::headers::{ATTEMPT, DEADLINE_MS, EVENT_STREAM, GRPC_TIMEOUT};
 use chassis::problem::chain;
 use chassis::sse::Endless;
+use client::http::NODE_STATE;
 use h2::Reason;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, TRANSFER_ENCODING, UPGRADE,
@@ -16,13 +17,14 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Versio
 use http_body::Body as _;
 use hyper::body::Incoming;
 use resilience::balance::{PickError, Report};
-use resilience::retry::{self, BodyState, Failure, Repeat};
+use resilience::retry::{BodyState, Failure, Repeat};
 use resilience::{Clock, SystemClock};
 use telemetry::trace::inject_traceparent;
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::Served;
 use crate::address::Address;
+use crate::attribution::{self, ClientCaused, Verdict};
 use crate::call::{Attempted, Call};
 use crate::content::{InboundError, OutboundBody};
 use crate::grpc;
@@ -32,11 +34,18 @@ use crate::relay::{Exchange, Relay};
 use crate::spans::events::{Skipped, not_attempted};
 use crate::spans::{self, AttemptKind, AttemptSpan, Peeked};
 use crate::streams;
+use crate::table::SERVICES;
 use crate::upgrade;
 use crate::upstream::Pick;
 
 const NUMBER: HeaderName = HeaderName::from_static(ATTEMPT);
 const LEFT: HeaderName = HeaderName::from_static(DEADLINE_MS);
+
+/// Quartet's services are sent a long deadline this much earlier. Their own 504 then arrives before
+/// the gateway's timer fires, which distinguishes a write that awaits a quorum from a hanging node.
+const SERVICE_MARGIN_MS: u64 = 250;
+/// The shortest deadline to which [`SERVICE_MARGIN_MS`] applies.
+const LONG_DEADLINE_MS: u64 = 7_000;
 
 /// Why an attempt has no answer.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +83,7 @@ pub(crate) enum AttemptError {
         source: hyper::Error,
     },
     #[error("{endpoint} did not respond within {after:?}")]
-    Timeout { endpoint: String, after: Duration, sent: bool },
+    Timeout { endpoint: String, after: Duration, sent: bool, is_hang: bool },
     #[error("{endpoint} switched to a protocol that the client did not request")]
     WrongSwitch { endpoint: String },
 }
@@ -119,15 +128,6 @@ impl AttemptError {
         matches!(self, Self::Checkout { source: CheckoutError::Busy { .. }, .. })
     }
 
-    /// Whether this says something about the endpoint.
-    fn blames_endpoint(&self) -> bool {
-        !self.is_busy()
-            && !matches!(
-                self,
-                Self::Client(_) | Self::TooLate | Self::BodyGone | Self::Refused { .. }
-            )
-    }
-
     /// `error.type` of the span: a closed set.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
@@ -146,28 +146,31 @@ impl AttemptError {
 
 /// Makes one attempt and reports its outcome to the balancer. A cancelled attempt is not reported.
 pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attempted {
-    let Some(left) = call.plan.deadline.remaining(SystemClock.now()) else {
+    let began = SystemClock.now();
+    let timeouts = &call.plan.timeouts;
+    let deadline = || timeouts.attempt_deadline(began, &call.body.upload());
+    if deadline().remaining(began).is_none() {
         not_attempted(call.upstream.name(), Skipped::DeadlineExpired);
         return Err(AttemptError::TooLate);
-    };
+    }
     let number = kind.number();
-    let limit = call.plan.per_try.map_or(left, |per_try| per_try.min(left));
     let in_flight = pick.endpoint.value.begin();
     let span = AttemptSpan::start(call, &pick.endpoint.key.address, kind);
     let measured = pick.endpoint.value.peer.begin(&call.head.method);
     let sent = AtomicBool::new(false);
     let outcome = {
-        let sending = pin!(span.enter(send(call, &pick, number, &sent)));
-        let mut timer = pin!(tokio::time::sleep(limit));
-        tokio::select! {
-            biased;
-            outcome = sending => outcome,
-            () = timer.as_mut() => {
-                let endpoint = pick.endpoint.key.address.authority.clone();
-                Err(AttemptError::Timeout { endpoint, after: limit, sent: sent.load(Relaxed) })
+        let mut sending = pin!(span.enter(send(call, &pick, number, &sent)));
+        loop {
+            let until = deadline();
+            match tokio::time::timeout_at(until.at().into(), sending.as_mut()).await {
+                Ok(outcome) => break Some(outcome),
+                // The upload has restarted the timeout.
+                Err(_) if deadline() > until => (),
+                Err(_) => break None,
             }
         }
     };
+    let outcome = outcome.unwrap_or_else(|| Err(timed_out(call, &pick, began, sent.load(Relaxed))));
     match outcome {
         Ok((mut response, connection)) => {
             let (status, span) = (response.status(), span.responded());
@@ -181,20 +184,26 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attem
                 let record = spans::record_error_response(upstream, &mut response, &mut exchange);
                 peeked = Box::pin(record).await;
             }
-            conclude(call, (pick, number), response, peeked, exchange)
+            conclude(call, Responded { pick, number, began }, response, peeked, exchange)
         }
         Err(error) => {
             measured.failed(error.kind());
             span.fail(call.upstream.name(), &error);
-            if error.blames_endpoint() {
-                tracing::debug!(endpoint = %pick.endpoint.key.address.authority, %error, "attempt failed");
-                pick.endpoint.value.failed(chain(&error));
-                pick.report(Report::Failed { retry_after: None });
-            } else if let AttemptError::Refused { .. } = error {
-                pick.report(Report::Refused);
-            }
+            tracing::debug!(endpoint = %pick.endpoint.key.address.authority, %error, "attempt failed");
+            Verdict::of_error(call, began, &error).record(call, pick, || chain(&error));
             Err(error)
         }
+    }
+}
+
+/// The error for an attempt that started at `began` and has reached its deadline.
+fn timed_out(call: &Call, pick: &Pick, began: Instant, sent: bool) -> AttemptError {
+    let (timeouts, upload) = (&call.plan.timeouts, call.body.upload());
+    AttemptError::Timeout {
+        endpoint: pick.endpoint.key.address.authority.clone(),
+        after: timeouts.attempt_deadline(began, &upload).remaining(began).unwrap_or_default(),
+        sent,
+        is_hang: attribution::is_hang(call, pick, began, sent),
     }
 }
 
@@ -213,7 +222,15 @@ async fn send(
         let checkout = pick.endpoint.value.pool.checkout(want, SystemClock.now()).await;
         let mut connection = checkout
             .map_err(|source| AttemptError::Checkout { endpoint: endpoint.clone(), source })?;
-        let body = call.body.attempt().ok_or(AttemptError::BodyGone)?;
+        if call.plan.timeouts.restarts
+            && call.plan.tell_deadline
+            && call.body.state() == BodyState::Untouched
+        {
+            // Boxed to keep the future of every other request small.
+            Box::pin(call.body.prefetch()).await;
+        }
+        let gone = || call.body.fault().map_or(AttemptError::BodyGone, AttemptError::Client);
+        let body = call.body.attempt().ok_or_else(gone)?;
         let is_http2 = connection.is_http2();
         let request = request(call, (address, is_http2), number, body);
         sent.store(true, Relaxed);
@@ -285,8 +302,13 @@ fn request(
     }
     frame(&mut headers, &request, is_http2);
     headers.insert(NUMBER, HeaderValue::from(number + 1));
-    if call.plan.tell_deadline {
-        let left_ms = call.plan.deadline.left_ms(SystemClock.now());
+    if call.plan.tell_deadline
+        && let Some(deadline) = call.plan.timeouts.announced(&call.body.upload())
+    {
+        let mut left_ms = deadline.left_ms(SystemClock.now());
+        if left_ms > LONG_DEADLINE_MS && SERVICES.contains(&call.upstream.name()) {
+            left_ms -= SERVICE_MARGIN_MS;
+        }
         headers.insert(LEFT, HeaderValue::from(left_ms));
         if is_http2 && let Some(said) = headers.get_mut(GRPC_TIMEOUT) {
             *said = grpc::timeout(left_ms);
@@ -320,10 +342,17 @@ fn has_two_lengths<B>(response: &Response<B>) -> bool {
     headers.contains_key(CONTENT_LENGTH) && headers.contains_key(TRANSFER_ENCODING)
 }
 
+/// An attempt that has received response headers.
+struct Responded {
+    pick: Pick,
+    number: u32,
+    began: Instant,
+}
+
 /// Reports what was learnt, and makes the client's response.
 fn conclude(
     call: &Call,
-    (pick, number): (Pick, u32),
+    Responded { pick, number, began }: Responded,
     response: Response<Incoming>,
     peeked: Option<Peeked>,
     mut exchange: Exchange,
@@ -334,15 +363,23 @@ fn conclude(
         let endpoint = pick.endpoint.key.address.authority.clone();
         let switched = upgrade::switch(call.upgrade.as_ref(), response, exchange, call.plan.idle);
         // An endpoint that speaks out of turn is no healthier than one that hangs up.
-        pick.report(match &switched {
+        let report = match &switched {
             Some(_) => Report::Answered,
             None => Report::Failed { retry_after: None },
-        });
+        };
+        pick.report_once(report, &call.tried);
         return switched.ok_or(AttemptError::WrongSwitch { endpoint });
     }
     exchange.record_grpc_status(response.headers());
-    report(pick, call.plan.waits, &response, &exchange);
     let (mut head, body) = response.into_parts();
+    let verdict = Verdict::of_response(call, began, status, &head.headers);
+    verdict.record(call, pick, || describe(status, &head.headers));
+    if verdict.is_client_caused(call) {
+        head.extensions.insert(ClientCaused);
+    }
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        head.headers.remove(NODE_STATE);
+    }
     to_client(&mut head.headers);
     head.version = Version::HTTP_11;
     let events = head.headers.get(CONTENT_TYPE).is_some_and(is_event_stream);
@@ -361,28 +398,12 @@ fn conclude(
     Ok(Response::from_parts(head, relay.until(draining)))
 }
 
-/// 502, 503 and 504 say that the endpoint cannot serve, other errors that it did not serve this. With 429
-/// it is well: a full queue is the queue's matter, and must not close the way to every other queue of that
-/// node.
-fn report(pick: Pick, waits: bool, response: &Response<Incoming>, exchange: &Exchange) {
-    let status = response.status();
-    let report = match status {
-        StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
-            Report::Failed { retry_after: retry::retry_after(response.headers()) }
-        }
-        StatusCode::TOO_MANY_REQUESTS => Report::Refused,
-        _ if status.is_server_error() => Report::Erred,
-        _ => {
-            let answered = if waits { Report::Waited } else { Report::Answered };
-            grpc::report(response.headers()).unwrap_or(answered)
-        }
-    };
-    if matches!(report, Report::Erred | Report::Failed { .. }) {
-        let code = grpc::status_of(response.headers()).map(|code| format!("grpc-status {code}"));
-        let said = code.unwrap_or_else(|| status.to_string());
-        exchange.endpoint.value.failed(format!("the endpoint returned {said}"));
+/// Describes an error response for `/v1/upstreams`.
+fn describe(status: StatusCode, headers: &HeaderMap) -> String {
+    match grpc::status_of(headers) {
+        Some(code) => format!("the endpoint returned grpc-status {code}"),
+        None => format!("the endpoint returned {status}"),
     }
-    pick.report(report);
 }
 
 fn is_event_stream(content_type: &HeaderValue) -> bool {

@@ -13,7 +13,6 @@ use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use resilience::balance::{PickError, Strategy, Tried};
-use resilience::deadline::Deadline;
 use resilience::retry::{self, BodyState, Decision, Failure, Repeat, Stop};
 use resilience::{Clock, SystemClock, system_random};
 
@@ -26,6 +25,7 @@ use crate::grpc;
 use crate::metrics::Metrics;
 use crate::spans::AttemptKind;
 use crate::spans::events::{Skipped, not_attempted, not_retried};
+use crate::timeouts::Timeouts;
 use crate::upstream::{EndpointKey, Pick, Upstream};
 
 /// A request as it will be sent, apart from what differs between attempts.
@@ -37,14 +37,14 @@ pub(crate) struct Call {
     pub plan: Plan,
     /// Set when the client wants to change the protocol.
     pub upgrade: Option<Upgrade>,
+    /// The endpoints that the attempts have used, and those whose failure has been counted.
+    pub tried: Tried,
 }
 
 /// How a call is made.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// Until the head of the response.
-    pub deadline: Deadline,
-    pub per_try: Option<Duration>,
+    pub timeouts: Timeouts,
     pub retry: retry::Policy,
     pub repeat: Repeat,
     /// Someone before us repeats what was sent. Two layers that do so multiply; what was never
@@ -81,7 +81,7 @@ impl Call {
         body: Content,
         plan: Plan,
     ) -> Self {
-        Self { upstream, head, body, plan, upgrade: None }
+        Self { upstream, head, body, plan, upgrade: None, tried: Tried::default() }
     }
 }
 
@@ -148,6 +148,26 @@ pub(crate) enum CallError {
     },
 }
 
+impl CallError {
+    /// Returns true if the upstream caused the error, and not the client or a limit of the gateway.
+    pub(crate) fn is_upstream_failure(&self) -> bool {
+        match self {
+            Self::NoEndpoint { .. } | Self::AllEjected { .. } => true,
+            Self::Draining { .. }
+            | Self::Full { .. }
+            | Self::Busy { .. }
+            | Self::DeadlineExceeded { .. }
+            | Self::Client(_) => false,
+            Self::Unreachable { source, .. }
+            | Self::BadAnswer { source, .. }
+            | Self::Timeout { source, .. }
+            | Self::Indeterminate { source, .. } => {
+                !matches!(source, AttemptError::Timeout { is_hang: false, .. })
+            }
+        }
+    }
+}
+
 /// What one attempt came to.
 pub(crate) type Attempted = Result<Response<BoxBody>, AttemptError>;
 
@@ -170,13 +190,12 @@ pub(crate) async fn call(
         })?),
     };
     call.upstream.budget().record_request();
-    let tried = Tried::default();
     let mut kind = AttemptKind::First;
     let mut last: Option<Attempted> = None;
     // Whether some attempt may have been carried out.
     let mut unknown = false;
     loop {
-        let pick = match call.upstream.pick(&tried, call.plan.strategy) {
+        let pick = match call.upstream.pick(&call.tried, call.plan.strategy) {
             Ok(pick) => pick,
             Err(error) => {
                 not_attempted(call.upstream.name(), Skipped::from(&error));
@@ -187,7 +206,7 @@ pub(crate) async fn call(
         drop(last.take());
         let retries = kind.number();
         let attempted = match retries {
-            0 if may_hedge(&call) => hedged(&call, pick, &tried, metrics).await,
+            0 if may_hedge(&call) => hedged(&call, pick, metrics).await,
             _ => attempt(&call, pick, kind).await,
         };
         let Some(failure) = failure_of(&attempted) else {
@@ -223,7 +242,7 @@ fn may_hedge(call: &Call) -> bool {
 }
 
 /// A first attempt, and a second one elsewhere if the first takes unusually long.
-async fn hedged(call: &Call, pick: Pick, tried: &Tried, metrics: &Metrics) -> Attempted {
+async fn hedged(call: &Call, pick: Pick, metrics: &Metrics) -> Attempted {
     let judged = |attempted: Attempted| match failure_of(&attempted) {
         None => Ok(attempted),
         Some(_) => Err(Box::new(attempted)),
@@ -237,7 +256,7 @@ async fn hedged(call: &Call, pick: Pick, tried: &Tried, metrics: &Metrics) -> At
                 return Err(Box::new(Err(AttemptError::BodyGone)));
             }
             metrics.hedged(&call.upstream);
-            match call.upstream.pick(tried, call.plan.strategy) {
+            match call.upstream.pick(&call.tried, call.plan.strategy) {
                 Ok(pick) => judged(attempt(call, pick, AttemptKind::Hedge).await),
                 Err(error) => {
                     not_attempted(call.upstream.name(), Skipped::from(&error));
@@ -277,7 +296,8 @@ fn decide(
         }
         other => other,
     };
-    let remaining = call.plan.deadline.remaining(SystemClock.now()).unwrap_or_default();
+    let deadline = call.plan.timeouts.deadline(&call.body.upload());
+    let remaining = deadline.remaining(SystemClock.now()).unwrap_or_default();
     // The estimate of an endpoint that just failed is its penalty, which says nothing about how
     // long the next one takes.
     let typical = latency.min(Duration::from_millis(50));

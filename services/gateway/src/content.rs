@@ -5,13 +5,21 @@
 use std::error::Error;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt as _;
 use resilience::retry::{BodyState, ReplayBody, ReplayError, ReplayHandle};
 
 use crate::body::{BoxBody, BoxError, boxed};
+use crate::upload::{Upload, UploadTracker};
+
+/// The largest body that [`Content::prefetch`] waits for. It fits in the replay buffer.
+const PREFETCH_MAX_BYTES: u64 = 64 * 1024;
+/// How long [`Content::prefetch`] waits.
+const PREFETCH_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// What a request says besides its head. Clones share it.
 #[derive(Clone)]
@@ -20,13 +28,31 @@ pub(crate) struct Content(Option<Kept>);
 #[derive(Clone)]
 struct Kept {
     body: ReplayHandle<Inbound>,
-    fault: FaultCell,
+    state: Arc<InboundState>,
 }
 
 impl Content {
     pub(crate) const NOTHING: Self = Self(None);
 
+    /// A body that is already in memory.
     pub(crate) fn new<B>(body: B) -> Self
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<BoxError>,
+    {
+        Self::with(body, None)
+    }
+
+    /// A body that the client may still be sending.
+    pub(crate) fn uploading<B>(body: B) -> Self
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<BoxError>,
+    {
+        Self::with(body, Some(UploadTracker::new()))
+    }
+
+    fn with<B>(body: B, upload: Option<UploadTracker>) -> Self
     where
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
@@ -34,8 +60,25 @@ impl Content {
         if body.is_end_stream() {
             return Self::NOTHING;
         }
-        let (body, fault) = Inbound::new(boxed(body));
-        Self(Some(Kept { body: ReplayHandle::new(body), fault }))
+        let state = Arc::new(InboundState { fault: OnceLock::new(), upload });
+        let body = Inbound { body: boxed(body), state: Arc::clone(&state) };
+        Self(Some(Kept { body: ReplayHandle::new(body), state }))
+    }
+
+    /// The progress of the client's upload.
+    pub(crate) fn upload(&self) -> Upload {
+        let tracker = self.0.as_ref().and_then(|kept| kept.state.upload.as_ref());
+        tracker.map(UploadTracker::get).unwrap_or_default()
+    }
+
+    /// Waits briefly for a small body of known length and reads it into the replay buffer. Such a
+    /// body usually follows its headers immediately, and the upstream can then be sent a deadline.
+    pub(crate) async fn prefetch(&self) {
+        let Some(mut body) = self.attempt() else { return };
+        if body.size_hint().exact().is_some_and(|len| len <= PREFETCH_MAX_BYTES) {
+            let read = async { while let Some(Ok(_)) = body.frame().await {} };
+            let _ = tokio::time::timeout(PREFETCH_TIMEOUT, read).await;
+        }
     }
 
     /// What is kept so far.
@@ -53,7 +96,7 @@ impl Content {
 
     /// Why the client's body failed, if it did.
     pub(crate) fn fault(&self) -> Option<InboundError> {
-        self.0.as_ref().and_then(|kept| kept.fault.get())
+        self.0.as_ref().and_then(|kept| kept.state.fault.get().cloned())
     }
 }
 
@@ -87,7 +130,7 @@ impl Body for OutboundBody {
 /// it on reports only that it did. Its size and pauses are bounded by the layers of `chassis`.
 struct Inbound {
     body: BoxBody,
-    fault: FaultCell,
+    state: Arc<InboundState>,
 }
 
 /// Why a client's body could not be read to its end.
@@ -95,22 +138,11 @@ struct Inbound {
 #[error("cannot read the request body")]
 pub(crate) struct InboundError(#[source] Arc<dyn Error + Send + Sync>);
 
-/// Where an [`Inbound`] body leaves the reason of its failure.
-#[derive(Clone, Default)]
-struct FaultCell(Arc<OnceLock<InboundError>>);
-
-impl FaultCell {
-    /// Why the client's body failed, if it did.
-    fn get(&self) -> Option<InboundError> {
-        self.0.get().cloned()
-    }
-}
-
-impl Inbound {
-    fn new(body: BoxBody) -> (Self, FaultCell) {
-        let fault = FaultCell::default();
-        (Self { body, fault: fault.clone() }, fault)
-    }
+/// The state that an [`Inbound`] body shares with its call.
+struct InboundState {
+    fault: OnceLock<InboundError>,
+    /// `None` if the body is already in memory.
+    upload: Option<UploadTracker>,
 }
 
 impl Body for Inbound {
@@ -121,12 +153,21 @@ impl Body for Inbound {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, InboundError>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        Poll::Ready(frame.map(|frame| {
-            frame.map_err(|error| {
-                self.fault.0.get_or_init(|| InboundError(Arc::from(error))).clone()
-            })
-        }))
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        if let Some(upload) = &self.state.upload {
+            match &polled {
+                Poll::Pending => upload.pending(),
+                Poll::Ready(Some(Ok(frame))) => {
+                    let len = frame.data_ref().map_or(0, Bytes::len);
+                    upload.advanced(len, frame.is_data() && !self.body.is_end_stream());
+                }
+                Poll::Ready(None) => upload.advanced(0, false),
+                Poll::Ready(Some(Err(_))) => (),
+            }
+        }
+        polled.map_err(|error| {
+            self.state.fault.get_or_init(|| InboundError(Arc::from(error))).clone()
+        })
     }
 
     fn is_end_stream(&self) -> bool {
@@ -140,7 +181,7 @@ impl Body for Inbound {
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::{BodyExt as _, Empty, StreamBody};
+    use http_body_util::{Empty, StreamBody};
 
     use super::*;
 

@@ -15,7 +15,6 @@ use chassis::bounds::is_grpc;
 use chassis::cors::Preflight;
 use chassis::deadline::Deadline;
 use chassis::problem::Problem;
-use futures_util::TryFutureExt as _;
 use http::header::{ACCEPT, CONTENT_LENGTH, HOST, LOCATION, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::uri::PathAndQuery;
@@ -26,18 +25,20 @@ use tower::Service;
 
 use crate::access_log::note_route;
 use crate::body::{BoxBody, BoxError, full};
-use crate::call::Upgrade;
+use crate::call::{CallError, Upgrade};
 use crate::content::Content;
 use crate::cors;
 use crate::gateway::{Gateway, Outbound};
 use crate::grpc;
 use crate::headers::{Client, text, to_upstream, upgrade_of};
+use crate::prefix::{self, X_FORWARDED_PREFIX};
 use crate::proxies::peer;
 use crate::refusals::{nothing_at, problem, refuse, refuse_loop};
-use crate::rewrite::{Changes, is_there, locate};
+use crate::rewrite::{Changes, is_there};
 use crate::spans;
-use crate::table::{Asked, Destination, Policy, SERVICE_POLICY};
-use crate::target::{self, Target};
+use crate::table::{Asked, Destination, Policy, Route, SERVICE_POLICY};
+use crate::target::{self, Target, TargetError};
+use crate::underscores;
 use crate::visit::visit;
 
 /// The service behind every path that is not the gateway's own.
@@ -66,7 +67,11 @@ impl Edge {
     {
         let gateway = self.gateway.clone();
         let (parts, body) = request.into_parts();
-        let (parts, body) = (Box::new(parts), Content::new(body));
+        let body = match body.is_end_stream() || chassis::is_body_received(&parts.extensions) {
+            true => Content::new(body),
+            false => Content::uploading(body),
+        };
+        let parts = Box::new(parts);
         let speaks_grpc = is_grpc(&parts.headers);
         let answering = async move {
             if speaks_grpc {
@@ -115,27 +120,49 @@ async fn pass(gateway: &Gateway, mut head: Box<Parts>, body: Content) -> Answer 
     let destination = find(gateway, &target, &head, (head.method.as_str(), ""));
     let destination = destination.ok_or_else(|| nothing_at(gateway, head.uri.path()))?;
     refuse_loop(gateway, &head)?;
+    underscores::check(gateway, &head, &target, &destination).map_err(refuse)?;
     match destination {
         Destination::Service(service, asked) => {
-            if let Some(redirect) = index_redirect(service, &head) {
+            let prefix = prefix::forwarded(gateway, &head, &prefix::of_service(service));
+            if let Some(redirect) = index_redirect(service, &prefix, &head) {
                 return Ok(redirect);
             }
             spans::name_request(service, asked.path(), &head);
-            let waits = is_long_poll(&head.method, &asked);
-            let way = Way::to(service, asked, SERVICE_POLICY);
-            let answer = send(gateway, (head, body), target, Way { waits, ..way }).await;
-            answer.map(|mut response| {
-                locate(&mut response, service);
-                response
-            })
+            let waits = is_long_poll(&head, &asked);
+            let way = Way {
+                waits,
+                prefix: Some(prefix.clone()),
+                ..Way::to(service, asked, SERVICE_POLICY)
+            };
+            let response = send(gateway, (head, body), target, way).await;
+            let mut response = response.map_err(|error| problem(gateway, error))?;
+            prefix::locate(&mut response, &prefix);
+            Ok(response)
         }
         Destination::Route(route, asked) => {
             note_route(&head, &route);
             telemetry::found_route(&head.method, || format!("{}/{{*path}}", route.prefix()));
             telemetry::trace::annotate_request("quartet.route", route.name());
-            target::unambiguous(head.uri.path()).map_err(refuse)?;
+            check_path(gateway, &target, &head, &route).map_err(refuse)?;
             visit(gateway, &route, (head, body), (target, asked)).await
         }
+    }
+}
+
+/// Rejects a path that the upstream of `route` could resolve to a resource of another route.
+fn check_path(
+    gateway: &Gateway,
+    target: &Target,
+    head: &Parts,
+    route: &Route,
+) -> Result<(), TargetError> {
+    target::forwardable(head.uri.path())?;
+    let Some(decoded) = target::with_decoded_slashes(head.uri.path())? else { return Ok(()) };
+    let mut head = head.clone();
+    head.uri = decoded.parse().map_err(|_| TargetError::EncodedSlash)?;
+    match find(gateway, target, &head, (head.method.as_str(), "")) {
+        Some(Destination::Route(other, _)) if other.name() == route.name() => Ok(()),
+        _ => Err(TargetError::EncodedSlash),
     }
 }
 
@@ -171,6 +198,8 @@ pub(crate) struct Way<'a> {
     /// Somebody has set the policy's timeout for just these requests.
     pub is_timed: bool,
     pub waits: bool,
+    /// The value of `X-Forwarded-Prefix`, if the gateway removed a prefix from the path.
+    pub prefix: Option<HeaderValue>,
     /// What a route changes of the header.
     pub changes: Option<&'a Changes>,
     pub host: Option<HeaderValue>,
@@ -180,7 +209,17 @@ pub(crate) struct Way<'a> {
 impl<'a> Way<'a> {
     pub(crate) fn to(upstream: &'a str, asked: PathAndQuery, policy: Policy) -> Self {
         let (is_timed, waits) = (false, false);
-        Self { upstream, asked, policy, is_timed, waits, changes: None, host: None, mirror: None }
+        Self {
+            upstream,
+            asked,
+            policy,
+            is_timed,
+            waits,
+            prefix: None,
+            changes: None,
+            host: None,
+            mirror: None,
+        }
     }
 }
 
@@ -190,7 +229,7 @@ pub(crate) fn send<'a>(
     (mut head, body): (Box<Parts>, Content),
     target: Target,
     way: Way<'_>,
-) -> impl Future<Output = Answer> + use<'a> {
+) -> impl Future<Output = Result<Response<BoxBody>, CallError>> + use<'a> {
     let deadline = head.extensions.get::<Deadline>().map(|deadline| deadline.0);
     let upgrade = take_upgrade(&mut head);
     let client = Client {
@@ -212,6 +251,9 @@ pub(crate) fn send<'a>(
         Some(host) => drop(head.headers.insert(HOST, host)),
         None => drop(head.headers.remove(HOST)),
     }
+    if let Some(prefix) = way.prefix {
+        head.headers.insert(X_FORWARDED_PREFIX, prefix);
+    }
     if let Some(changes) = way.changes {
         changes.make(&mut head.headers);
     }
@@ -222,6 +264,7 @@ pub(crate) fn send<'a>(
         head,
         body,
         policy: way.policy,
+        is_timed: way.is_timed,
         deadline,
         repeat,
         upgrade,
@@ -229,7 +272,7 @@ pub(crate) fn send<'a>(
         is_open,
         mirror: way.mirror,
     };
-    gateway.send(outbound).map_err(|error| problem(gateway, error))
+    gateway.send(outbound)
 }
 
 /// Returns true for a valid GET or HEAD request that no route matches. Returns false while the
@@ -272,13 +315,14 @@ fn is_read(method: &Method) -> bool {
 
 /// Redirects a browser from `/broker` to `/broker/`, where the relative links of the service's
 /// index page resolve below the prefix.
-fn index_redirect(service: &str, head: &Parts) -> Option<Response<BoxBody>> {
+fn index_redirect(service: &str, prefix: &HeaderValue, head: &Parts) -> Option<Response<BoxBody>> {
     let is_bare = head.uri.path().strip_prefix('/') == Some(service) && is_read(&head.method);
     let accept = is_bare.then(|| head.headers.get(ACCEPT)?.to_str().ok())??;
+    let prefix = prefix.to_str().ok()?;
     accept.contains("text/html").then(|| {
         let mut response = Response::new(full(""));
         *response.status_mut() = StatusCode::FOUND;
-        response.headers_mut().insert(LOCATION, text(&format!("/{service}/")));
+        response.headers_mut().insert(LOCATION, text(&format!("{prefix}/")));
         response
     })
 }
@@ -306,11 +350,15 @@ fn take_upgrade(head: &mut Parts) -> Option<Upgrade> {
 
 /// The paths of our services that wait when they are asked to; those that say so in their body do
 /// so at these.
-fn is_long_poll(method: &Method, target: &PathAndQuery) -> bool {
+fn is_long_poll(head: &Parts, target: &PathAndQuery) -> bool {
     let asks = |query: &str| query.contains("wait_seconds=") || query.contains("live=long-poll");
     // The services ignore a trailing slash on these paths.
     let path = target.path().trim_end_matches('/');
     let ends = ["/pull", "/receive", "/campaign", "/v3/lock/lock"];
     let may_ask = path.starts_with("/v1/locks/") || ends.into_iter().any(|end| path.ends_with(end));
-    method == Method::POST && may_ask || target.query().is_some_and(asks)
+    let is_sqs_receive = || {
+        chassis::field(&head.headers, "x-amz-target")
+            .is_some_and(|it| it == "AmazonSQS.ReceiveMessage")
+    };
+    head.method == Method::POST && (may_ask || is_sqs_receive()) || target.query().is_some_and(asks)
 }

@@ -25,8 +25,12 @@ use crate::metrics::Metrics;
 use crate::mirror::{Copied, Mirrors};
 use crate::proxies::Proxies;
 use crate::spans::events::{Skipped, not_attempted};
-use crate::table::{Policy, SERVICE_POLICY, Table};
+use crate::table::{Policy, SERVICE_POLICY, SERVICES, Table};
+use crate::timeouts::Timeouts;
 use crate::upstream::Upstreams;
+
+/// The time within which one of Quartet's services responds, unless the request is a long poll.
+const SERVICE_RESPONSE_TIME: Duration = Duration::from_secs(15);
 
 /// The gateway's parts. Clones share them.
 #[derive(Clone)]
@@ -58,6 +62,8 @@ pub(crate) struct Outbound {
     pub head: Box<Parts>,
     pub body: Content,
     pub policy: Policy,
+    /// The route sets `timeout_ms`, which then also limits the upload.
+    pub is_timed: bool,
     /// The client's own deadline.
     pub deadline: Option<std::time::Instant>,
     pub repeat: Repeat,
@@ -81,6 +87,7 @@ impl Outbound {
             head: Box::new(head),
             body: Content::new(full(body)),
             policy: SERVICE_POLICY,
+            is_timed: false,
             deadline: None,
             upgrade: None,
             waits: false,
@@ -168,27 +175,45 @@ impl Gateway {
         Ok((call, copy))
     }
 
-    fn plan(&self, outbound: &Outbound, now: std::time::Instant) -> Plan {
-        let policy = &outbound.policy;
-        let theirs =
+    fn timeouts(&self, outbound: &Outbound, now: std::time::Instant) -> Timeouts {
+        let client =
             outbound.deadline.map(|at| Deadline::after(now, at.saturating_duration_since(now)));
-        let ours = match (outbound.is_open, theirs) {
-            (false, _) => Deadline::after(now, policy.timeout.min(self.shared.longest)),
-            (true, None) => Deadline::after(now, self.shared.idle),
-            (true, Some(theirs)) => theirs,
+        let ours = match outbound.is_open {
+            true => self.shared.idle,
+            false => outbound.policy.timeout.min(self.shared.longest),
         };
+        // The deadline of a gRPC client replaces the gateway's timeout, even if it is longer.
+        let replaced = client.filter(|_| outbound.is_open);
+        // The timeout of `SERVICE_POLICY` allows for long polls. Other requests take far less.
+        let is_service =
+            outbound.policy == SERVICE_POLICY && SERVICES.contains(&&*outbound.upstream);
+        let expected = if is_service { ours.min(SERVICE_RESPONSE_TIME) } else { ours };
+        Timeouts {
+            began: now,
+            total: replaced.map_or(ours, |client| client.remaining(now).unwrap_or_default()),
+            restarts: !outbound.is_timed
+                && replaced.is_none()
+                && outbound.body.upload().is_incomplete,
+            per_try: outbound.policy.per_try,
+            client,
+            expected: (!outbound.waits).then_some(expected),
+        }
+    }
+
+    fn plan(&self, outbound: &Outbound, now: std::time::Instant) -> Plan {
+        let (policy, timeouts) = (&outbound.policy, self.timeouts(outbound, now));
         // A protocol change is never tried twice (U3).
         let retries_max = if outbound.upgrade.is_some() { 0 } else { policy.retries };
         Plan {
-            deadline: theirs.map_or(ours, |theirs| theirs.sooner(ours)),
-            per_try: policy.per_try,
+            timeouts,
             retry: retry::Policy { retries_max, ..retry::Policy::default() },
             repeat: outbound.repeat,
             outer_retries: field(&outbound.head.headers, api::headers::ATTEMPT).is_some(),
             strategy: policy.strategy,
             hedge: policy.hedge,
             waits: outbound.waits,
-            tell_deadline: theirs.is_some() || !(outbound.is_open || wants_events(&outbound.head)),
+            tell_deadline: timeouts.client.is_some()
+                || !(outbound.is_open || wants_events(&outbound.head)),
             idle: self.shared.idle,
             is_logged: self.shared.access_log.is_some(),
             draining: Arc::clone(&self.shared.draining),

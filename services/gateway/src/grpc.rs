@@ -44,6 +44,11 @@ pub(crate) fn is_refusal(headers: &HeaderMap) -> bool {
     matches!(status_of(headers), Some(UNAVAILABLE | EXHAUSTED))
 }
 
+/// Returns true for a trailers-only response with the status `DEADLINE_EXCEEDED`.
+pub(crate) fn is_timeout(headers: &HeaderMap) -> bool {
+    status_of(headers) == Some("4")
+}
+
 /// The code of an answer without a message.
 pub(crate) fn status_of(headers: &HeaderMap) -> Option<&str> {
     headers.get(STATUS)?.to_str().ok()

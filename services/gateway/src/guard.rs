@@ -16,6 +16,7 @@ use resilience::rate::{Allowed, KeyedLimit, Quota};
 use resilience::throttle::{self, ThrottleHandle};
 use resilience::{Clock, SystemClock};
 
+use crate::attribution::ClientCaused;
 use crate::grpc;
 use crate::headers::text;
 use crate::share::Part;
@@ -63,11 +64,29 @@ enum By {
 pub(crate) struct Admission {
     /// `RateLimit` and `RateLimit-Policy` of the answer.
     rate: Option<[HeaderValue; 2]>,
-    /// Learns whether the request was accepted.
-    throttle: Option<ThrottleHandle>,
+    throttle: ThrottleTicket,
     ticket: Option<Ticket>,
     #[expect(dead_code, reason = "held until the answer")]
     place: Option<Slot>,
+}
+
+/// A request that the throttle let through. It counts as accepted unless the upstream rejects it or
+/// fails, so that cancelled requests and the gateway's own limits do not throttle other clients.
+#[derive(Debug, Default)]
+struct ThrottleTicket(Option<ThrottleHandle>);
+
+impl ThrottleTicket {
+    fn rejected(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for ThrottleTicket {
+    fn drop(&mut self) {
+        if let Some(throttle) = &self.0 {
+            throttle.accepted();
+        }
+    }
 }
 
 impl Guard {
@@ -108,6 +127,7 @@ impl Guard {
         };
         let throttle = self.throttle.clone();
         throttle.as_ref().map_or(Ok(()), ThrottleHandle::try_send).map_err(|error| busy(&error))?;
+        let throttle = ThrottleTicket(throttle);
         let ticket = match &self.adaptive {
             Some(limit) => {
                 let ticket = limit.begin(priority(headers), WAITING, WAIT).await;
@@ -171,17 +191,23 @@ impl Rate {
 impl Admission {
     /// The answer is there: tells the client what it has left, and the limits how long it took.
     pub(crate) fn answered<B>(self, response: &mut Response<B>) {
-        if let Some(throttle) = self.throttle.filter(|_| is_accepted(response)) {
-            throttle.accepted();
+        let is_client_caused = response.extensions().get::<ClientCaused>().is_some();
+        if self.throttle.0.is_some() && !is_client_caused && !is_accepted(response) {
+            self.throttle.rejected();
         }
         let headers = response.headers_mut();
         if let Some([rate, policy]) = self.rate {
             headers.insert(RATE_LIMIT, rate);
             headers.insert(RATE_LIMIT_POLICY, policy);
         }
-        if let Some(ticket) = self.ticket {
+        if let Some(ticket) = self.ticket.filter(|_| !is_client_caused) {
             ticket.done();
         }
+    }
+
+    /// Ends a request that got no response because the upstream failed.
+    pub(crate) fn upstream_failed(self) {
+        self.throttle.rejected();
     }
 }
 
@@ -287,6 +313,20 @@ mod tests {
         assert!(900 < sent(StatusCode::SERVICE_UNAVAILABLE).await, "half of all were accepted");
         let sent = sent(StatusCode::TOO_MANY_REQUESTS).await;
         assert!((500..950).contains(&sent), "{sent}");
+    }
+
+    #[tokio::test]
+    async fn throttle_ignores_cancelled_requests_but_counts_upstream_failures() {
+        let (cancelled, failed) = (guard(r#"{"throttle": true}"#), guard(r#"{"throttle": true}"#));
+        let (none, mut sent) = (HeaderMap::new(), 0);
+        for _ in 0..1_000 {
+            drop(cancelled.admit(&none, None).await.unwrap());
+            if let Ok(admission) = failed.admit(&none, None).await {
+                admission.upstream_failed();
+                sent += 1;
+            }
+        }
+        assert!(sent < 200, "{sent}");
     }
 
     #[test]

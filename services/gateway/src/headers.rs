@@ -18,7 +18,7 @@ const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host")
 pub(crate) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// Fields that belong to one connection, whether or not `Connection` names them.
-fn is_hop_by_hop(name: &HeaderName) -> bool {
+pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
         "connection"
@@ -41,7 +41,7 @@ static NEVER_STRIPPED: [HeaderName; 6] =
 
 /// What the gateway says itself, if anybody: framing, and claims about the client that only a proxy may
 /// make.
-fn is_ours(name: &HeaderName) -> bool {
+pub(crate) fn is_ours(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
         "content-length"
@@ -52,6 +52,7 @@ fn is_ours(name: &HeaderName) -> bool {
             | "x-forwarded-host"
             | "x-forwarded-proto"
             | "x-forwarded-port"
+            | "x-forwarded-prefix"
             | "x-real-ip"
     )
 }

@@ -10,7 +10,7 @@
 //! **Invariant:** a request that may have been carried out is never sent again, unless doing it
 //! twice is the same as doing it once.
 //! **Invariant:** a response that ends early for the gateway ends early for the client.
-//! **Invariant:** a client that leaves is no failure of the upstream.
+//! **Invariant:** a breaker counts only failures that its endpoint caused ([`attribution`]).
 
 mod config;
 mod start;
@@ -31,14 +31,17 @@ mod cors;
 mod grpc;
 mod guard;
 mod headers;
+mod prefix;
 mod proxies;
 mod refusals;
 mod rewrite;
 mod table;
 mod target;
+mod underscores;
 mod visit;
 
 mod attempt;
+mod attribution;
 mod body;
 mod call;
 mod content;
@@ -48,7 +51,9 @@ mod mirror;
 mod pool;
 mod relay;
 mod streams;
+mod timeouts;
 mod upgrade;
+mod upload;
 
 mod address;
 mod availability;

@@ -10,7 +10,6 @@ use api::headers::MIRRORED;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
-use resilience::deadline::Deadline;
 use resilience::retry::{self, BodyState};
 use resilience::{Clock, SystemClock};
 use telemetry::trace::{InSpan as _, Span};
@@ -19,6 +18,7 @@ use tokio::sync::Semaphore;
 use crate::call::{Call, Plan, call};
 use crate::content::Content;
 use crate::gateway::Gateway;
+use crate::timeouts::Timeouts;
 
 /// Copies that may be under way at once.
 const UNDER_WAY_MAX: usize = 256;
@@ -59,7 +59,13 @@ impl Mirrors {
             return;
         }
         let plan = Plan {
-            deadline: Deadline::after(SystemClock.now(), TIMEOUT),
+            timeouts: Timeouts {
+                began: SystemClock.now(),
+                total: TIMEOUT,
+                restarts: false,
+                client: None,
+                ..copy.plan.timeouts
+            },
             retry: retry::Policy { retries_max: 0, ..copy.plan.retry },
             hedge: false,
             tell_deadline: true,

@@ -184,6 +184,11 @@ impl Pool {
         Ok(Connection { carrier, reused, retires, pool: self.clone(), _lent: lent })
     }
 
+    /// Returns true if a request has to wait for a connection because of `max_connections`.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.inner.lent.available_permits() == 0
+    }
+
     pub(crate) fn stats(&self) -> PoolStats {
         PoolStats {
             open: self.inner.open.load(Relaxed),

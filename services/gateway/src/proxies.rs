@@ -61,7 +61,8 @@ impl Proxies {
         if is_secure { "https" } else { "http" }
     }
 
-    fn contain(&self, address: IpAddr) -> bool {
+    /// Returns true if `address` is that of a trusted proxy.
+    pub(crate) fn contain(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.0.iter().any(|network| network.contains(&address))
     }

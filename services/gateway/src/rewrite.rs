@@ -5,7 +5,7 @@ use api::gateway::{HeaderChanges, Redirect};
 use bytes::Bytes;
 use http::header::LOCATION;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
 use crate::body::{BoxBody, full};
 use crate::headers::text;
@@ -27,6 +27,11 @@ impl Changes {
             remove: changes.remove.iter().filter_map(|name| name.parse().ok()).collect(),
             set: changes.set.iter().filter_map(set).collect(),
         }
+    }
+
+    /// The names of the headers that are set or removed.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.remove.iter().chain(self.set.iter().map(|(name, _)| name)).map(HeaderName::as_str)
     }
 
     pub(crate) fn make(&self, headers: &mut HeaderMap) {
@@ -55,21 +60,6 @@ pub(crate) fn is_there(redirect: &Redirect, scheme: &str, to: &Target) -> bool {
     path_prefix.is_none()
         && new_scheme.as_ref().is_none_or(|new| new == scheme)
         && new_host.as_ref().is_none_or(|new| new.as_bytes().eq_ignore_ascii_case(asked))
-}
-
-/// A service names a place as it has it itself. For clients of the gateway it is below the service's name.
-pub(crate) fn locate(response: &mut Response<BoxBody>, service: &str) {
-    // Most answers name none.
-    if response.status() == StatusCode::OK {
-        return;
-    }
-    let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
-    let place = location.and_then(|location| location.parse::<Uri>().ok());
-    let path = place.as_ref().and_then(Uri::path_and_query);
-    if let Some(path) = path.filter(|path| path.as_str().starts_with('/')) {
-        let location = text(&format!("/{service}{path}"));
-        response.headers_mut().insert(LOCATION, location);
-    }
 }
 
 /// Sends the client elsewhere. `scheme`, `to`: how and what it asked for.
@@ -112,19 +102,6 @@ mod tests {
         assert_eq!(replaced("/shop", "/shop", "/"), "/");
         assert_eq!(replaced("/shop?x", "/shop", "/v2/"), "/v2?x");
         assert_eq!(replaced("/cart", "", "/v2"), "/v2/cart");
-    }
-
-    #[test]
-    fn what_a_service_names_is_below_its_name() {
-        let located = |location: &'static str| {
-            let response = Response::builder().status(201).header(LOCATION, location);
-            let mut response = response.body(full("")).unwrap();
-            locate(&mut response, "broker");
-            response.headers()[LOCATION].to_str().unwrap().to_owned()
-        };
-        assert_eq!(located("/v1/redrives/7?a=b"), "/broker/v1/redrives/7?a=b");
-        assert_eq!(located("http://gw.example:8080/streams/x"), "/broker/streams/x");
-        assert_eq!(located("7"), "7");
     }
 
     #[test]

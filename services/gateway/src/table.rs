@@ -8,13 +8,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::gateway::{Balance, HttpMethod, Redirect, RouteMatch, RoutePolicy, RouteSpec, Share};
+use api::gateway::{
+    Balance, HttpMethod, RateKey, Redirect, RouteMatch, RoutePolicy, RouteSpec, Share,
+};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use resilience::balance::Strategy;
 
 use crate::guard::Guard;
 use crate::metrics::Calls;
+use crate::prefix;
 use crate::rewrite::{Changes, with_prefix};
 use crate::share::Part;
 use crate::target::{normal, undotted};
@@ -88,6 +91,8 @@ pub(crate) struct Route {
     /// Fields that must be there, with their value unless any will do.
     headers: Vec<(HeaderName, Option<HeaderValue>)>,
     upstream: String,
+    /// The part of `prefix` that is removed from the forwarded path.
+    pub(crate) stripped: Option<HeaderValue>,
     pub(crate) guard: Guard,
     pub(crate) calls: Arc<Calls>,
     pub(crate) cors: Option<chassis::cors::Policy>,
@@ -129,6 +134,7 @@ impl Route {
             methods,
             headers: spec.matches.headers.iter().filter_map(field).collect(),
             upstream,
+            stripped: prefix::of_route(spec, prefix.trim_end_matches('/')),
             guard: Guard::new(&spec.policy),
             calls: Arc::default(),
             cors: spec.cors.as_ref().map(crate::cors::policy),
@@ -164,14 +170,27 @@ impl Route {
         (policy, split(&self.spec.policy.split, draw).unwrap_or(&self.upstream))
     }
 
-    fn takes(&self, request: &Asked) -> bool {
+    /// The request headers that this route sets, removes, balances by or limits by.
+    pub(crate) fn managed_headers(&self) -> impl Iterator<Item = &str> {
+        let policy = &self.spec.policy;
+        let rate_key = policy.rate_limit.as_ref().and_then(|limit| match &limit.by {
+            RateKey::Header(name) => Some(name.as_str()),
+            RateKey::All | RateKey::Client => None,
+        });
+        self.requests.names().chain(policy.hash_header.as_deref()).chain(rate_key)
+    }
+
+    /// Returns true if the route's host and path conditions hold.
+    fn covers(&self, host: Option<&str>, path: &str) -> bool {
         let host_fits = match &self.host {
             None => true,
-            Some(HostPattern::Exact(exact)) => request.host == Some(exact),
-            Some(HostPattern::Below(suffix)) => {
-                request.host.is_some_and(|host| host.ends_with(suffix))
-            }
+            Some(HostPattern::Exact(exact)) => host == Some(exact),
+            Some(HostPattern::Below(suffix)) => host.is_some_and(|host| host.ends_with(suffix)),
         };
+        host_fits && is_below(path, &self.prefix)
+    }
+
+    fn takes(&self, request: &Asked) -> bool {
         let has = |(name, value): &(HeaderName, Option<HeaderValue>)| match value {
             Some(value) => request.headers.get_all(name).iter().any(|one| one == value),
             None => request.headers.contains_key(name),
@@ -180,8 +199,7 @@ impl Route {
             let mut names = request.announced.split(',');
             names.any(|one| one.trim().eq_ignore_ascii_case(name.as_str()))
         };
-        host_fits
-            && is_below(request.target.path(), &self.prefix)
+        self.covers(request.host, request.target.path())
             && (self.methods.is_empty() || self.methods.contains(&request.method))
             && self.headers.iter().all(|field| has(field) || announces(field))
             && !self.spec.redirect.as_ref().is_some_and(request.is_there)
@@ -339,6 +357,16 @@ impl Table {
     /// All routes, in the order in which they are matched.
     pub(crate) fn routes(&self) -> &[Arc<Route>] {
         &self.routes
+    }
+
+    /// The headers that select among the routes for this host and path.
+    pub(crate) fn matched_headers<'a>(
+        &'a self,
+        host: Option<&'a str>,
+        path: &'a str,
+    ) -> impl Iterator<Item = &'a str> {
+        let routes = self.routes.iter().filter(move |route| route.covers(host, path));
+        routes.flat_map(|route| route.headers.iter().map(|(name, _)| name.as_str()))
     }
 
     /// Removes the metric series of the routes that `next`, which replaces this table, does not have.

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use http::header::{HOST, HeaderMap, HeaderName, HeaderValue};
+use http::header::{HOST, HeaderMap, HeaderValue};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{Uri, Version};
@@ -25,9 +25,14 @@ pub(crate) enum TargetError {
     )]
     HostContradicts,
     #[error(
-        "the header name `{name}` contains an underscore, which some servers treat as a dash; use dashes"
+        "some servers treat the header `{name}` as `{dashed}`, which the gateway sets or routes by; \
+         rename or remove the header"
     )]
-    Underscore { name: String },
+    Underscore { name: String, dashed: String },
+    #[error(
+        "the path matches a different route if `%2F` is decoded; send `/` between path segments"
+    )]
+    EncodedSlash,
     #[error("the path contains a `.` or `..` segment; send the normalized path")]
     DotSegment,
     #[error("the path contains {what}, which servers interpret inconsistently; remove it")]
@@ -43,12 +48,8 @@ pub(crate) struct Target {
     pub authority: Option<HeaderValue>,
 }
 
-/// Judges host, header names and path of a request.
+/// Validates the host and path of a request.
 pub(crate) fn judge(parts: &Parts) -> Result<Target, TargetError> {
-    let has_underscore = |name: &&HeaderName| name.as_str().as_bytes().contains(&b'_');
-    if let Some(name) = parts.headers.keys().find(has_underscore) {
-        return Err(TargetError::Underscore { name: name.to_string() });
-    }
     no_dot_segments(parts.uri.path())?;
     host((&parts.uri, parts.version), &parts.headers)
 }
@@ -133,7 +134,8 @@ fn no_dot_segments(path: &str) -> Result<(), TargetError> {
 }
 
 /// The path without escapes that mean what they stand for, and with the others in capitals: so RFC 3986
-/// §6.2.2 compares them. `/%61dmin` is `/admin` to whoever serves it, so it is for routes.
+/// §6.2.2 compares them. `/%61dmin` is `/admin` to whoever serves it, so it is for routes. An encoded
+/// slash is left exactly as it is.
 pub(crate) fn normal(path: &str) -> Result<Cow<'_, str>, TargetError> {
     let Some((plain, escapes)) = path.split_once('%') else { return Ok(path.into()) };
     let mut normal = plain.to_owned();
@@ -144,6 +146,7 @@ pub(crate) fn normal(path: &str) -> Result<Cow<'_, str>, TargetError> {
             byte @ (b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~') => {
                 normal.push(char::from(byte));
             }
+            b'/' => normal.extend(["%", &part[..2]]),
             byte => normal.push_str(percent_encode_byte(byte)),
         }
         normal.push_str(&part[2..]);
@@ -151,12 +154,38 @@ pub(crate) fn normal(path: &str) -> Result<Cow<'_, str>, TargetError> {
     Ok(normal.into())
 }
 
-/// Judges a path for a user route, whose upstream may resolve more than ours do: no `//`, no
-/// backslash, no encoded slash, backslash or NUL.
+/// Validates a path in a route's definition: like [`forwardable`], but without encoded slashes.
+pub(crate) fn unambiguous(path: &str) -> Result<(), TargetError> {
+    forwardable(path)?;
+    if has_encoded_slash(path) {
+        Err(TargetError::Ambiguous { what: "an encoded slash" })
+    } else {
+        Ok(())
+    }
+}
+
+fn has_encoded_slash(path: &str) -> bool {
+    path.contains('%') && (path.contains("%2F") || path.contains("%2f"))
+}
+
+/// The path as an upstream sees it if it decodes `%2F` and merges repeated slashes. Returns `None`
+/// if the path has no encoded slash, and an error if decoding forms a dot segment.
+pub(crate) fn with_decoded_slashes(path: &str) -> Result<Option<String>, TargetError> {
+    if !has_encoded_slash(path) {
+        return Ok(None);
+    }
+    let decoded = path.replace("%2F", "/").replace("%2f", "/");
+    no_dot_segments(&decoded)?;
+    let segments: Vec<_> = decoded.split('/').filter(|segment| !segment.is_empty()).collect();
+    Ok(Some(format!("/{}", segments.join("/"))))
+}
+
+/// Validates a request path for a user route, whose upstream may resolve more than ours do: no
+/// `//`, no backslash, and no encoded backslash or NUL.
 ///
 /// The services of Quartet take the rest of a path as it is, and their keys may hold all of
 /// these, so the routes to them ask only for [`judge`].
-pub(crate) fn unambiguous(path: &str) -> Result<(), TargetError> {
+pub(crate) fn forwardable(path: &str) -> Result<(), TargetError> {
     let is_slash = |byte: &u8| *byte == b'/';
     let is_plain = |byte: u8| !matches!(byte, b'%' | b'\\');
     let bytes = path.as_bytes();
@@ -168,7 +197,6 @@ pub(crate) fn unambiguous(path: &str) -> Result<(), TargetError> {
     let found = [
         ("//", "an empty segment"),
         ("\\", "a backslash"),
-        ("%2f", "an encoded slash"),
         ("%5c", "an encoded backslash"),
         ("%00", "an encoded NUL"),
     ];
@@ -260,10 +288,12 @@ mod tests {
     }
 
     #[test]
-    fn t4_no_underscores_in_header_names() {
-        let mut parts = parts(Version::HTTP_11, "/", &[b"a"]);
-        parts.headers.insert("x_user", HeaderValue::from_static("root"));
-        let refused = TargetError::Underscore { name: "x_user".into() };
-        assert_eq!(judge(&parts), Err(refused));
+    fn t3_encoded_slash_is_kept_unless_it_forms_dot_segment() {
+        assert_eq!(normal("/a%2fb%2Fc").as_deref(), Ok("/a%2fb%2Fc"));
+        assert_eq!(with_decoded_slashes("/a/%2F/b%2fc"), Ok(Some("/a/b/c".into())));
+        assert_eq!(with_decoded_slashes("/a%252Fb"), Ok(None));
+        for bad in ["/a/..%2Fb", "/a%2f..", "/a%2F%2e%2E%2Fb", "/a/.%2F"] {
+            assert_eq!(with_decoded_slashes(bad), Err(TargetError::DotSegment), "{bad}");
+        }
     }
 }

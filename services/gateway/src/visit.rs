@@ -13,6 +13,8 @@ use crate::compress::compressed;
 use crate::content::Content;
 use crate::edge::{Answer, Way, send};
 use crate::gateway::Gateway;
+use crate::prefix;
+use crate::refusals::problem;
 use crate::rewrite::redirect;
 use crate::spans::events;
 use crate::table::Route;
@@ -73,12 +75,21 @@ async fn answer(
     let host = spec.rewrite.as_ref().and_then(|rewrite| rewrite.host.as_deref());
     let way = Way {
         is_timed: spec.policy.timeout_ms.is_some(),
+        prefix: route.stripped.as_ref().map(|stripped| prefix::forwarded(gateway, &head, stripped)),
         changes: Some(&route.requests),
         host: host.and_then(|host| HeaderValue::from_str(host).ok()),
         mirror: spec.policy.mirror.as_ref().and_then(copied),
         ..Way::to(upstream, asked, policy)
     };
-    let mut response = send(gateway, (head, body), target, way).await?;
+    let mut response = match send(gateway, (head, body), target, way).await {
+        Ok(response) => response,
+        Err(error) => {
+            if error.is_upstream_failure() {
+                admission.upstream_failed();
+            }
+            return Err(problem(gateway, error));
+        }
+    };
     admission.answered(&mut response);
     route.responses.make(response.headers_mut());
     match accepted {

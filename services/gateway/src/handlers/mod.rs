@@ -82,6 +82,8 @@ pub(crate) fn front(gateway: Gateway) -> Front {
         }
         None => Front::default(),
     };
+    let proxies = gateway.shared.proxies.clone();
+    let front = front.trusted_proxies(move |address| proxies.contain(address));
     let edge = Edge::new(gateway.clone());
     let answer = move |request| edge.answer(request, IntoResponse::into_response);
     front.requests(move |request| pattern(&gateway, request), answer)

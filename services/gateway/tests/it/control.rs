@@ -314,7 +314,7 @@ async fn routes_take_effect_at_once_and_end_at_once() {
     assert_eq!(shop.only().request_line(), "GET /a?b HTTP/1.1");
     assert_eq!(own.only().request_line(), "GET /shop/own/c HTTP/1.1");
     // What an upstream might resolve differently is not passed on.
-    for bad in ["/shop//x", "/shop/%2fx", "/shop/a%00"] {
+    for bad in ["/shop//x", "/shop/%2fown", "/shop/a%00"] {
         let mut raw = crate::support::raw::Raw::connect(&gateway.url).await;
         raw.send(crate::support::raw::get(bad, "")).await;
         assert_eq!(crate::support::raw::status(&raw.read_to_end().await), 400, "{bad}");

@@ -7,6 +7,7 @@
 mod support;
 
 mod async_authorization;
+mod attribution;
 mod balance;
 mod bodies;
 mod browser;
@@ -26,6 +27,7 @@ mod index;
 mod later;
 mod measured;
 mod outcomes;
+mod passthrough;
 mod patch;
 mod replaced;
 mod retries;
@@ -39,3 +41,4 @@ mod ui;
 mod ui_health;
 mod ui_pages;
 mod upgrades;
+mod uploads;

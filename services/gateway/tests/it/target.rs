@@ -65,13 +65,16 @@ async fn t3_a_path_reaches_the_upstream_as_it_was_judged() {
 }
 
 #[tokio::test]
-async fn t4_a_header_name_with_an_underscore_is_refused() {
+async fn t4_underscore_header_passes_unless_gateway_sets_it() {
     let backend = Backend::always("ok").await;
     let gateway = gateway(&[&backend]).await;
-    let answer = exchange(&gateway.url, get("/broker/x", "x_user: root\r\n")).await;
-    assert_eq!(status(&answer), 400);
-    assert!(answer.contains("x_user"), "{answer}");
-    assert!(backend.seen().is_empty());
+    for name in ["x_forwarded_for", "x-forwarded_prefix", "transfer_encoding", "x_deadline_ms"] {
+        let answer = exchange(&gateway.url, get("/broker/x", &format!("{name}: 1\r\n"))).await;
+        assert_eq!(status(&answer), 400);
+        assert!(answer.contains(name), "{answer}");
+    }
+    exchange(&gateway.url, get("/broker/x", "x-attr-order_id: 5\r\n")).await;
+    assert_eq!(backend.only().header("x-attr-order_id"), ["5"]);
 }
 
 #[tokio::test]
