@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use consensus::{Entry, GroupId, Index, Membership, SnapshotMeta, Term, Ticket};
 use storage::{ReadError, Wal};
 use telemetry::metrics::Histogram;
@@ -22,6 +21,7 @@ use crate::Config;
 use crate::driver::ReplySender;
 use crate::machine::AnyMachine;
 use crate::needs::Needs;
+use crate::snapshot_data::FetchedSnapshot;
 use crate::snapshots::Snapshotter;
 use full_disk::FullDisk;
 use running::Running;
@@ -106,7 +106,7 @@ impl ApplyInput {
 pub(crate) struct FetchedFile {
     pub(crate) ticket: Ticket,
     pub(crate) snapshot: SnapshotMeta,
-    pub(crate) bytes: Bytes,
+    pub(crate) body: FetchedSnapshot,
 }
 
 /// A machine as its snapshot gives it.
@@ -309,7 +309,7 @@ impl Apply {
     fn install(&mut self, group: GroupId, file: FetchedFile) {
         let Some(running) = self.groups.get_mut(&group) else { return };
         let trusted = running.trusted();
-        if let Err(error) = running.restore(&file.snapshot, &file.bytes) {
+        if let Err(error) = running.restore(&file.snapshot, file.body.data()) {
             // The leader runs another program. Going on would give another state.
             tracing::error!(%group, %error, "cannot install the leader's snapshot");
             return self.give_up(group);

@@ -347,7 +347,9 @@ impl Groups {
             let OnDisk { raft, machine: state, mut durable, trusted } =
                 restore::load(&wal, &store, group, &founders)?;
             if let Some(state) = state {
-                machine.restore(&state).map_err(|source| StartError::Restore { group, source })?;
+                machine
+                    .restore_from(&state)
+                    .map_err(|source| StartError::Restore { group, source })?;
             }
             let mut needs = Needs::default();
             if let (Some(trusted), Some(snapshot)) = (trusted, &raft.snapshot) {

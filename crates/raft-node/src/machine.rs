@@ -8,6 +8,8 @@ use std::sync::{Mutex, MutexGuard};
 use consensus::Index;
 use storage::Entry;
 
+use crate::snapshot_data::SnapshotData;
+
 /// Writes a state, in pieces of any size. Fails only if the writer does.
 pub type Encode = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
@@ -37,6 +39,16 @@ pub trait StateMachine: Send + 'static {
     /// When the bytes are not a snapshot of this kind of machine or of a version it knows.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError>;
 
+    /// As [`restore`](Self::restore), for a snapshot that may be in a file. The default reads it
+    /// into memory; a machine with a large state should decode it incrementally instead.
+    ///
+    /// # Errors
+    ///
+    /// As [`restore`](Self::restore), or when the file cannot be read.
+    fn restore_from(&mut self, snapshot: &SnapshotData) -> Result<(), RestoreError> {
+        self.restore(&snapshot.read(usize::MAX).map_err(RestoreError::unreadable)?)
+    }
+
     /// The entries at or below the last applied one whose payloads are still read from the log,
     /// ascending and disjoint. All others may go once a snapshot covers them. What reaches beyond
     /// the last applied one stands for everything up to it, be it a command or not.
@@ -53,6 +65,12 @@ pub struct RestoreError {
     pub reason: String,
 }
 
+impl RestoreError {
+    pub(crate) fn unreadable(error: impl std::fmt::Display) -> Self {
+        Self { reason: error.to_string() }
+    }
+}
+
 /// A machine as the apply task has it. Its type only its [`Group`](crate::Group) knows, which visits
 /// it between two entries.
 pub(crate) trait AnyMachine: Send + Sync {
@@ -60,7 +78,7 @@ pub(crate) trait AnyMachine: Send + Sync {
     /// For replay, where nobody waits for the reply.
     fn replay(&self, entry: &Entry);
     fn snapshot(&self) -> Encode;
-    fn restore(&self, snapshot: &[u8]) -> Result<(), RestoreError>;
+    fn restore(&self, snapshot: &SnapshotData) -> Result<(), RestoreError>;
     fn retained(&self) -> Vec<RangeInclusive<Index>>;
 }
 
@@ -77,8 +95,8 @@ impl<M: StateMachine> AnyMachine for Mutex<M> {
         enter(self).snapshot()
     }
 
-    fn restore(&self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        enter(self).restore(snapshot)
+    fn restore(&self, snapshot: &SnapshotData) -> Result<(), RestoreError> {
+        enter(self).restore_from(snapshot)
     }
 
     fn retained(&self) -> Vec<RangeInclusive<Index>> {

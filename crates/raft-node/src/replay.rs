@@ -5,6 +5,7 @@ use consensus::{EntryKind, GroupId, Index, Term};
 use crate::error::StartError;
 use crate::groups::Groups;
 use crate::machine::StateMachine;
+use crate::snapshot_data::SnapshotData;
 use crate::snapshots::Envelope;
 
 /// Bytes of log per read.
@@ -29,13 +30,14 @@ impl Groups {
             group,
             detail: format!("entry {index} is not in the log"),
         };
-        let loaded = self.snapshots().load(group);
+        let loaded = SnapshotData::open(self.snapshots(), group);
+        let loaded = loaded.map_err(|source| StartError::Snapshot { group, source })?;
         let mut next = Index(1);
-        if let Some(snapshot) = loaded.map_err(|source| StartError::Snapshot { group, source })? {
-            Envelope::decode(&snapshot.bytes)
-                .and_then(|envelope| machine.restore(&envelope.machine))
+        if let Some((index, _, data)) = loaded {
+            Envelope::decode(data)
+                .and_then(|envelope| machine.restore_from(&envelope.machine))
                 .map_err(|source| StartError::Restore { group, source })?;
-            next = snapshot.index.next();
+            next = index.next();
         }
         let log = self.wal().group(group).ok_or_else(|| missing(next))?;
         while next <= log.last {

@@ -5,13 +5,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use consensus::{EntryKind, GroupId, Index, Membership, Restored, SnapshotMeta, Term, TermRun};
-use storage::snapshot::{Snapshot, SnapshotStore};
+use storage::snapshot::SnapshotStore;
 use storage::{GroupState, IoToken, Wal, Write};
 
 use crate::error::StartError;
 use crate::needs::Needs;
+use crate::snapshot_data::SnapshotData;
 use crate::snapshots::Envelope;
 
 /// Bytes of log looked through per read.
@@ -21,7 +21,7 @@ const SCAN_BYTES: usize = 4 << 20;
 pub(crate) struct OnDisk {
     pub(crate) raft: Restored,
     /// The machine's bytes, if there is a snapshot.
-    pub(crate) machine: Option<Bytes>,
+    pub(crate) machine: Option<SnapshotData>,
     /// What has to be durable before the group may start.
     pub(crate) durable: Option<IoToken>,
     /// The log does not go on behind the snapshot yet, or lacks entries that its machine reads: then
@@ -36,8 +36,7 @@ pub(crate) fn load(
     group: GroupId,
     founders: &Membership,
 ) -> Result<OnDisk, StartError> {
-    let loaded = store.load(group).map_err(|source| StartError::Snapshot { group, source })?;
-    let snapshot = loaded.map(|snapshot| split(group, snapshot)).transpose()?;
+    let snapshot = load_snapshot(store, group)?;
     let state = wal.group(group);
     if let Some(GroupState { faulty: Some(fault), .. }) = &state {
         return Err(StartError::Damaged { group, detail: fault.to_string() });
@@ -66,12 +65,16 @@ pub(crate) fn load(
     }
 }
 
-fn split(group: GroupId, snapshot: Snapshot) -> Result<(SnapshotMeta, Bytes), StartError> {
-    let Snapshot { index, term, bytes } = snapshot;
-    let envelope =
-        Envelope::decode(&bytes).map_err(|source| StartError::Restore { group, source })?;
-    let membership = envelope.membership;
-    Ok((SnapshotMeta { index, term, membership }, envelope.machine))
+fn load_snapshot(
+    store: &SnapshotStore,
+    group: GroupId,
+) -> Result<Option<(SnapshotMeta, SnapshotData)>, StartError> {
+    let opened = SnapshotData::open(store, group);
+    let opened = opened.map_err(|source| StartError::Snapshot { group, source })?;
+    let Some((index, term, data)) = opened else { return Ok(None) };
+    let Envelope { membership, machine } =
+        Envelope::decode(data).map_err(|source| StartError::Restore { group, source })?;
+    Ok(Some((SnapshotMeta { index, term, membership }, machine)))
 }
 
 fn submit(wal: &Wal, writes: Vec<Write>) -> Result<IoToken, StartError> {
@@ -110,7 +113,7 @@ pub(crate) fn go_on(
 fn begun(
     hard_state: consensus::HardState,
     snapshot: SnapshotMeta,
-    machine: Bytes,
+    machine: SnapshotData,
     trusted: Index,
 ) -> OnDisk {
     let (index, term) = (snapshot.index, snapshot.term);
@@ -130,7 +133,7 @@ fn scan(
     wal: &Wal,
     group: GroupId,
     state: &GroupState,
-    snapshot: Option<(SnapshotMeta, Bytes)>,
+    snapshot: Option<(SnapshotMeta, SnapshotData)>,
 ) -> Result<OnDisk, StartError> {
     let (snapshot, machine) = snapshot.unzip();
     let base = (Index(state.first.0 - 1), state.compacted_term);

@@ -4,9 +4,9 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Buf as _;
 use consensus::{GroupId, Membership, SnapshotMeta, Ticket};
-use storage::snapshot::{Snapshot, SnapshotStore};
+use storage::snapshot::SnapshotStore;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Duration;
 use tokio_util::task::TaskTracker;
@@ -17,6 +17,7 @@ use crate::background;
 use crate::driver::{Input, Install, Snapshotted};
 use crate::machine::{AnyMachine, RestoreError};
 use crate::needs::Needs;
+use crate::snapshot_data::SnapshotData;
 
 /// Snapshots written at a time. Others wait for their next occasion.
 const CONCURRENT_MAX: usize = 2;
@@ -24,10 +25,9 @@ const CONCURRENT_MAX: usize = 2;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// What a snapshot file holds: the membership as of its index, then the machine's own bytes.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub(crate) membership: Arc<Membership>,
-    pub(crate) machine: Bytes,
+    pub(crate) machine: SnapshotData,
 }
 
 impl Envelope {
@@ -39,14 +39,13 @@ impl Envelope {
         to.write_all(&membership)
     }
 
-    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, RestoreError> {
-        let mut rest = bytes.clone();
-        let len = rest.try_get_u32_le().map_or(usize::MAX, |len| len as usize);
-        let membership = (len <= rest.len())
-            .then(|| Membership::decode(&rest.split_to(len)))
-            .flatten()
-            .ok_or_else(|| RestoreError { reason: "the membership is malformed".to_owned() })?;
-        Ok(Self { membership: Arc::new(membership), machine: rest })
+    pub(crate) fn decode(mut data: SnapshotData) -> Result<Self, RestoreError> {
+        let malformed = || RestoreError { reason: "the membership is malformed".to_owned() };
+        let mut prefix = data.take(size_of::<u32>()).map_err(RestoreError::unreadable)?;
+        let len = prefix.try_get_u32_le().map_err(|_| malformed())? as usize;
+        let encoded = data.take(len).map_err(RestoreError::unreadable)?;
+        let membership = Membership::decode(&encoded).filter(|_| encoded.len() == len);
+        Ok(Self { membership: Arc::new(membership.ok_or_else(malformed)?), machine: data })
     }
 }
 
@@ -115,16 +114,15 @@ impl Snapshotter {
 
     /// Writes a fetched snapshot. The group waits for it, so it is tried until it succeeds.
     pub(crate) fn keep(&self, group: GroupId, file: FetchedFile) {
-        let FetchedFile { ticket, snapshot, bytes } = file;
+        let FetchedFile { ticket, snapshot, body } = file;
         let (store, apply, alarm) = (self.store.clone(), self.apply.clone(), self.alarm.clone());
         let (index, term) = (snapshot.index, snapshot.term);
-        let file = Arc::new(Snapshot { index, term, bytes });
         self.tasks.spawn(async move {
             loop {
-                let (to, body, armed) = (store.clone(), file.clone(), alarm.arm("snapshot"));
+                let (to, body, armed) = (store.clone(), body.clone(), alarm.arm("snapshot"));
                 let saved = tokio::task::spawn_blocking(move || {
                     let _armed = armed;
-                    to.save(group, &body)
+                    body.save(&to, group, (index, term))
                 });
                 match saved.await {
                     Ok(Ok(())) => break,

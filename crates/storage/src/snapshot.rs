@@ -7,6 +7,8 @@
 //! **Invariant:** [`SnapshotStore::load`] returns exactly the bytes that were saved, or an error
 //! that names the file. A damaged snapshot is never treated as a missing one.
 
+mod staged;
+
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use bytes::Bytes;
 use consensus::{GroupId, Index, Term};
 
 use crate::file_system::{File, FileSystem};
+pub use staged::StagedSnapshot;
 
 /// First bytes of every snapshot file.
 const MAGIC: [u8; 8] = *b"QTSNAPSH";
@@ -368,6 +371,23 @@ impl SnapshotReader {
         self.header.crc
     }
 
+    /// Checks the length and the checksum of the whole file, one chunk at a time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is corrupt or cannot be read.
+    pub fn verify(&self) -> Result<(), SnapshotError> {
+        let size = self.file.size().map_err(io_error("read", &self.path))?;
+        let mut crc = 0;
+        for position in (0..self.header.len).step_by(PIECE) {
+            crc = crc32c::crc32c_append(crc, &self.read(position, PIECE)?);
+        }
+        if size != HEADER as u64 + self.header.len || crc != self.header.crc {
+            return Err(SnapshotError::Corrupt { group: self.group, file: self.path.clone() });
+        }
+        Ok(())
+    }
+
     /// Bytes of that encoding from `position` on: `len`, or fewer where it ends. Blocks on the
     /// disk.
     pub fn read(&self, position: u64, len: usize) -> Result<Bytes, SnapshotError> {
@@ -466,6 +486,8 @@ mod tests {
             std::fs::write(&path, &bad).unwrap();
             let loaded = store.load(GROUP);
             assert!(matches!(loaded, Err(SnapshotError::Corrupt { .. })), "byte {at}");
+            let verified = store.reader(GROUP).unwrap().unwrap().verify();
+            assert!(matches!(verified, Err(SnapshotError::Corrupt { .. })), "byte {at}");
         }
     }
 

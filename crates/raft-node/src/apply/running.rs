@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use consensus::{Entry, EntryKind, GroupId, Index, Membership, SnapshotMeta, Term, Ticket};
 use telemetry::metrics::Histogram;
 use tokio::sync::watch;
@@ -14,6 +13,7 @@ use crate::error::ProposeError;
 use crate::machine::{AnyMachine, RestoreError};
 use crate::mutants::{self, Mutant};
 use crate::needs::Needs;
+use crate::snapshot_data::SnapshotData;
 use crate::snapshots::{Envelope, Snapshotter};
 
 pub(super) struct Running {
@@ -217,9 +217,9 @@ impl Running {
     pub(super) fn restore(
         &mut self,
         snapshot: &SnapshotMeta,
-        bytes: &Bytes,
+        data: SnapshotData,
     ) -> Result<(), RestoreError> {
-        let envelope = Envelope::decode(bytes)?;
+        let envelope = Envelope::decode(data)?;
         self.machine.restore(&envelope.machine)?;
         self.applied = snapshot.index;
         self.committed = self.committed.max(snapshot.index);
@@ -376,7 +376,7 @@ mod tests {
     }
 
     fn entry(index: u64, term: u64, kind: EntryKind) -> Entry {
-        Entry { index: Index(index), term: Term(term), kind, payload: Bytes::new() }
+        Entry { index: Index(index), term: Term(term), kind, payload: bytes::Bytes::new() }
     }
 
     #[test]

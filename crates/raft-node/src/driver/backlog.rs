@@ -63,6 +63,7 @@ mod tests {
 
     use super::*;
     use crate::apply::FetchedFile;
+    use crate::snapshot_data::FetchedSnapshot;
 
     fn commit(group: u64, through: u64) -> ApplyInput {
         let (group, through) = (GroupId(group), Index(through));
@@ -79,7 +80,11 @@ mod tests {
             term: consensus::Term(1),
             membership: std::sync::Arc::default(),
         };
-        let file = FetchedFile { ticket: Ticket(1), snapshot, bytes: Bytes::new() };
+        let file = FetchedFile {
+            ticket: Ticket(1),
+            snapshot,
+            body: FetchedSnapshot::Memory(Bytes::new()),
+        };
         ApplyInput::Install { group: GroupId(group), file }
     }
 

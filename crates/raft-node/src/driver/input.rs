@@ -18,6 +18,7 @@ use crate::error::{ProposeError, QueryError, RemoveError};
 use crate::group::Leadership;
 use crate::member::MemberInfo;
 use crate::members::{Begun, MemberError, MemberRequest, Rules};
+use crate::snapshot_data::FetchedSnapshot;
 
 /// Whoever waits for a command.
 pub(crate) type ReplySender = oneshot::Sender<Result<AnyApplied, ProposeError>>;
@@ -72,7 +73,7 @@ pub(crate) enum Input {
     Fetched {
         group: GroupId,
         snapshot: SnapshotMeta,
-        bytes: Bytes,
+        body: FetchedSnapshot,
     },
     /// A fetched snapshot is on disk and in the machine: the log may go on behind it.
     Installed {

@@ -361,8 +361,8 @@ impl Driver {
                         raft.handle_loaded(from, entries);
                     }
                 }
-                Input::Fetched { group, snapshot, bytes } => {
-                    self.handle_fetched(group, snapshot, bytes);
+                Input::Fetched { group, snapshot, body } => {
+                    self.handle_fetched(group, snapshot, body);
                 }
                 Input::Installed { group, install } => self.handle_installed(group, install),
                 Input::Filled { group, ticket } => self.handle_filled(group, ticket),

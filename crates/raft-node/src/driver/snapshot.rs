@@ -2,7 +2,6 @@
 
 use std::ops::RangeInclusive;
 
-use bytes::Bytes;
 use consensus::{ChangeRefused, GroupId, Index, NodeId, SnapshotMeta, Term, Ticket};
 use storage::{Entry, ReadError, Write};
 use tokio::sync::{mpsc, oneshot};
@@ -14,6 +13,7 @@ use crate::apply::{ApplyInput, FetchedFile};
 use crate::error::RemoveError;
 use crate::members;
 use crate::needs::kept_by;
+use crate::snapshot_data::FetchedSnapshot;
 
 /// Entries that could not be read are read again after this time.
 const LOAD_RETRY: Duration = Duration::from_millis(500);
@@ -21,7 +21,7 @@ const LOAD_RETRY: Duration = Duration::from_millis(500);
 /// A snapshot of the leader, until it is known whether it is needed.
 pub(super) struct Fetched {
     snapshot: SnapshotMeta,
-    bytes: Bytes,
+    body: FetchedSnapshot,
 }
 
 impl Driver {
@@ -95,9 +95,8 @@ impl Driver {
         let (transport, inbox) = (self.transport.clone(), self.inputs.clone());
         let fetch = self.tasks.spawn(async move {
             match transport.fetch(from, group, snapshot.index).await {
-                Ok(file) => {
-                    let bytes = file.bytes;
-                    send_back_soon(&inbox, Input::Fetched { group, snapshot, bytes }).await;
+                Ok(body) => {
+                    send_back_soon(&inbox, Input::Fetched { group, snapshot, body }).await;
                 }
                 // It is offered again, or a newer one.
                 Err(error) => tracing::warn!(%group, %from, %error, "cannot fetch the snapshot"),
@@ -106,9 +105,14 @@ impl Driver {
         self.fetching.insert(group, fetch);
     }
 
-    pub(super) fn handle_fetched(&mut self, group: GroupId, snapshot: SnapshotMeta, bytes: Bytes) {
+    pub(super) fn handle_fetched(
+        &mut self,
+        group: GroupId,
+        snapshot: SnapshotMeta,
+        body: FetchedSnapshot,
+    ) {
         let Some(raft) = self.multi.touch(group) else { return };
-        self.fetched.insert(group, Fetched { snapshot: snapshot.clone(), bytes });
+        self.fetched.insert(group, Fetched { snapshot: snapshot.clone(), body });
         raft.handle_fetched(snapshot);
         self.flush();
         // If it was not needed, it is not kept.
@@ -120,7 +124,7 @@ impl Driver {
             self.fetched.remove(&group).expect("a snapshot is fetched before it is installed");
         debug_assert_eq!(fetched.snapshot, snapshot);
         self.disk.hold(group, ticket);
-        let file = FetchedFile { ticket, snapshot, bytes: fetched.bytes };
+        let file = FetchedFile { ticket, snapshot, body: fetched.body };
         self.hand_to_apply(ApplyInput::Install { group, file });
     }
 

@@ -90,7 +90,7 @@ impl StoredGroup {
         match self.disk.machine.take() {
             // A snapshot was being installed, so the log does not continue it.
             Some(state) if self.disk.trusted.is_some() => {
-                machine.restore(&state).map_err(|source| StartError::Restore { group, source })
+                machine.restore_from(&state).map_err(|source| StartError::Restore { group, source })
             }
             _ => self.groups.replay(group, machine).map(drop),
         }

@@ -1,5 +1,6 @@
 //! Fetches a snapshot from a peer, across broken connections.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -9,7 +10,7 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming as IncomingBody;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use storage::snapshot::Snapshot;
+use storage::snapshot::{SnapshotError, SnapshotStore, StagedSnapshot};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -17,6 +18,7 @@ use super::backoff::Backoff;
 use super::connect::{Address, LinkError, words};
 use super::silence::heard_within;
 use super::{Transport, service, snapshots};
+use crate::snapshot_data::FetchedSnapshot;
 
 /// Attempts in a row that bring nothing new before the fetch is given up.
 const FRUITLESS_MAX: u32 = 8;
@@ -24,6 +26,8 @@ const FRUITLESS_MAX: u32 = 8;
 const DAMAGED_MAX: u32 = 2;
 /// The longest wait before the second attempt.
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
+/// Received bytes that are held in memory. A larger snapshot is staged in a file.
+const MAX_BUFFER_BYTES: usize = 4 << 20;
 
 /// Why a snapshot was not fetched.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +49,7 @@ pub(crate) enum FetchError {
         /// What it says.
         detail: String,
     },
-    /// It is longer than this node holds in memory.
+    /// It exceeds `max_snapshot_bytes`.
     #[error("the snapshot is {len} bytes, but the limit is {max}")]
     TooLarge {
         /// Its length in bytes.
@@ -56,6 +60,9 @@ pub(crate) enum FetchError {
     /// It does not have its checksum, more than once.
     #[error("the snapshot repeatedly failed its checksum; the peer's disk may be failing")]
     Damaged,
+    /// The staged file cannot be written.
+    #[error(transparent)]
+    Disk(#[from] SnapshotError),
     /// This node stops.
     #[error("this node is shutting down")]
     Stopped,
@@ -87,7 +94,9 @@ impl From<LinkError> for Broken {
 /// What has come so far.
 #[derive(Default)]
 struct Partial {
-    bytes: BytesMut,
+    staged: Option<StagedSnapshot>,
+    /// The bytes that follow those in `staged`.
+    buffer: BytesMut,
     about: Option<About>,
 }
 
@@ -100,7 +109,7 @@ struct About {
 }
 
 impl Transport {
-    /// Fetches the snapshot of a group as of `index` from a peer, into memory. Goes on where a
+    /// Fetches the snapshot of a group as of `index` from a peer. Goes on where a
     /// connection broke off, and checks the whole. It may take long; dropping the future ends it.
     ///
     /// # Errors
@@ -111,7 +120,7 @@ impl Transport {
         from: NodeId,
         group: GroupId,
         index: Index,
-    ) -> Result<Snapshot, FetchError> {
+    ) -> Result<FetchedSnapshot, FetchError> {
         tokio::select! {
             biased;
             () = self.shared.stop.cancelled() => Err(FetchError::Stopped),
@@ -124,20 +133,19 @@ impl Transport {
         from: NodeId,
         group: GroupId,
         index: Index,
-    ) -> Result<Snapshot, FetchError> {
+    ) -> Result<FetchedSnapshot, FetchError> {
         let mut partial = Partial::default();
         let mut backoff = Backoff::default();
         let (mut fruitless, mut damaged) = (0, 0);
         loop {
-            let before = partial.bytes.len();
+            let before = partial.len();
             let cause = match self.attempt(from, (group, index), &mut partial).await {
-                Ok(()) => match partial.finish(index) {
+                Ok(()) => match std::mem::take(&mut partial).finish(index).await? {
                     Some(snapshot) => return Ok(snapshot),
                     None if damaged == DAMAGED_MAX => return Err(FetchError::Damaged),
                     None => {
                         damaged += 1;
                         tracing::warn!(peer = %from, %group, "fetched snapshot is corrupt");
-                        partial = Partial::default();
                         continue;
                     }
                 },
@@ -148,14 +156,14 @@ impl Transport {
                 }
                 Err(Broken::Retry(cause)) => cause,
             };
-            fruitless = if before < partial.bytes.len() { 0 } else { fruitless + 1 };
+            fruitless = if before < partial.len() { 0 } else { fruitless + 1 };
             if fruitless == FRUITLESS_MAX {
                 return Err(FetchError::GaveUp { cause });
             }
             if fruitless == 0 {
                 backoff.reset();
             }
-            let got = partial.bytes.len();
+            let got = partial.len();
             tracing::info!(peer = %from, %group, got, %cause, "snapshot transfer interrupted");
             let wait = backoff.next(BACKOFF_FIRST, self.shared.config.backoff_max);
             tokio::time::sleep(wait).await;
@@ -190,11 +198,14 @@ impl Transport {
             let Some(frame) = next.ok_or(LinkError::Silent)? else { break };
             let data = frame.map_err(LinkError::from)?.into_data().unwrap_or_default();
             self.shared.taken.take(data.len()).await;
-            partial.bytes.extend_from_slice(&data);
+            partial.buffer.extend_from_slice(&data);
+            if partial.buffer.len() >= MAX_BUFFER_BYTES {
+                partial.spill(&self.shared.snapshots, group).await.map_err(Broken::Final)?;
+            }
             peer.metrics.snapshot_received_bytes.add(data.len() as u64);
         }
         let len = partial.about.as_ref().map_or(0, |about| about.len);
-        match (partial.bytes.len() as u64).cmp(&len) {
+        match partial.len().cmp(&len) {
             std::cmp::Ordering::Equal => Ok(()),
             std::cmp::Ordering::Less => Err(Broken::Retry("the response body is truncated".into())),
             std::cmp::Ordering::Greater => Err(Broken::Changed),
@@ -214,9 +225,9 @@ impl Transport {
             .header(service::CLUSTER, format!("{:016x}", config.cluster))
             .header(service::TO, format!("{:016x}", to.0))
             .header(snapshots::FROM, format!("{:016x}", config.node.0));
-        if let Some(about) = partial.about.as_ref().filter(|_| !partial.bytes.is_empty()) {
+        if let Some(about) = partial.about.as_ref().filter(|_| partial.len() > 0) {
             request = request
-                .header(header::RANGE, format!("bytes={}-", partial.bytes.len()))
+                .header(header::RANGE, format!("bytes={}-", partial.len()))
                 .header(header::IF_MATCH, &about.etag);
         }
         request.body(Empty::new()).expect("the request parts are valid")
@@ -237,13 +248,11 @@ impl Transport {
                 if max < about.len {
                     return Err(Broken::Final(FetchError::TooLarge { len: about.len, max }));
                 }
-                partial.bytes.clear();
-                partial.bytes.reserve(usize::try_from(about.len).unwrap_or(0));
-                partial.about = Some(about);
+                *partial = Partial { about: Some(about), ..Partial::default() };
                 Ok(body)
             }
             // It was asked to be the same snapshot, from here on.
-            StatusCode::PARTIAL_CONTENT if !partial.bytes.is_empty() => Ok(body),
+            StatusCode::PARTIAL_CONTENT if partial.len() > 0 => Ok(body),
             StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE => {
                 Err(Broken::Changed)
             }
@@ -278,11 +287,49 @@ impl About {
 }
 
 impl Partial {
-    /// The snapshot, if its bytes are what the source holds.
-    fn finish(&mut self, index: Index) -> Option<Snapshot> {
-        let about = self.about.take()?;
-        let bytes = std::mem::take(&mut self.bytes).freeze();
-        let is_intact = crc32c::crc32c(&bytes) == about.crc;
-        is_intact.then_some(Snapshot { index, term: about.term, bytes })
+    fn len(&self) -> u64 {
+        self.staged.as_ref().map_or(0, StagedSnapshot::body_len) + self.buffer.len() as u64
     }
+
+    /// Moves the buffer to the staged file.
+    async fn spill(
+        &mut self,
+        store: &Arc<SnapshotStore>,
+        group: GroupId,
+    ) -> Result<(), FetchError> {
+        let (store, staged) = (Arc::clone(store), self.staged.take());
+        let bytes = self.buffer.split();
+        let append = move || {
+            let mut staged = staged.map_or_else(|| store.stage(group), Ok)?;
+            staged.append(&bytes)?;
+            Ok(staged)
+        };
+        self.staged = Some(on_disk(append).await?);
+        Ok(())
+    }
+
+    /// The snapshot, or `None` if its checksum differs from that of the source.
+    async fn finish(self, index: Index) -> Result<Option<FetchedSnapshot>, FetchError> {
+        let Self { buffer, staged, about } = self;
+        let Some(About { term, crc, .. }) = about else { return Ok(None) };
+        let Some(mut staged) = staged else {
+            let is_intact = crc32c::crc32c(&buffer) == crc;
+            return Ok(is_intact.then(|| FetchedSnapshot::Memory(buffer.freeze())));
+        };
+        let seal = move || {
+            staged.append(&buffer)?;
+            if staged.crc() != crc {
+                return Ok(None);
+            }
+            let file = staged.seal(index, term)?;
+            Ok(Some(FetchedSnapshot::Staged(Arc::new(staged), file)))
+        };
+        on_disk(seal).await
+    }
+}
+
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
+) -> Result<T, FetchError> {
+    Ok(tokio::task::spawn_blocking(work).await.map_err(|_stopping| FetchError::Stopped)??)
 }

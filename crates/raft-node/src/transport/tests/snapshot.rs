@@ -32,7 +32,7 @@ async fn a_snapshot_is_fetched_whole() {
     for len in [0, 1, 256 * 1024, 3_000_001] {
         let saved = save(&two, 7, bytes(len));
         let fetched = one.transport.fetch(two.id, GROUP, Index(7)).await.unwrap();
-        assert!(fetched == saved, "{len}");
+        assert!(fetched.data().read(usize::MAX).unwrap() == saved.bytes, "{len}");
     }
     let (got, sent) = (one.figures(two.id), two.figures(one.id));
     assert_eq!(got.snapshot_received_bytes.get(), 1 + 256 * 1024 + 3_000_001);
@@ -45,7 +45,10 @@ async fn a_broken_transfer_goes_on_where_it_broke() {
     let saved = save(&two, 7, bytes(5 << 20));
     proxy.cut_after(700_000);
     let fetched = one.transport.fetch(two.id, GROUP, Index(7)).await.unwrap();
-    assert!(fetched == saved);
+    let store = &one.transport.shared.snapshots;
+    assert!(store.load(GROUP).unwrap().is_none(), "the snapshot is only staged");
+    fetched.save(store, GROUP, (saved.index, saved.term)).unwrap();
+    assert!(store.load(GROUP).unwrap() == Some(saved));
     let transferred = one.figures(two.id).snapshot_received_bytes.get();
     assert_eq!(transferred, 5 << 20, "nothing came twice");
     assert!(7 < proxy.connections(), "{} connections", proxy.connections());
