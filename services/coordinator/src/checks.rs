@@ -1,24 +1,25 @@
 //! HTTP health checks of registered instances.
 //!
-//! The leader checks. One task schedules all checks; at most so many run at once, and none twice at
-//! the same time. A result is written into the instance's key only when it changes what is there.
+//! The leader runs the checks. One task schedules them, and each probe runs in a task of its own.
+//! A result is written into the instance's key only when it changes the stored health.
 
-use std::collections::BTreeMap;
+mod probe;
+mod schedule;
+
 use std::time::Duration;
 
-use api::coordinator::{Instance, InstanceStatus};
+use api::coordinator::InstanceStatus;
 use bytes::Bytes;
-use http_body_util::Empty;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::coordinator::{CommandError, Coordinator};
 use crate::registry;
-use crate::store::{HistoryCompacted, Revision, Store, WatchFilter};
+use crate::store::{BatchLimit, HistoryCompacted, Position, Record, Revision, Store, WatchFilter};
+use probe::{HttpClient, ProbeError};
+use schedule::{Probe, Schedule};
 
 /// Time between two checks when a registration does not say.
 pub(crate) const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,10 +29,6 @@ const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const PERIOD: Duration = Duration::from_secs(1);
 /// The longest an instance may take to answer; the interval if that is shorter.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// One failure may be an accident.
-const FAILURES_UNTIL_FAILING: u32 = 2;
-
-type HttpClient = Client<HttpConnector, Empty<Bytes>>;
 
 /// Where an instance is asked how it is: a path on itself, or a whole URL.
 pub(crate) fn url(address: &str, port: u16, http: &str) -> Result<http::Uri, String> {
@@ -48,69 +45,60 @@ pub(crate) fn url(address: &str, port: u16, http: &str) -> Result<http::Uri, Str
     if is_http { Ok(uri) } else { Err(wrong()) }
 }
 
+/// An instance with an HTTP check, as it is stored.
 #[derive(Clone, Debug)]
 struct Target {
     key: Bytes,
     url: http::Uri,
     interval: Duration,
     status: InstanceStatus,
+    reason: Option<String>,
+    created: Revision,
     revision: Revision,
 }
 
-struct Probe {
-    target: Target,
-    due: Instant,
-    failures: u32,
-    running: bool,
-}
-
-struct Outcome {
-    key: Bytes,
-    passed: bool,
-}
-
-pub(crate) async fn run(coordinator: Coordinator, max_running: usize, stop: CancellationToken) {
-    let client: HttpClient = Client::builder(TokioExecutor::new()).build_http();
-    let mut checks = Checks::new(coordinator);
+pub(crate) async fn run(coordinator: Coordinator, max_slots: usize, stop: CancellationToken) {
+    let client = probe::client();
+    let mut checks = Checks { coordinator, schedule: Schedule::new(max_slots), next: None };
     let mut running = JoinSet::new();
-    let mut look = tokio::time::interval(PERIOD);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut poll = tokio::time::interval(PERIOD);
+    poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let next = start_due(&mut checks.probes, &mut running, &client, max_running);
+        while let Some(probe) = checks.schedule.start(Instant::now()) {
+            running.spawn(check(checks.coordinator.clone(), client.clone(), probe));
+        }
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = look.tick() => checks.look().await,
-            Some(outcome) = running.join_next() => if let Ok(outcome) = outcome {
-                finish(&checks.coordinator, &mut checks.probes, outcome).await;
+            _ = poll.tick() => checks.refresh().await,
+            Some(finished) = running.join_next() => if let Ok(probe) = finished {
+                checks.schedule.finish(&probe, Instant::now());
             },
-            () = sleep_until(next) => {}
+            () = sleep_until(checks.schedule.next_start()) => {}
         }
     }
 }
 
-/// What is to be checked. It looks by itself rather than being woken: for whoever is woken, each
-/// change of the store would be copied.
+/// The checks of all instances. They poll the store, because a subscription would make the store
+/// copy what each write changes.
 struct Checks {
     coordinator: Coordinator,
-    probes: BTreeMap<Bytes, Probe>,
-    /// The first revision that was not looked at; `None` while another node checks.
+    schedule: Schedule,
+    /// The first revision that was not read; `None` while another node leads.
     next: Option<Revision>,
 }
 
 impl Checks {
-    const fn new(coordinator: Coordinator) -> Self {
-        Self { coordinator, probes: BTreeMap::new(), next: None }
-    }
-
-    async fn look(&mut self) {
+    async fn refresh(&mut self) {
         if !self.coordinator.leads() {
-            self.probes.clear();
+            self.schedule.set_targets(std::iter::empty(), Instant::now());
             self.next = None;
             return;
         }
         let store = self.coordinator.recent().await;
         if self.next.is_none_or(|next| has_changed(&store, next)) {
-            follow(&mut self.probes, &store);
+            let range = registry::keys_of(None);
+            let targets = store.mvcc.scan(&range, None).filter_map(|record| target(record));
+            self.schedule.set_targets(targets, Instant::now());
         }
         self.next = Some(store.revision().next());
     }
@@ -120,10 +108,11 @@ impl Checks {
 fn has_changed(store: &Store, from: Revision) -> bool {
     let range = registry::keys_of(None);
     let filter = WatchFilter { range, puts: true, deletes: true, previous: false };
+    let limit = BatchLimit { bytes: 1, split_bytes: 1 };
     let mut next = from;
     while next <= store.revision() {
-        match store.mvcc.events(next, &filter, 1) {
-            Ok(batch) if batch.events.is_empty() => next = batch.next,
+        match store.mvcc.events_at(Position::start_of(next), &filter, limit) {
+            Ok((batch, _)) if batch.events.is_empty() => next = batch.next,
             Ok(_) | Err(HistoryCompacted { .. }) => return true,
         }
     }
@@ -137,108 +126,63 @@ async fn sleep_until(next: Option<Instant>) {
     }
 }
 
-/// Adds and drops probes as instances come and go.
-fn follow(probes: &mut BTreeMap<Bytes, Probe>, store: &Store) {
-    let mut old = std::mem::take(probes);
-    let range = registry::keys_of(None);
-    for record in store.mvcc.scan(&range, None) {
-        let Some(instance) = registry::instance(record) else { continue };
-        let Some(target) = target(&record.key, &instance, record.mod_revision) else { continue };
-        let probe = match old.remove(&target.key) {
-            Some(probe) if probe.target.url == target.url => Probe { target, ..probe },
-            _ => Probe { target, due: Instant::now(), failures: 0, running: false },
-        };
-        probes.insert(probe.target.key.clone(), probe);
-    }
-}
-
-fn target(key: &[u8], instance: &Instance, revision: Revision) -> Option<Target> {
+fn target(record: &Record) -> Option<Target> {
+    let instance = registry::instance(record)?;
     let check = instance.check.as_ref()?;
     let url = url(&instance.address, instance.port, check.http.as_deref()?).ok()?;
     let interval = check.interval_seconds.map_or(DEFAULT_INTERVAL, Duration::from_secs);
-    // Whoever wrote the key by hand may have written anything.
-    let interval = interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
     Some(Target {
-        key: Bytes::copy_from_slice(key),
+        key: record.key.to_bytes(),
         url,
-        interval,
+        // A client that writes the key directly can store any interval.
+        interval: interval.clamp(INTERVAL_MIN, INTERVAL_MAX),
         status: instance.status,
-        revision,
+        reason: instance.reason,
+        created: record.create_revision,
+        revision: record.mod_revision,
     })
 }
 
-/// Starts what is due and answers when the next one is.
-fn start_due(
-    probes: &mut BTreeMap<Bytes, Probe>,
-    running: &mut JoinSet<Outcome>,
-    client: &HttpClient,
-    max_running: usize,
-) -> Option<Instant> {
-    let now = Instant::now();
-    let mut waiting: Vec<&mut Probe> = probes.values_mut().filter(|probe| !probe.running).collect();
-    waiting.sort_by_key(|probe| probe.due);
-    for probe in waiting {
-        if now < probe.due {
-            return Some(probe.due);
-        }
-        if max_running <= running.len() {
-            // The one that ends next wakes the loop.
-            return None;
-        }
-        probe.running = true;
-        probe.due = now + probe.target.interval;
-        running.spawn(check(client.clone(), probe.target.clone()));
-    }
-    None
-}
-
-async fn check(client: HttpClient, target: Target) -> Outcome {
-    let mut request = http::Request::default();
-    *request.uri_mut() = target.url;
-    telemetry::trace::inject_untraced(request.headers_mut());
-    let asked = client.request(request);
-    let answer = tokio::time::timeout(TIMEOUT.min(target.interval), asked).await;
-    let passed = matches!(answer, Ok(Ok(response)) if response.status().is_success());
-    Outcome { key: target.key, passed }
-}
-
-async fn finish(coordinator: &Coordinator, probes: &mut BTreeMap<Bytes, Probe>, outcome: Outcome) {
-    let Some(probe) = probes.get_mut(&outcome.key) else { return };
-    probe.running = false;
-    probe.failures = if outcome.passed { 0 } else { probe.failures.saturating_add(1) };
-    let status = match probe.failures {
-        0 => InstanceStatus::Passing,
-        failures if failures < FAILURES_UNTIL_FAILING => return,
-        _ => InstanceStatus::Failing,
-    };
-    if status != probe.target.status
-        && let Err(error) = write(coordinator, &probe.target, status).await
+/// Runs one probe and stores its result if that changes the health of the instance.
+async fn check(coordinator: Coordinator, client: HttpClient, mut probe: Probe) -> Probe {
+    let timeout = TIMEOUT.min(probe.target.interval);
+    probe.history.record(probe::probe(&client, probe.target.url.clone(), timeout).await);
+    if probe.history.update_for(&probe.target).is_some()
+        && let Err(error) = write(&coordinator, &probe).await
     {
-        // The next check tries again.
+        // The next probe tries again.
         tracing::warn!(%error, "cannot store the result of a health check");
     }
+    probe
 }
 
-/// Changes the status in the instance's value and nothing else in it.
+/// Changes the health in the instance's value and nothing else in it. The instance may have
+/// registered again during the probe; the result applies if the check is still the same.
 async fn write(
     coordinator: &Coordinator,
-    target: &Target,
-    status: InstanceStatus,
+    probe: &Probe,
 ) -> Result<(), CommandError<crate::store::TxnError>> {
-    let key = target.key.clone();
-    let record = coordinator.snapshot().await?.mvcc.get(&key).cloned();
-    let Some(record) = record.filter(|record| record.mod_revision == target.revision) else {
-        return Ok(());
-    };
-    let Ok(mut value) = chassis::extract::decode_json::<serde_json::Value>(&record.value) else {
-        return Ok(());
-    };
-    // Whoever wrote it by hand may have written an array, which has no place for it.
-    let Some(fields) = value.as_object_mut() else { return Ok(()) };
-    fields.insert("status".to_owned(), serde_json::json!(status));
-    let value = value.to_string().into();
-    registry::put_if(coordinator, target.key.clone(), target.revision, value, None).await?;
+    let key = probe.target.key.clone();
+    let Some(record) = coordinator.snapshot().await?.mvcc.get(&key).cloned() else { return Ok(()) };
+    let current = target(&record).filter(|current| current.url == probe.target.url);
+    let result = current.and_then(|current| probe.history.update_for(&current));
+    if let Some(value) = result.and_then(|result| with_health(&record.value, result)) {
+        registry::put_if(coordinator, key, record.mod_revision, value, None).await?;
+    }
     Ok(())
+}
+
+/// `None` if the value is not a JSON object: a client that wrote it directly may have used an array.
+fn with_health(value: &[u8], result: Result<(), ProbeError>) -> Option<Bytes> {
+    let mut value = chassis::extract::decode_json::<serde_json::Value>(value).ok()?;
+    let fields = value.as_object_mut()?;
+    let status = if result.is_ok() { InstanceStatus::Passing } else { InstanceStatus::Failing };
+    fields.insert("status".to_owned(), json!(status));
+    match result {
+        Ok(()) => fields.remove("reason"),
+        Err(error) => fields.insert("reason".to_owned(), json!(error.to_string())),
+    };
+    Some(value.to_string().into())
 }
 
 #[cfg(test)]
@@ -278,8 +222,7 @@ mod tests {
             let mut store = Store::default();
             put(&mut store, "quartet/services/a/b", value.leak());
             let record = store.mvcc.get(b"quartet/services/a/b").unwrap();
-            let instance = registry::instance(record).unwrap();
-            let target = target(&record.key, &instance, record.mod_revision).unwrap();
+            let target = target(record).unwrap();
             assert_eq!(target.interval, Duration::from_secs(bounded));
         }
     }

@@ -31,7 +31,7 @@ pub struct Config {
     pub auth: Auth,
     /// The equivalents of etcd's `--host-whitelist` and `--cors`.
     pub access: Access,
-    /// HTTP health checks of registered instances that may run at the same time.
+    /// HTTP health checks that run concurrently. A check counts only for its first 100 ms.
     pub max_concurrent_checks: usize,
     /// Continue as the only member after the permanent loss of a majority.
     pub force_new_cluster: bool,

@@ -10,11 +10,12 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use crate::capacity::Capacity;
 use crate::metrics::Metrics;
-use crate::state_machine::{Machine, Newest};
+use crate::pins::Pins;
+use crate::state_machine::{Machine, Newest, Outcome};
 use crate::store::{
     Access, Actor, AlarmKind, AuthCommand, AuthError, Caller, Command, Compacted, Denied,
     Deregistered, Enqueue, EnqueueError, GrantError, KeyRange, Lease, LeaseId, LeaseNotFound,
-    LeaseSeen, Place, Registered, Registration, RepeatError, Reply, Request, Revision,
+    LeaseSeen, Place, RangeReads, Registered, Registration, RepeatError, Reply, Request, Revision,
     RevisionError, Revoked, Snapshot, Stamp, Store, TokenDigest, Txn, TxnError, TxnResult,
 };
 use crate::time::Time;
@@ -22,6 +23,9 @@ use crate::trace;
 
 /// How long a command may take. After that its outcome is unknown.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a write waits for a Raft snapshot to release memory, and how often it checks.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
+const MEMORY_POLL: Duration = Duration::from_millis(10);
 /// Revisions that one command forgets: a few milliseconds.
 const COMPACTION_STEP: usize = 1000;
 
@@ -216,6 +220,11 @@ impl Coordinator {
         receiver
     }
 
+    /// The long-lived clones of the store.
+    pub(crate) fn pins(&self) -> &Arc<Pins> {
+        self.inner.newest.pins()
+    }
+
     /// Whether this node's disk has room for a snapshot of the store.
     pub(crate) fn has_disk_space(&self) -> bool {
         self.inner.capacity.fits_snapshot(self.inner.newest.used_bytes())
@@ -353,7 +362,29 @@ impl Coordinator {
     }
 
     async fn propose(&self, command: Command) -> Result<Reply, Failure> {
-        let stamp = Stamp { now_ms: self.now_ms(), quota_bytes: self.inner.capacity.quota_bytes };
+        self.execute(command).await.map(|outcome| outcome.reply)
+    }
+
+    /// Waits until a Raft snapshot has released enough of the compacted values that it pins.
+    async fn wait_for_memory(&self) -> Result<(), Failure> {
+        let released = async {
+            while self.inner.newest.is_over_memory_limit() {
+                tokio::time::sleep(MEMORY_POLL).await;
+            }
+        };
+        tokio::time::timeout(MEMORY_TIMEOUT, released).await.map_err(|_elapsed| Failure::Overloaded)
+    }
+
+    async fn execute(&self, command: Command) -> Result<Outcome, Failure> {
+        if self.inner.newest.is_over_memory_limit() && command.is_txn() && !command.is_freeing() {
+            // Boxed, because few commands get here and the future of each would grow.
+            Box::pin(self.wait_for_memory()).await?;
+        }
+        // A compaction makes the surcharge obsolete, and it would keep the NOSPACE alarm raised.
+        let surcharge =
+            if command.is_compaction() { 0 } else { self.inner.newest.surcharge_bytes() };
+        let surcharge = surcharge.min(self.quota_bytes());
+        let stamp = Stamp { now_ms: self.now_ms(), quota_bytes: self.quota_bytes() - surcharge };
         let caller = match &self.actor {
             Actor::Caller(caller) => *caller,
             actor => {
@@ -378,10 +409,15 @@ impl Coordinator {
         if outcome.is_err() {
             self.inner.metrics.proposals_failed.inc();
         }
-        trace::finish(span, outcome.as_ref().map(|applied| &applied.reply).map_err(|it| *it));
-        match outcome?.reply {
+        trace::finish(span, outcome.as_ref().map(|applied| &applied.reply.reply).map_err(|it| *it));
+        let mut outcome = outcome?.reply;
+        if let Some(full) = outcome.reply.no_space_mut() {
+            full.used += surcharge;
+            full.quota += surcharge;
+        }
+        match outcome.reply {
             Reply::Denied(denied) => Err(Failure::Denied(denied)),
-            reply => Ok(reply),
+            _ => Ok(outcome),
         }
     }
 }
@@ -403,14 +439,29 @@ impl<'a> Change<'a> {
     /// Runs a transaction that [`Txn::check`] has passed. One that only reads takes no log entry
     /// and reads anew when it is repeated.
     pub async fn txn(self, txn: Txn) -> Result<TxnResult, CommandError<TxnError>> {
+        let (mut result, mut reads) = self.txn_deferring(txn).await?;
+        if !reads.is_complete() {
+            reads.complete(&mut result);
+        }
+        Ok(result)
+    }
+
+    /// As [`txn`](Self::txn), but leaves large range reads for the caller to stream.
+    pub(crate) async fn txn_deferring(
+        self,
+        txn: Txn,
+    ) -> Result<(TxnResult, RangeReads), CommandError<TxnError>> {
         self.metrics().count_txn(&txn);
         if txn.is_read_only() {
-            let snapshot = self.coordinator.snapshot().await?;
+            let (snapshot, mut reads) =
+                (self.coordinator.snapshot().await?, RangeReads::deferring());
             self.coordinator.check_txn(&snapshot, &txn)?;
-            return snapshot.read(&txn).map_err(CommandError::Refused);
+            let result = snapshot.read_with(&txn, &mut reads).map_err(CommandError::Refused)?;
+            return Ok((result, reads));
         }
-        match self.propose(Command::Txn(txn)).await? {
-            Reply::Txn(result) => result.map_err(CommandError::Refused),
+        let Outcome { reply, reads } = self.execute(Command::Txn(txn)).await?;
+        match reply {
+            Reply::Txn(result) => Ok((result.map_err(CommandError::Refused)?, reads)),
             reply => unexpected(&reply),
         }
     }
@@ -500,13 +551,17 @@ impl<'a> Change<'a> {
     }
 
     async fn propose(self, command: Command) -> Result<Reply, Failure> {
+        self.execute(command).await.map(|outcome| outcome.reply)
+    }
+
+    async fn execute(self, command: Command) -> Result<Outcome, Failure> {
         let command = match self.request {
             Some(request) => Command::Once { request, command: Box::new(command) },
             None => command,
         };
-        match self.coordinator.propose(command).await? {
-            Reply::NotRepeated(error) => Err(error.into()),
-            reply => Ok(reply),
+        match self.coordinator.execute(command).await? {
+            Outcome { reply: Reply::NotRepeated(error), .. } => Err(error.into()),
+            outcome => Ok(outcome),
         }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) async fn recover(
         tracing::warn!(last_revision, new_revision, "writes after the last revision are lost");
         store
     };
-    let machine = Machine::new(&Newest::default());
+    let machine = Machine::new(&Newest::new(config.quota_bytes));
     let request = config.force_new_cluster.into();
     let pending = entrance.recover(data_dir, request, machine, move |machine| machine.amend(fork));
     pending.await?.map_or(Ok(()), |pending| pending.finish(groups))

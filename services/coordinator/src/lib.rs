@@ -39,6 +39,7 @@ mod line;
 mod member;
 mod metrics;
 mod observe;
+mod pins;
 mod publish;
 mod quorum;
 mod ready;

@@ -274,10 +274,13 @@ impl Line {
                     return Ok(store.revision());
                 }
             }
+            let seen = store.revision();
+            // A clone that is held would keep compacted history in memory.
+            drop(store);
             store = loop {
                 changes.changed().await.map_err(|_stopped| Failure::Stopped)?;
                 let newer = changes.borrow_and_update().clone();
-                if store.revision() < newer.revision() {
+                if newer.revision() > seen {
                     break newer;
                 }
             };

@@ -30,6 +30,9 @@ const OWNER: Owner =
 const HAND_OVER: Duration = Duration::from_secs(1);
 /// Between two tries to see all that the cluster had acknowledged before this node started.
 const CATCH_UP: Duration = Duration::from_millis(50);
+/// With a small quota, the cache of recent log entries shrinks to this fraction of it.
+const WAL_CACHE_SHARE: u64 = 32;
+const MIN_WAL_CACHE_BYTES: usize = 4 << 20;
 
 #[derive(Clone)]
 pub(crate) struct Member {
@@ -79,7 +82,7 @@ impl Member {
         data_dir.verify(&beginning, waits).await.map_err(StartError::from_error)?;
         bootstrap::initialize(&groups, &beginning).await.map_err(StartError::from_error)?;
         let committed = commit_hint::recover(&config.base().data_dir, &groups).await;
-        let newest = Newest::default();
+        let newest = Newest::new(config.quota_bytes);
         let machine = || Machine::new(&newest);
         let group = entrance.start(&groups, machine, beginning, waits).await;
         let group = group.map_err(StartError::from_error)?;
@@ -172,6 +175,8 @@ fn settings(context: &Context<Config>, time: &Time) -> raft_node::Config {
     settings.join(&config.cluster.members);
     settings.snapshot_entries = config.cluster.snapshot_entries;
     settings.max_learners = config.cluster.max_learners;
+    let cache_bytes = usize::try_from(config.quota_bytes / WAL_CACHE_SHARE).unwrap_or(usize::MAX);
+    settings.wal.cache_bytes = settings.wal.cache_bytes.min(cache_bytes.max(MIN_WAL_CACHE_BYTES));
     settings.adopt = time.adopt();
     settings.trust = Arc::clone(&context.peer_trust);
     settings.commands = Commands { newest: bootstrap::MEMBER_VERSION, needed: Command::needed };

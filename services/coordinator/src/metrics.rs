@@ -108,8 +108,8 @@ impl Metrics {
             revision.set_count(store.revision().0);
             compacted.set_count(store.mvcc.compacted().0);
             keys.set_count(store.mvcc.live_keys());
-            bytes.set_count(store.used_bytes());
-            in_use.set_count(store.used_bytes());
+            bytes.set_count(store.charged_bytes());
+            in_use.set_count(store.charged_bytes());
             leases.set_count(store.leases.len() as u64);
             requests.set_count(store.requests.len() as u64);
             request_bytes.set_count(store.requests.bytes());

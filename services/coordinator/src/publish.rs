@@ -36,19 +36,25 @@ pub(crate) async fn run(
     // Whatever was applied before the subscription counts as news.
     applied.mark_changed();
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            changed = applied.changed() => if changed.is_err() { return },
-        }
-        // One is there always: others are cloned from it.
-        if publish.receiver_count() <= 1 {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = subscribed.notified() => {}
-                () = tokio::time::sleep(UNWATCHED) => {}
+        let changed = async {
+            applied.changed().await.ok()?;
+            // One is there always: others are cloned from it.
+            if publish.receiver_count() <= 1 {
+                tokio::select! {
+                    () = subscribed.notified() => {}
+                    () = tokio::time::sleep(UNWATCHED) => {}
+                }
             }
-        }
-        publish.send_replace(newest.current(&group).await);
+            Some(newest.current(&group).await)
+        };
+        let store = tokio::select! {
+            () = stop.cancelled() => None,
+            store = changed => store,
+            // The published clone must not keep compacted history in memory.
+            store = newest.replacement(&group) => Some(store),
+        };
+        let Some(store) = store else { return };
+        publish.send_replace(store);
         if let Some(pause) = pause(publish.receiver_count()) {
             tokio::select! {
                 () = stop.cancelled() => return,

@@ -7,14 +7,15 @@ mod update;
 
 pub(crate) use update::try_update;
 
-use api::coordinator::{Instance, InstanceValue, SERVICE_PREFIX};
+use api::coordinator::{Check, Instance, InstanceValue, SERVICE_PREFIX};
 use bytes::Bytes;
 use chassis::extract::strip_bom;
+use serde::Serialize;
 
 use crate::coordinator::{Change, CommandError, Coordinator, Failure};
 use crate::store::{
-    Compare, GrantError, KeyRange, LeaseId, LeaseNotFound, Op, Operand, Put, Record, Registered,
-    Registration, Relation, Revision, Store, Txn, TxnError,
+    Compare, GrantError, KeyRange, LeaseId, LeaseNotFound, Op, Operand, Put, RangeQuery, RangeScan,
+    Record, Registered, Registration, Relation, Revision, Store, Txn, TxnError,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +67,7 @@ pub(crate) fn instance(record: &Record) -> Option<Instance> {
     let key = str::from_utf8(&record.key).ok()?;
     let (service, instance) = key.strip_prefix(SERVICE_PREFIX)?.split_once('/')?;
     let value: InstanceValue = serde_json::from_slice(strip_bom(&record.value)).ok()?;
+    let reason = value.failure_reason(strip_bom(&record.value));
     Some(Instance {
         service: service.to_owned(),
         instance: instance.to_owned(),
@@ -75,15 +77,47 @@ pub(crate) fn instance(record: &Record) -> Option<Instance> {
         meta: value.meta,
         check: value.check,
         status: value.status.unwrap_or_default(),
+        reason,
         lease: (record.lease != LeaseId::NONE).then_some(api::coordinator::LeaseId(record.lease.0)),
         revision: record.mod_revision.0,
     })
 }
 
-/// Every instance of one service or of all, in key order.
-pub(crate) fn instances(store: &Store, service: Option<&str>) -> Vec<Instance> {
-    let range = keys_of(service);
-    store.mvcc.scan(&range, None).filter_map(|record| instance(record)).collect()
+/// The instances of one service, or of all, that have all of `tags`, in key order.
+pub(crate) fn instances(
+    store: &Store,
+    service: Option<&str>,
+    tags: Vec<String>,
+) -> impl Iterator<Item = Instance> + Send + use<> {
+    let records = RangeScan::new(&store.mvcc, RangeQuery::of(keys_of(service)));
+    records.filter_map(|record| instance(&record)).filter(move |found| has_tags(found, &tags))
+}
+
+pub(crate) fn has_tags(instance: &Instance, tags: &[String]) -> bool {
+    tags.iter().all(|tag| instance.tags.contains(tag))
+}
+
+/// The JSON under an instance's key.
+#[derive(Serialize)]
+struct StoredInstance {
+    #[serde(flatten)]
+    value: InstanceValue,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
+
+/// Encodes a registration. It keeps the health of `current` if both have the same HTTP check.
+fn encode(value: &InstanceValue, current: Option<Instance>) -> Vec<u8> {
+    let mut stored = StoredInstance { value: value.clone(), reason: None };
+    let http = |check: Option<&Check>| check?.http.clone();
+    if let Some(current) = current
+        && let Some(path) = http(value.check.as_ref())
+        && (&current.address, current.port) == (&value.address, value.port)
+        && http(current.check.as_ref()) == Some(path)
+    {
+        (stored.value.status, stored.reason) = (Some(current.status), current.reason);
+    }
+    serde_json::to_vec(&stored).expect("serializing an instance cannot fail")
 }
 
 /// Writes an instance, under a lease if it shall send heartbeats.
@@ -92,12 +126,14 @@ pub(crate) async fn register(
     name: &InstanceName,
     value: &InstanceValue,
 ) -> Result<Registered, RegistryError> {
-    let encoded = serde_json::to_vec(value).expect("serializing an instance cannot fail");
+    let current = registered(change.coordinator(), name).await?;
+    let own = own_lease(current.as_ref());
+    let encoded = encode(value, current);
     let registration = Registration {
         key: name.key(),
         value: encoded.into(),
         ttl_seconds: value.check.as_ref().and_then(|check| check.ttl_seconds),
-        own: own_lease(change.coordinator(), name.key()).await?,
+        own,
     };
     change.register(registration).await.map_err(|error| match error {
         CommandError::Refused(refusal) => RegistryError::Lease(refusal),
@@ -134,7 +170,7 @@ pub(crate) async fn deregister(
     change: Change<'_>,
     name: &InstanceName,
 ) -> Result<Revision, RegistryError> {
-    let own = own_lease(change.coordinator(), name.key()).await?;
+    let own = own_lease(registered(change.coordinator(), name).await?.as_ref());
     let deregistered = change.deregister(name.key(), own).await?;
     if deregistered.existed { Ok(deregistered.revision) } else { Err(name.not_found()) }
 }
@@ -158,16 +194,17 @@ pub(crate) async fn put_if(
     Ok(result.succeeded.then_some(result.revision))
 }
 
-/// The lease that a registration of ours made for this key: one with a TTL check has one, others
-/// may hang the key on a lease of their own.
-async fn own_lease(coordinator: &Coordinator, key: Bytes) -> Result<LeaseId, Failure> {
-    let has_ttl = |record: &Record| {
-        let check = instance(record).and_then(|instance| instance.check);
-        check.is_some_and(|check| check.ttl_seconds.is_some())
-    };
-    let record = coordinator.snapshot().await?.mvcc.get(&key).cloned();
-    let own = record.filter(|record| has_ttl(record));
-    Ok(own.map_or(LeaseId::NONE, |record| record.lease))
+async fn registered(
+    coordinator: &Coordinator,
+    name: &InstanceName,
+) -> Result<Option<Instance>, Failure> {
+    Ok(coordinator.snapshot().await?.mvcc.get(&name.key()).and_then(|record| instance(record)))
+}
+
+/// The lease that was granted for the instance's TTL check. Any other lease belongs to the client.
+fn own_lease(instance: Option<&Instance>) -> LeaseId {
+    let has_ttl = |it: &&Instance| it.check.as_ref().is_some_and(|it| it.ttl_seconds.is_some());
+    instance.filter(has_ttl).and_then(|it| it.lease).map_or(LeaseId::NONE, |id| LeaseId(id.0))
 }
 
 #[cfg(test)]

@@ -13,10 +13,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use crate::store::{Batch, Event, HistoryCompacted, Record, Revision, Store, WatchFilter};
+use crate::store::{
+    Batch, BatchLimit, Event, HistoryCompacted, Position, Record, Revision, Store, WatchFilter,
+};
 
 /// Bytes of keys and values read for one run; its last revision may exceed it.
 pub(crate) const RUN_BYTES: usize = 128 << 10;
+/// A revision up to this size is read as a whole, because some etcd clients expect each watch
+/// message in one HTTP chunk.
+const WHOLE_REVISION_BYTES: usize = 4 << 20;
+/// The limit for the start of a revision, and for the rest of one that was split.
+const FIRST_BATCH: BatchLimit = BatchLimit { bytes: RUN_BYTES, split_bytes: WHOLE_REVISION_BYTES };
+const LATER_BATCH: BatchLimit = BatchLimit { bytes: RUN_BYTES, split_bytes: RUN_BYTES };
 /// What is longer is not encoded as a whole: a single revision may delete millions of keys.
 const BATCH_BYTES_MAX: usize = 4 * RUN_BYTES;
 const EVENTS_MAX: usize = 4096;
@@ -34,12 +42,12 @@ pub(crate) struct Form {
 }
 
 /// How a change is written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     /// Server-sent events of `/v1/watch`.
     Change,
-    /// Server-sent events about instances of a service.
-    Instance,
+    /// Server-sent events about the instances of a service that have all these tags.
+    Instance { tags: Vec<String> },
     /// Messages of the etcd face. They name the watch.
     Message { watch_id: i64 },
 }
@@ -50,8 +58,18 @@ pub(crate) enum Read<R> {
     /// All changes that watchers of one form see, up to the revision `next`. `last`: of the last
     /// one.
     Run { run: R, last: Revision, next: Revision },
-    /// Nothing to tell, or too much for one run.
-    Batch(Batch),
+    /// Nothing to tell, or too much for one run. The next read starts at the position.
+    Batch(Batch, Position),
+}
+
+/// Reads the next events without sharing them with other watchers.
+pub(crate) fn read_batch(
+    filter: &WatchFilter,
+    from: Position,
+    store: &Store,
+) -> Result<(Batch, Position), HistoryCompacted> {
+    let limit = if from.is_inside_revision() { LATER_BATCH } else { FIRST_BATCH };
+    store.mvcc.events_at(from, filter, limit)
 }
 
 /// A watcher among others of its form.
@@ -89,19 +107,23 @@ impl Runs {
     pub(crate) fn read(
         &self,
         form: &Arc<Form>,
-        from: Revision,
+        start: Position,
         store: &Store,
         encode: impl FnOnce(&[Event]) -> Bytes,
     ) -> Result<Read<Bytes>, HistoryCompacted> {
-        if let Some(run) = self.find(form, from, store) {
+        let (from, is_resumed) = (start.revision, start.is_inside_revision());
+        if !is_resumed && let Some(run) = self.find(form, from, store) {
             return Ok(run);
         }
-        let batch = store.mvcc.events(from, &form.filter, RUN_BYTES)?;
+        let (batch, end) = read_batch(&form.filter, start, store)?;
         let last = batch.events.last().map(|event| event.record.mod_revision);
         let witness = last.and_then(|last| store.mvcc.first_change(last)).cloned();
-        let (Some(last), Some(witness)) = (last, witness) else { return Ok(Read::Batch(batch)) };
-        if BATCH_BYTES_MAX < batch.bytes || EVENTS_MAX < batch.events.len() {
-            return Ok(Read::Batch(batch));
+        let (Some(last), Some(witness)) = (last, witness) else {
+            return Ok(Read::Batch(batch, end));
+        };
+        let is_split = is_resumed || end.is_inside_revision();
+        if is_split || batch.bytes > BATCH_BYTES_MAX || batch.events.len() > EVENTS_MAX {
+            return Ok(Read::Batch(batch, end));
         }
         // Not locked: two may encode the same at once, but nobody waits for long.
         let encoded = encode(&batch.events);
@@ -132,6 +154,10 @@ impl KeptRun {
         Read::Run { run: self.encoded.clone(), last: self.last, next: self.next }
     }
 
+    fn bytes(&self) -> usize {
+        self.encoded.len() + self.form.filter.range.byte_len()
+    }
+
     fn is_of(&self, store: &Store) -> bool {
         let there = store.mvcc.first_change(self.last);
         there.is_some_and(|there| Arc::ptr_eq(there, &self.witness))
@@ -140,11 +166,11 @@ impl KeptRun {
 
 impl Kept {
     fn keep(&mut self, run: KeptRun) {
-        self.bytes += run.encoded.len();
+        self.bytes += run.bytes();
         self.runs.push_back(run);
         while KEPT_MAX < self.runs.len() || KEPT_BYTES_MAX < self.bytes {
             let Some(oldest) = self.runs.pop_front() else { return };
-            self.bytes -= oldest.encoded.len();
+            self.bytes -= oldest.bytes();
         }
     }
 }
@@ -180,7 +206,7 @@ mod tests {
     /// The keys that are told, and whether they were encoded for this call.
     fn told(runs: &Runs, form: &Arc<Form>, from: u64, store: &Store) -> (String, u64, bool) {
         let mut encoded_now = false;
-        let read = runs.read(form, Revision(from), store, |events| {
+        let read = runs.read(form, Position::start_of(Revision(from)), store, |events| {
             encoded_now = true;
             events.iter().flat_map(|event| event.record.key.to_vec()).collect()
         });
@@ -226,7 +252,8 @@ mod tests {
         let (runs, mut store) = (Runs::default(), store(&["a", "b"]));
         told(&runs, &everything(), 2, &store);
         store.mvcc.compact(Revision(3)).unwrap();
-        let read = runs.read(&everything(), Revision(2), &store, |_| panic!("it is gone"));
+        let read = runs
+            .read(&everything(), Position::start_of(Revision(2)), &store, |_| panic!("it is gone"));
         assert_eq!(read.unwrap_err().oldest, Revision(3));
     }
 
@@ -234,8 +261,9 @@ mod tests {
     fn what_is_too_long_is_not_encoded_as_a_whole() {
         let (runs, mut store) = (Runs::default(), Store::default());
         put(&mut store, "a", vec![0; BATCH_BYTES_MAX]);
-        let read = runs.read(&everything(), Revision(2), &store, |_| panic!("it is long"));
-        assert!(matches!(read, Ok(Read::Batch(batch)) if batch.events.len() == 1));
+        let read = runs
+            .read(&everything(), Position::start_of(Revision(2)), &store, |_| panic!("it is long"));
+        assert!(matches!(read, Ok(Read::Batch(batch, _)) if batch.events.len() == 1));
     }
 
     #[test]
@@ -251,8 +279,8 @@ mod tests {
         assert_eq!(kept(&runs), (KEPT_MAX, KEPT_MAX));
         let long = |_: &[Event]| Bytes::from(vec![0; KEPT_BYTES_MAX / 2]);
         for _ in 0..3 {
-            let new = form(KeyRange::all(), Encoding::Instance);
-            runs.read(&new, Revision(2), &store, long).unwrap();
+            let new = form(KeyRange::all(), Encoding::Instance { tags: Vec::new() });
+            runs.read(&new, Position::start_of(Revision(2)), &store, long).unwrap();
         }
         assert!(kept(&runs).1 <= KEPT_BYTES_MAX);
     }

@@ -4,20 +4,26 @@
 //! shared: one is made when the first reader comes after a change, and let go with the next change;
 //! for as long as a clone lives, each change copies what it touches.
 
+use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use consensus::{Index, Term};
-use raft_node::{Encode, Entry, Group, RestoreError, StateMachine};
+use raft_node::{Encode, Entry, Group, RestoreError, SnapshotData, StateMachine};
+use tokio::sync::Notify;
 
-use crate::store::{Command, Reply, Snapshot, Store};
+use crate::pins::Pins;
+use crate::store::{Command, RangeReads, Reply, Snapshot, SnapshotError, Store};
+
+/// How often a Raft snapshot reports the memory that it has released.
+const RELEASE_STEP_BYTES: u64 = 1 << 20;
 
 /// The store, for any number of readers: never older than an answer that this node gave, and never
 /// going back.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Newest(Arc<Shared>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
     /// Every answer of the etcd face names it.
@@ -27,6 +33,13 @@ struct Shared {
     /// The last stamp, which every command goes on from.
     now_ms: AtomicU64,
     used_bytes: AtomicU64,
+    surcharge_bytes: AtomicU64,
+    quota_bytes: u64,
+    pins: Arc<Pins>,
+    /// Notified when the store has discarded data that its older clones still hold.
+    shrunk: Notify,
+    /// Locked while a Raft snapshot replaces the store.
+    installing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -36,6 +49,8 @@ struct State {
     snapshot: Option<Snapshot>,
     /// `None` if no command was applied since the store was loaded from a Raft snapshot.
     last_command: Option<LogPosition>,
+    /// Set while `store` is a [placeholder](Store::placeholder), which no client may read.
+    is_placeholder: bool,
 }
 
 /// Identifies a log entry.
@@ -46,6 +61,22 @@ pub(crate) struct LogPosition {
 }
 
 impl Newest {
+    /// An empty store.
+    pub(crate) fn new(quota_bytes: u64) -> Self {
+        Self(Arc::new(Shared {
+            state: Mutex::default(),
+            cluster_id: AtomicU64::default(),
+            auth_enabled: AtomicBool::default(),
+            now_ms: AtomicU64::default(),
+            used_bytes: AtomicU64::default(),
+            surcharge_bytes: AtomicU64::default(),
+            quota_bytes,
+            pins: Arc::new(Pins::new(quota_bytes)),
+            shrunk: Notify::new(),
+            installing: Mutex::default(),
+        }))
+    }
+
     /// Without holding up a thread while a command is applied, which may take long: behind it.
     pub(crate) async fn current(&self, group: &Group<Machine>) -> Snapshot {
         if let Some(newest) = self.try_load() {
@@ -58,18 +89,29 @@ impl Newest {
         }
     }
 
-    /// `None` while a command is being applied.
+    /// `None` while a command is being applied or the store is a placeholder.
     fn try_load(&self) -> Option<Snapshot> {
-        match self.0.state.try_lock() {
-            Ok(mut state) => Some(state.snapshot()),
-            Err(std::sync::TryLockError::Poisoned(poisoned)) => {
-                Some(poisoned.into_inner().snapshot())
-            }
-            Err(std::sync::TryLockError::WouldBlock) => None,
+        let mut state = match self.0.state.try_lock() {
+            Ok(state) => state,
+            Err(std::sync::TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(std::sync::TryLockError::WouldBlock) => return None,
+        };
+        (!state.is_placeholder).then(|| state.snapshot())
+    }
+
+    /// Waits until the store has discarded data, and returns a clone to replace older ones. It may
+    /// be a placeholder, which is older than every store and has the cluster ID 0.
+    pub(crate) async fn replacement(&self, group: &Group<Machine>) -> Snapshot {
+        self.0.shrunk.notified().await;
+        let state = self.0.state.try_lock().ok().map(|mut state| state.snapshot());
+        match state {
+            Some(store) => store,
+            None => self.current(group).await,
         }
     }
 
-    /// Waits for the command that is being applied: for those who ask rarely.
+    /// Blocks while a command is applied. While a Raft snapshot is installed, the result may be a
+    /// placeholder, so it is suitable only for monitoring.
     pub(crate) fn load(&self) -> Snapshot {
         self.0.lock().snapshot()
     }
@@ -81,6 +123,7 @@ impl Newest {
 
     /// The store and the index of the last entry in it. Blocks like [`load`](Self::load).
     pub(crate) fn load_with_index(&self, group: &Group<Machine>) -> (Snapshot, Index) {
+        let _installed = self.0.installing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut state = self.0.lock();
         // The group reports its applied index only after a batch of commands.
         let last_command = state.last_command.map_or(Index::ZERO, |position| position.index);
@@ -100,6 +143,20 @@ impl Newest {
         self.0.used_bytes.load(Relaxed)
     }
 
+    /// See [`Store::surcharge_bytes`].
+    pub(crate) fn surcharge_bytes(&self) -> u64 {
+        self.0.surcharge_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn pins(&self) -> &Arc<Pins> {
+        &self.0.pins
+    }
+
+    /// Whether the store and the values that its clones pin exceed their limit.
+    pub(crate) fn is_over_memory_limit(&self) -> bool {
+        self.0.pins.is_over_limit(self.0.charged_bytes())
+    }
+
     pub(crate) fn is_auth_enabled(&self) -> bool {
         self.0.auth_enabled.load(Relaxed)
     }
@@ -110,11 +167,30 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn replace(&self, state: State) {
+        let old = std::mem::replace(&mut *self.lock(), state);
+        // Tokio runs a task that a worker wakes on that worker, and this one is about to decode a
+        // whole snapshot. Waking from another thread lets the publisher drop its clone meanwhile.
+        std::thread::scope(|scope| {
+            let notify = || self.shrunk.notify_one();
+            if std::thread::Builder::new().spawn_scoped(scope, notify).is_err() {
+                notify();
+            }
+        });
+        // Dropping a large store takes long, so it happens without the lock.
+        drop(old);
+    }
+
     fn note(&self, store: &Store) {
         self.cluster_id.store(store.cluster_id(), Relaxed);
         self.auth_enabled.store(store.auth.is_enabled(), Relaxed);
         self.now_ms.store(store.now_ms(), Relaxed);
         self.used_bytes.store(store.used_bytes(), Relaxed);
+        self.surcharge_bytes.store(store.surcharge_bytes(), Relaxed);
+    }
+
+    fn charged_bytes(&self) -> u64 {
+        self.used_bytes.load(Relaxed) + self.surcharge_bytes.load(Relaxed)
     }
 }
 
@@ -141,53 +217,114 @@ impl Machine {
         state.snapshot = None;
     }
 
+    /// Replaces the store with a snapshot that `open` can read several times.
+    ///
+    /// A large store is dropped first, so that the node does not hold both. Clients wait meanwhile,
+    /// because the machine is in use.
+    fn install<R: Read>(&mut self, open: impl Fn() -> R) -> Result<(), RestoreError> {
+        let shared = &*self.0;
+        let _installing = shared.installing.lock().unwrap_or_else(PoisonError::into_inner);
+        if shared.charged_bytes() > shared.quota_bytes / 8 {
+            flatten(Store::check_snapshot(open()))?;
+            let store = shared.lock().store.placeholder();
+            shared.pins.abort_all();
+            shared.replace(State { store, is_placeholder: true, ..State::default() });
+        }
+        let store = flatten(Store::decode_from(open()))?;
+        shared.note(&store);
+        shared.replace(State { store, ..State::default() });
+        Ok(())
+    }
+
     fn newest(&self) -> Snapshot {
         self.0.lock().snapshot()
     }
 }
 
-/// Applies the command in a log entry.
-pub(crate) fn apply_entry(store: &mut Store, entry: &Entry) -> Reply {
+/// The reply to a command, with the range reads that were deferred while it was applied.
+#[derive(Debug)]
+pub(crate) struct Outcome {
+    pub(crate) reply: Reply,
+    pub(crate) reads: RangeReads,
+}
+
+/// Applies the command in a log entry. `prepare` sees the command and the store before that.
+pub(crate) fn apply_entry(
+    store: &mut Store,
+    entry: &Entry,
+    prepare: impl FnOnce(&Command, &Store),
+) -> Outcome {
     // Skipping one would give another state than the members that could read it.
     let (stamp, caller, command) = Command::decode(&entry.payload)
         .unwrap_or_else(|error| panic!("cannot apply log entry {}: {error}", entry.index.0));
+    prepare(&command, store);
     store.enter_term(entry.term.0, stamp);
-    store.apply_for(caller, stamp, command)
+    let mut reads = RangeReads::deferring();
+    Outcome { reply: store.apply_with(caller, stamp, command, &mut reads), reads }
 }
 
 impl StateMachine for Machine {
-    type Reply = Reply;
+    type Reply = Outcome;
 
-    fn apply(&mut self, entry: &Entry) -> Reply {
-        let mut state = self.0.lock();
+    fn apply(&mut self, entry: &Entry) -> Outcome {
+        let shared = &*self.0;
+        let mut state = shared.lock();
         state.snapshot = None;
-        let reply = apply_entry(&mut state.store, entry);
+        let mut pinned = None;
+        let outcome = apply_entry(&mut state.store, entry, |command, store| {
+            pinned =
+                (command.is_compaction() && !shared.pins.is_empty()).then(|| store.mvcc.clone());
+        });
         state.last_command = Some(LogPosition { index: entry.index, term: entry.term });
-        self.0.note(&state.store);
-        reply
+        shared.note(&state.store);
+        drop(state);
+        if let Reply::Compact(Ok(done)) = &outcome.reply {
+            if let Some(before) = pinned {
+                shared.pins.note_compacted(before.superseded(done.compacted));
+            }
+            shared.shrunk.notify_one();
+        }
+        shared.pins.enforce(shared.charged_bytes());
+        outcome
     }
 
     fn snapshot(&self) -> Encode {
-        let store = self.newest();
-        Box::new(move |file| store.encode_to(|bytes| file.write_all(bytes)))
+        let store = self.0.lock().store.clone();
+        let pin = self.0.pins.pin_snapshot(store.revision(), store.charged_bytes());
+        Box::new(move |file| {
+            let mut written = 0;
+            store.encode_into(|bytes| {
+                written += bytes.len() as u64;
+                if written >= RELEASE_STEP_BYTES {
+                    pin.release(std::mem::take(&mut written));
+                }
+                file.write_all(bytes)
+            })
+        })
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let store =
-            Store::decode(snapshot).map_err(|error| RestoreError { reason: error.to_string() })?;
-        self.0.note(&store);
-        *self.0.lock() = State { store, snapshot: None, last_command: None };
-        Ok(())
+        self.install(|| snapshot)
     }
+
+    fn restore_from(&mut self, snapshot: &SnapshotData) -> Result<(), RestoreError> {
+        self.install(|| snapshot.reader())
+    }
+}
+
+fn flatten<T>(decoded: io::Result<Result<T, SnapshotError>>) -> Result<T, RestoreError> {
+    let failed = |error: &dyn std::error::Error| RestoreError { reason: error.to_string() };
+    decoded.map_err(|error| failed(&error))?.map_err(|error| failed(&error))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::{LeaseId, Stamp};
 
     #[test]
     fn readers_share_a_clone_until_the_next_change() {
-        let newest = Newest::default();
+        let newest = Newest::new(u64::MAX);
         let mut machine = Machine::new(&newest);
         let first = newest.load();
         assert!(Arc::ptr_eq(&first, &newest.load()));
@@ -196,8 +333,30 @@ mod tests {
     }
 
     #[test]
+    fn large_store_is_hidden_during_install_and_kept_if_snapshot_is_invalid() {
+        let newest = Newest::new(1024);
+        let mut machine = Machine::new(&newest);
+        let mut store = Store::default();
+        let stamp = Stamp { now_ms: 0, quota_bytes: u64::MAX };
+        store.apply(stamp, Command::Grant { id: LeaseId(1), ttl_seconds: 60 });
+        let encoded = store.encode();
+        machine.restore(&encoded).unwrap();
+        assert!(machine.restore(&encoded[..encoded.len() - 1]).is_err());
+        assert_eq!(newest.try_load().unwrap().leases.len(), 1);
+
+        let seen = std::cell::RefCell::new(Vec::new());
+        let open = || {
+            seen.borrow_mut().push((newest.try_load().is_some(), newest.load().leases.len()));
+            &encoded[..]
+        };
+        machine.install(open).unwrap();
+        assert_eq!(*seen.borrow(), [(true, 1), (false, 0)]);
+        assert_eq!(newest.try_load().unwrap().leases.len(), 1);
+    }
+
+    #[test]
     fn nobody_waits_for_a_command_without_wanting_to() {
-        let newest = Newest::default();
+        let newest = Newest::new(u64::MAX);
         let applying = newest.0.lock();
         assert!(newest.try_load().is_none());
         drop(applying);

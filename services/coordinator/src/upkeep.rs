@@ -151,7 +151,7 @@ fn tick_interval_ms(ttl_ms: u64, term_age_ms: u64) -> u64 {
 
 /// Says once that the store is nearly full, and once that it no longer is.
 fn warn_of_quota(store: &Store, quota_bytes: u64, warned: bool) -> bool {
-    let used_bytes = store.used_bytes();
+    let used_bytes = store.charged_bytes();
     let nearly = quota_bytes / 5 * 4 < used_bytes;
     match (nearly, warned) {
         (true, false) => tracing::warn!(
@@ -175,10 +175,12 @@ async fn maintain_leases(
 ) -> Result<(), Failure> {
     let (store, now_ms) = (coordinator.recent().await, coordinator.now_ms());
     let expired = store.leases.expired(now_ms, EXPIRE_MAX);
+    let tick_ms = next_tick_ms(&store, term_start_ms);
+    drop(store);
     if !expired.is_empty() {
         let ended = coordinator.expire(expired).await?;
         coordinator.metrics().leases_expired.add(ended.len() as u64);
-    } else if next_tick_ms(&store, term_start_ms).is_some_and(|due_ms| now_ms >= due_ms) {
+    } else if tick_ms.is_some_and(|due_ms| now_ms >= due_ms) {
         match coordinator.command(Command::Tick).await {
             // A tick is optional and must not prevent the compaction that frees space.
             Ok(()) | Err(Failure::DiskFull) => {}
@@ -198,7 +200,10 @@ async fn compact(
     if 0 < history.seconds {
         due = due.max(past.revision(history.seconds, now_ms, store.revision()));
     }
-    if let Some(revision) = due.filter(|due| store.mvcc.compacted() < *due) {
+    let due = due.filter(|due| store.mvcc.compacted() < *due);
+    // The clone would keep the compacted history in memory.
+    drop(store);
+    if let Some(revision) = due {
         match coordinator.compact(revision).await {
             // Somebody else was faster.
             Ok(_) | Err(CommandError::Refused(_)) => {}
@@ -211,9 +216,9 @@ async fn compact(
 /// Where to compact, if it is time. A tenth more than asked for is kept, so that one compaction
 /// does for many writes.
 fn compaction(store: &Store, history: u64, quota_bytes: u64) -> Option<Revision> {
-    let keep = if quota_bytes / 20 * 19 < store.used_bytes() {
+    let keep = if quota_bytes / 20 * 19 < store.charged_bytes() {
         HISTORY_IN_NEED
-    } else if quota_bytes / 5 * 4 < store.used_bytes() {
+    } else if quota_bytes / 5 * 4 < store.charged_bytes() {
         HISTORY_UNDER_PRESSURE
     } else if history == 0 {
         return None;

@@ -10,13 +10,11 @@ use tokio::time::Instant;
 
 use crate::coordinator::Coordinator;
 use crate::metrics::Metrics;
-use crate::runs::{Crowd, Read};
+use crate::runs::{Crowd, Read, read_batch};
 use crate::store::{
-    Access, Event, HistoryCompacted, KeyRange, Revision, Rights, Snapshot, Store, WatchFilter,
+    Access, Event, HistoryCompacted, KeyRange, Position, Record, Revision, Rights, Snapshot, Store,
+    WatchFilter,
 };
-
-/// Bytes of keys and values read at once.
-const BATCH_BYTES: usize = 256 << 10;
 
 /// What a watcher is told. `R`: many changes at once, if it takes them so.
 #[derive(Debug)]
@@ -37,7 +35,7 @@ pub(crate) enum Seen<R> {
 pub(crate) trait Reader {
     type Run;
     fn range(&self) -> &KeyRange;
-    fn read(&self, from: Revision, store: &Store) -> Result<Read<Self::Run>, HistoryCompacted>;
+    fn read(&self, from: Position, store: &Store) -> Result<Read<Self::Run>, HistoryCompacted>;
 }
 
 /// Reads for itself, change by change.
@@ -48,8 +46,8 @@ impl Reader for WatchFilter {
         &self.range
     }
 
-    fn read(&self, from: Revision, store: &Store) -> Result<Read<Infallible>, HistoryCompacted> {
-        store.mvcc.events(from, self, BATCH_BYTES).map(Read::Batch)
+    fn read(&self, from: Position, store: &Store) -> Result<Read<Infallible>, HistoryCompacted> {
+        read_batch(self, from, store).map(|(batch, end)| Read::Batch(batch, end))
     }
 }
 
@@ -61,7 +59,7 @@ impl<E: Fn(&[Event]) -> Bytes> Reader for Crowd<E> {
         &self.form.filter.range
     }
 
-    fn read(&self, from: Revision, store: &Store) -> Result<Read<Bytes>, HistoryCompacted> {
+    fn read(&self, from: Position, store: &Store) -> Result<Read<Bytes>, HistoryCompacted> {
         self.runs.read(&self.form, from, store, &self.encode)
     }
 }
@@ -69,8 +67,8 @@ impl<E: Fn(&[Event]) -> Bytes> Reader for Crowd<E> {
 pub(crate) struct Watching<R> {
     changes: watch::Receiver<Snapshot>,
     reader: R,
-    /// The first revision that was not read.
-    next: Revision,
+    /// The first change that was not read.
+    next: Position,
     /// Read and not told: one batch at most.
     waiting: VecDeque<Event>,
     /// Where the watcher knows the store to be.
@@ -103,7 +101,7 @@ impl<R: Reader> Watching<R> {
             coordinator: coordinator.clone(),
             changes,
             reader,
-            next: from,
+            next: Position::start_of(from),
             waiting: VecDeque::new(),
             // The first bookmark comes at once: it says from where the watch counts.
             told: Revision(0),
@@ -113,10 +111,11 @@ impl<R: Reader> Watching<R> {
         }
     }
 
-    /// Tells what `store` holds first, as if it had just been put. Oldest changes come first, so
+    /// Reports the records of `store` that `keep` accepts first, as if it had just been put. Oldest changes come first, so
     /// that whoever resumes behind one of them misses nothing.
-    pub(crate) fn beginning_with(mut self, store: &Store) -> Self {
-        let mut records: Vec<_> = store.mvcc.scan(self.reader.range(), None).cloned().collect();
+    pub(crate) fn beginning_with(mut self, store: &Store, keep: impl Fn(&Record) -> bool) -> Self {
+        let records = store.mvcc.scan(self.reader.range(), None);
+        let mut records: Vec<_> = records.filter(|record| keep(record)).cloned().collect();
         records.sort_by_key(|record| record.mod_revision);
         self.waiting = records.into_iter().map(|record| Event { record, previous: None }).collect();
         self
@@ -132,28 +131,30 @@ impl<R: Reader> Watching<R> {
             if !self.is_allowed(&store) {
                 return Some(Seen::Denied);
             }
-            if self.next <= store.revision() {
+            if self.next.revision <= store.revision() {
                 match self.read(&store) {
                     Ok(None) => {}
                     Ok(Some(run)) => return Some(Seen::Run(run)),
                     Err(compacted) => return Some(Seen::Compacted(compacted.oldest)),
                 }
-                if self.next <= store.revision() {
+                if self.next.revision <= store.revision() {
                     // Far behind: others have their turn in between.
                     tokio::task::yield_now().await;
                 }
                 continue;
             }
             // A watch that waits for the future has not seen what lies before it.
-            let seen = Revision(self.next.0 - 1);
+            let seen = Revision(self.next.revision.0 - 1);
             if self.told < seen && seen <= store.revision() && self.bookmark_at <= Instant::now() {
                 self.tell(seen);
                 return Some(Seen::Bookmark(seen));
             }
-            let is_behind = self.told < seen;
+            let is_behind = self.told < seen && seen <= store.revision();
+            // A clone that is held would keep compacted history in memory.
+            drop(store);
             tokio::select! {
                 changed = self.changes.changed() => changed.ok()?,
-                () = tokio::time::sleep_until(self.bookmark_at), if is_behind && seen <= store.revision() => {}
+                () = tokio::time::sleep_until(self.bookmark_at), if is_behind => {}
             }
         }
     }
@@ -162,7 +163,8 @@ impl<R: Reader> Watching<R> {
         let event = self.waiting.pop_front()?;
         let revision = event.record.mod_revision;
         let following = self.waiting.front();
-        let completes = following.is_none_or(|next| revision < next.record.mod_revision);
+        let completes = following
+            .map_or(!self.next.is_inside_revision(), |next| revision < next.record.mod_revision);
         if completes {
             self.tell(revision);
         }
@@ -173,12 +175,12 @@ impl<R: Reader> Watching<R> {
     fn read(&mut self, store: &Store) -> Result<Option<R::Run>, HistoryCompacted> {
         match self.reader.read(self.next, store)? {
             Read::Run { run, last, next } => {
-                self.next = next;
+                self.next = Position::start_of(next);
                 self.tell(last);
                 Ok(Some(run))
             }
-            Read::Batch(batch) => {
-                self.next = batch.next;
+            Read::Batch(batch, end) => {
+                self.next = end;
                 self.waiting = batch.events.into();
                 Ok(None)
             }

@@ -82,6 +82,22 @@ pub struct InstanceValue {
     pub status: Option<InstanceStatus>,
 }
 
+impl InstanceValue {
+    /// Reads the reason for a failing check from `json`, the stored form of this value.
+    #[must_use]
+    pub fn failure_reason(&self, json: &[u8]) -> Option<String> {
+        #[derive(Deserialize)]
+        struct Failure {
+            reason: Option<String>,
+        }
+        // A leader that runs an older release changes the status and leaves the reason behind.
+        if self.status != Some(InstanceStatus::Failing) {
+            return None;
+        }
+        serde_json::from_slice::<Failure>(json).ok()?.reason
+    }
+}
+
 /// A registered service instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Instance {
@@ -102,6 +118,9 @@ pub struct Instance {
     pub check: Option<Check>,
     /// Current health.
     pub status: InstanceStatus,
+    /// Why the HTTP check fails, such as `HTTP status 500`. Present only with the status `failing`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
     /// Lease that the registration is attached to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseId>,

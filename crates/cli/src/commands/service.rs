@@ -14,7 +14,10 @@ use crate::url::Segment;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
     /// List the registered services.
-    Ls,
+    Ls {
+        #[command(flatten)]
+        filter: TagFilter,
+    },
     /// List the instances of a service.
     Show {
         /// Service name.
@@ -22,6 +25,8 @@ pub(crate) enum ServiceCommand {
         /// Show only healthy instances.
         #[arg(long)]
         healthy: bool,
+        #[command(flatten)]
+        filter: TagFilter,
     },
     /// Register an instance or change its registration.
     ///
@@ -39,6 +44,8 @@ pub(crate) enum ServiceCommand {
     Watch {
         /// Service name.
         service: Segment,
+        #[command(flatten)]
+        filter: TagFilter,
     },
     /// Deregister an instance.
     Rm {
@@ -48,6 +55,13 @@ pub(crate) enum ServiceCommand {
         #[arg(value_parser = instance)]
         instance: Segment,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TagFilter {
+    /// Include only instances with this tag (repeatable; an instance must have all of them).
+    #[arg(long = "tag", value_name = "TAG")]
+    tags: Vec<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -133,8 +147,8 @@ async fn register(session: &Session, args: RegisterArgs) -> anyhow::Result<()> {
 pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::Result<()> {
     let coordinator = session.coordinator()?.requests();
     match command {
-        ServiceCommand::Ls => {
-            let list = session.ask(coordinator.services()).await?;
+        ServiceCommand::Ls { filter } => {
+            let list = session.ask(coordinator.services_tagged(&filter.tags)).await?;
             let Some(list) = list else { return Ok(()) };
             let mut table = Table::new(["SERVICE", "INSTANCES", "HEALTHY"]);
             for of in list.services {
@@ -142,15 +156,18 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
             }
             table.print();
         }
-        ServiceCommand::Show { service, healthy } => {
-            let found = session.ask(coordinator.service(&service, healthy.then_some(true))).await?;
+        ServiceCommand::Show { service, healthy, filter } => {
+            let request =
+                coordinator.service_tagged(&service, healthy.then_some(true), &filter.tags);
+            let found = session.ask(request).await?;
             let Some(found) = found else { return Ok(()) };
             let mut table = Table::new(["INSTANCE", "ADDRESS", "STATUS", "LEASE", "TAGS"]);
             for of in found.instances {
+                let status = status(&of);
                 table.row([
                     of.instance,
                     format!("{}:{}", of.address, of.port),
-                    format!("{:?}", of.status).to_lowercase(),
+                    status,
                     or_dash(of.lease),
                     of.tags.join(", "),
                 ]);
@@ -162,7 +179,7 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
             let done = format!("sent a heartbeat for instance {instance} of service {service}");
             session.tell(coordinator.heartbeat(&service, &instance), &done).await?;
         }
-        ServiceCommand::Watch { service } => watch(session, &service).await?,
+        ServiceCommand::Watch { service, filter } => watch(session, &service, &filter.tags).await?,
         ServiceCommand::Rm { service, instance } => {
             let done = format!("deregistered instance {instance} of service {service}");
             session.tell(coordinator.instance(&service, &instance).delete(), &done).await?;
@@ -171,9 +188,20 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
     Ok(())
 }
 
-async fn watch(session: &Session, service: &str) -> anyhow::Result<()> {
-    let mut events =
-        session.coordinator()?.watch_service(service).await.map_err(HttpError::from)?;
+/// The health of an instance, with the reason if its check fails.
+fn status(instance: &Instance) -> String {
+    let status = format!("{:?}", instance.status).to_lowercase();
+    match &instance.reason {
+        Some(reason) => format!("{status} ({reason})"),
+        None => status,
+    }
+}
+
+async fn watch(session: &Session, service: &str, tags: &[String]) -> anyhow::Result<()> {
+    let events = session.coordinator()?.watch_service_tagged(service, tags).await;
+    let mut events = events.map_err(HttpError::from)?;
+    // With a filter, `delete` also reports an instance that has lost a tag.
+    let removed = if tags.is_empty() { "deregistered" } else { "deregistered or untagged" };
     loop {
         let event = events.next().await.context("the watch failed")?;
         let data: Value = serde_json::from_str(&event.data)?;
@@ -182,11 +210,10 @@ async fn watch(session: &Session, service: &str) -> anyhow::Result<()> {
                 say!("{}", json!({ "event": name, "data": data }));
             }
             "put" => {
-                let Instance { instance, address, port, status, .. } =
-                    serde_json::from_value(data)?;
-                say!("{instance}  {address}:{port}  {}", format!("{status:?}").to_lowercase());
+                let found: Instance = serde_json::from_value(data)?;
+                say!("{}  {}:{}  {}", found.instance, found.address, found.port, status(&found));
             }
-            "delete" => say!("{}  deregistered", data["instance"].as_str().unwrap_or_default()),
+            "delete" => say!("{}  {removed}", data["instance"].as_str().unwrap_or_default()),
             _ => {}
         }
     }

@@ -15,7 +15,7 @@ use api::coordinator::{
 use http::Method;
 
 use crate::Error;
-use crate::http::{Client, Events, Path};
+use crate::http::{Client, Events, Path, Query};
 use crate::request::RequestFactory;
 
 pub use kv::{Condition, GetOptions, ListOptions, Value};
@@ -100,8 +100,46 @@ impl Coordinator {
     ///
     /// When it cannot be opened.
     pub async fn watch_service(&self, service: &str) -> Result<Events, Error> {
+        self.watch_service_tagged(service, &[]).await
+    }
+
+    /// Lists the services, counting only the instances that have all of `tags`.
+    ///
+    /// # Errors
+    ///
+    /// As for every call.
+    pub async fn services_tagged(&self, tags: &[String]) -> Result<ServiceList, Error> {
+        self.requests().services_tagged(tags).fetch().await
+    }
+
+    /// Lists the instances of a service that have all of `tags`, or only the healthy ones of them.
+    ///
+    /// # Errors
+    ///
+    /// As for every call.
+    pub async fn service_tagged(
+        &self,
+        service: &str,
+        healthy: Option<bool>,
+        tags: &[String],
+    ) -> Result<ServiceInstances, Error> {
+        self.requests().service_tagged(service, healthy, tags).fetch().await
+    }
+
+    /// Watches the instances of a service that have all of `tags`. An instance that loses one of
+    /// the tags is reported with a `delete` event.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream cannot be opened.
+    pub async fn watch_service_tagged(
+        &self,
+        service: &str,
+        tags: &[String],
+    ) -> Result<Events, Error> {
         let path = Path::fill(SERVICE_WATCH, &[service])?;
-        Events::open(self.http.call(Method::GET, path)).await.map(Events::failing_over)
+        let query = tags.iter().fold(Query::new(), |query, tag| query.with("tag", tag));
+        Events::open(self.http.call(Method::GET, path).query(query)).await.map(Events::failing_over)
     }
 
     /// Members, leader, positions and sizes.

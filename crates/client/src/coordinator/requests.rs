@@ -156,6 +156,22 @@ impl CoordinatorRequests {
         self.0.get(wire::SERVICE, &[service]).parameter("healthy", healthy)
     }
 
+    /// Lists the services, counting only the instances that have all of `tags`.
+    pub fn services_tagged(&self, tags: &[String]) -> Request<ServiceList> {
+        tags.iter().fold(self.services(), |request, tag| request.parameter("tag", Some(tag)))
+    }
+
+    /// Lists the instances of a service that have all of `tags`, optionally filtered by health.
+    pub fn service_tagged(
+        &self,
+        service: &str,
+        healthy: Option<bool>,
+        tags: &[String],
+    ) -> Request<ServiceInstances> {
+        let request = self.service(service, healthy);
+        tags.iter().fold(request, |request, tag| request.parameter("tag", Some(tag)))
+    }
+
     /// Reads, registers, changes or deregisters an instance.
     pub fn instance(
         &self,

@@ -20,6 +20,8 @@ pub struct Instance {
     pub url: Url,
     /// Since when: the revision of its registration.
     pub revision: i64,
+    /// Why its HTTP check fails, if it does.
+    pub reason: Option<String>,
 }
 
 /// Every registered instance, by service and by name.
@@ -78,7 +80,8 @@ fn parse(kv: &KeyValue) -> Option<(String, String, Instance)> {
     let is_secure = value.meta.get(SCHEME).is_some_and(|scheme| scheme == "https");
     let scheme = if is_secure { "https" } else { "http" };
     let url = Url::parse(&format!("{scheme}://{host}:{}", value.port)).ok()?;
-    let instance = Instance { value, url, revision: kv.mod_revision };
+    let reason = value.failure_reason(&kv.value);
+    let instance = Instance { value, url, revision: kv.mod_revision, reason };
     (!service.is_empty() && !name.is_empty())
         .then(|| (service.to_owned(), name.to_owned(), instance))
 }
@@ -200,6 +203,17 @@ mod tests {
         assert_eq!(url(v6).as_deref(), Some("http://[::1]:7070/"));
         let secure = r#"{"address":"shop.example","port":8443,"meta":{"scheme":"https"}}"#;
         assert_eq!(url(secure).as_deref(), Some("https://shop.example:8443/"));
+    }
+
+    #[test]
+    fn reason_is_reported_only_while_check_fails() {
+        for (status, expected) in [("failing", Some("HTTP status 500")), ("passing", None)] {
+            let value = format!(
+                r#"{{"address":"a","port":1,"status":"{status}","reason":"HTTP status 500"}}"#
+            );
+            let (.., instance) = parse(&kv("quartet/services/web/a", &value)).unwrap();
+            assert_eq!(instance.reason.as_deref(), expected);
+        }
     }
 
     #[test]

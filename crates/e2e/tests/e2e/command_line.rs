@@ -230,6 +230,8 @@ fn gateway(cluster: &Cluster) {
     cluster.ok(&["service", "register", "shop", "a", "127.0.0.1", "9", "--tag", "blue"]);
     let shop = cluster.ok(&["service", "show", "shop"]);
     assert!(shop.contains("127.0.0.1:9") && shop.contains("blue"), "{shop}");
+    assert!(cluster.ok(&["service", "ls", "--tag", "blue"]).contains("shop"));
+    assert!(!cluster.ok(&["service", "show", "shop", "--tag", "red"]).contains("127.0.0.1:9"));
     let beating = ["service", "register", "shop", "b", "127.0.0.1", "9", "--ttl-seconds", "60"];
     cluster.ok(&beating);
     cluster.ok(&["service", "heartbeat", "shop", "b"]);

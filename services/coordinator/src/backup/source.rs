@@ -83,7 +83,7 @@ fn replay(mut store: Store, wal: &Wal, mut applied: Index) -> Result<Store, Read
                 return Ok(store);
             }
             if entry.kind == EntryKind::Command {
-                apply_entry(&mut store, &entry);
+                apply_entry(&mut store, &entry, |_, _| {});
             }
             applied = entry.index;
         }

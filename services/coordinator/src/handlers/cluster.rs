@@ -47,7 +47,7 @@ pub(super) async fn show(State(app): State<App>) -> Result<Json<Cluster>, Proble
         compact_revision: store.mvcc.compacted().0,
         keys: store.mvcc.live_keys(),
         leases: store.leases.len() as u64,
-        store_bytes: store.used_bytes(),
+        store_bytes: store.charged_bytes(),
         quota_bytes: coordinator.quota_bytes(),
         members,
     }))

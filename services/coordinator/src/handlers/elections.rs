@@ -13,6 +13,7 @@ use chassis::problem::Problem;
 use chassis::sse;
 
 use super::idempotency::{IdempotencyKey, Once};
+use super::json_body::JsonBody;
 use super::line;
 use super::params::invalid;
 use super::quorum_loss;
@@ -88,15 +89,18 @@ pub(super) async fn campaign(
 pub(super) async fn show(
     State(app): State<App>,
     Path(name): Path<String>,
-) -> Result<Json<Election>, Problem> {
+) -> Result<Response, Problem> {
     let key = line::name(&name)?;
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_read(&store, &places(&key))?;
-    let line = store.mvcc.line(&key);
-    let mut candidates = line.iter().map(|record| candidate(&name, record));
+    let election = name.clone();
+    let mut candidates =
+        store.mvcc.scan_line(&key).map(move |record| candidate(&election, &record));
     let leader = candidates.next();
-    let candidates = candidates.collect();
-    Ok(Json(Election { revision: store.revision().0, leader, candidates, name }))
+    let head = Election { revision: store.revision().0, leader, candidates: Vec::new(), name };
+    let mut body = JsonBody::default();
+    body.unclosed(&head, "]}").items(candidates).text("]}");
+    Ok(body.into_response(&app, store.revision()))
 }
 
 fn candidate(name: &str, record: &Record) -> Candidate {

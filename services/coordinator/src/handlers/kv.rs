@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::condition::Condition;
 use super::idempotency::{IdempotencyKey, Once};
+use super::json_body::JsonBody;
 use super::params::{Params, encode, invalid, key, quoted};
 use super::refusal::{Refusal as _, refused};
 use super::wire::{key_value, lease_id};
@@ -271,12 +272,17 @@ pub(super) async fn list(State(app): State<App>, request: Request) -> Result<Res
     let limit = PageLimit { keys, bytes: PAGE_BYTES };
     let page =
         store.mvcc.page(&range, revision, limit, keys_only).map_err(|error| error.problem())?;
-    let reply = KeyPage {
-        revision: revision.unwrap_or(store.revision()).0,
-        kvs: page.records.iter().map(|record| key_value(record, keys_only)).collect(),
-        next: page.next.as_deref().map(encode),
-    };
-    Ok(Answer { now: store.revision(), tag: None }.json(StatusCode::OK, &reply))
+    let reply =
+        KeyPage { revision: revision.unwrap_or(store.revision()).0, kvs: Vec::new(), next: None };
+    let mut body = JsonBody::default();
+    let kvs = page.records.into_iter().map(move |record| key_value(&record, keys_only));
+    body.unclosed(&reply, "]}").items(kvs).text("]");
+    if let Some(next) = page.next {
+        body.text(r#","next":"#).value(&encode(&next));
+    }
+    body.text("}");
+    let now = [(REVISION, HeaderValue::from(store.revision().0))];
+    Ok((now, body.into_response(&app, store.revision())).into_response())
 }
 
 /// The keys of a prefix, from `start` on.

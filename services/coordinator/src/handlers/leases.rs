@@ -1,13 +1,17 @@
 //! `/v1/leases`.
 
-use api::coordinator::{Lease, LeaseGrantRequest, LeaseId as WireLeaseId, LeaseList, LeaseRevoked};
+use api::coordinator::{
+    Lease, LeaseGrantRequest, LeaseId as WireLeaseId, LeaseList, LeaseRevoked, Text,
+};
 use axum::Router;
 use axum::http::StatusCode;
+use axum::response::Response;
 use axum::routing::{get, post, put};
 use chassis::extract::{Body, Json, Path};
 use chassis::problem::Problem;
 
 use super::idempotency::{IdempotencyKey, Once};
+use super::json_body::JsonBody;
 use super::params::{invalid, quoted};
 use super::refusal::{Refusal as _, refused};
 use super::wire;
@@ -53,11 +57,13 @@ pub(super) async fn grant(
     responses(
         (status = 200, body = LeaseList, description = "All leases, ordered by expiry time."),
     ))]
-pub(super) async fn list(State(app): State<App>) -> Result<Json<LeaseList>, Problem> {
+pub(super) async fn list(State(app): State<App>) -> Result<Response, Problem> {
     let store = app.coordinator().snapshot().await?;
     let now_ms = app.coordinator().now_ms();
-    let leases = store.leases.by_deadline().map(|lease| wire::lease(lease, now_ms, false));
-    Ok(Json(LeaseList { leases: leases.collect() }))
+    let leases = store.leases.to_iter_by_deadline().map(move |lease| wire::lease(&lease, now_ms));
+    let mut body = JsonBody::default();
+    body.unclosed(&LeaseList { leases: Vec::new() }, "]}").items(leases).text("]}");
+    Ok(body.into_response(&app, store.revision()))
 }
 
 /// Get a lease
@@ -74,12 +80,16 @@ pub(super) async fn list(State(app): State<App>) -> Result<Json<LeaseList>, Prob
 pub(super) async fn show(
     State(app): State<App>,
     Path(id): Path<String>,
-) -> Result<Json<Lease>, Problem> {
+) -> Result<Response, Problem> {
     let id = parse(&id)?;
     let store = app.coordinator().snapshot().await?;
     let lease = store.leases.get(id).ok_or_else(|| LeaseNotFound(id).problem())?;
     app.may_see_keys(&store, lease)?;
-    Ok(Json(wire::lease(lease, app.coordinator().now_ms(), true)))
+    let head = Lease { keys: Some(Vec::new()), ..wire::lease(lease, app.coordinator().now_ms()) };
+    let keys = lease.keys.clone().into_iter().map(|key| Text::from_bytes(&key));
+    let mut body = JsonBody::default();
+    body.unclosed(&head, "]}").items(keys).text("]}");
+    Ok(body.into_response(&app, store.revision()))
 }
 
 /// Renew a lease

@@ -5,6 +5,7 @@ use api::coordinator::{
 };
 use axum::Router;
 use axum::extract::RawQuery;
+use axum::response::Response;
 use axum::routing::post;
 use bytes::Bytes;
 use chassis::deadline::Deadline;
@@ -12,6 +13,7 @@ use chassis::extract::{Body, Json, Path};
 use chassis::problem::Problem;
 
 use super::idempotency::{IdempotencyKey, Once};
+use super::json_body::JsonBody;
 use super::line;
 use super::params::{Params, invalid};
 use super::wire;
@@ -81,14 +83,17 @@ pub(super) async fn acquire(
 pub(super) async fn show(
     State(app): State<App>,
     Path(name): Path<String>,
-) -> Result<Json<LockState>, Problem> {
+) -> Result<Response, Problem> {
     let key = line::name(&name)?;
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_read(&store, &places(&key))?;
     let now_ms = app.coordinator().now_ms();
-    let mut places = store.mvcc.line(&key).into_iter().map(|record| place(&store, &record, now_ms));
-    let holder = places.next();
-    Ok(Json(LockState { name, revision: store.revision().0, holder, waiters: places.collect() }))
+    let revision = store.revision();
+    let mut places = store.mvcc.scan_line(&key).map(move |record| place(&store, &record, now_ms));
+    let head = LockState { name, revision: revision.0, holder: places.next(), waiters: Vec::new() };
+    let mut body = JsonBody::default();
+    body.unclosed(&head, "]}").items(places).text("]}");
+    Ok(body.into_response(&app, revision))
 }
 
 fn place(store: &Store, record: &Record, now_ms: u64) -> LockPlace {

@@ -45,6 +45,23 @@ impl Params {
         Ok(Self(params))
     }
 
+    /// As [`parse`](Self::parse), and also returns the values of `repeatable`, which may be given
+    /// any number of times. It must be among `known`.
+    pub(super) fn parse_with_list(
+        query: Option<&str>,
+        known: &[&str],
+        repeatable: &str,
+    ) -> Result<(Self, Vec<Bytes>), Problem> {
+        let (mut others, mut values) = (Vec::new(), Vec::new());
+        for pair in query.unwrap_or_default().split('&') {
+            match pair.split_once('=').unwrap_or((pair, "")) {
+                (name, value) if name == repeatable => values.push(decode(value, true)?),
+                _ => others.push(pair),
+            }
+        }
+        Ok((Self::parse(Some(&others.join("&")), known)?, values))
+    }
+
     pub(super) fn bytes(&self, name: &str) -> Option<Bytes> {
         self.0.get(name).cloned()
     }

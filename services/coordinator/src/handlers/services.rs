@@ -10,18 +10,20 @@ use axum::extract::RawQuery;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::{get, put};
+use bytes::Bytes;
 use chassis::extract::{Body, Json, MergePatch, Path};
 use chassis::problem::Problem;
 use chassis::sse::Event;
 
 use super::idempotency::{IdempotencyKey, Once};
+use super::json_body::JsonBody;
 use super::params::{Params, invalid};
 use super::watch::{self, Told};
 use super::{App, State};
 use crate::checks;
-use crate::registry::{self, InstanceName};
+use crate::registry::{self, InstanceName, has_tags};
 use crate::runs::{Encoding, Form};
-use crate::store::{self, KeyRange, LeaseId, WatchFilter};
+use crate::store::{self, KeyRange, LeaseId, Record, WatchFilter};
 
 /// Compare-and-swap attempts of one `PATCH` before it reports a conflict.
 const MAX_UPDATE_ATTEMPTS: usize = 100;
@@ -38,27 +40,52 @@ pub(super) fn router() -> Router<App> {
 
 /// List services
 #[utoipa::path(get, path = "/v1/services", tag = "services",
+    params(
+        ("tag" = Option<Vec<String>>, Query,
+            description = "Include only instances with this tag. Repeat it to require several \
+            tags."),
+    ),
     responses(
         (status = 200, body = ServiceList, description = "Every service with its instance counts."),
     ))]
-pub(super) async fn list(State(app): State<App>) -> Result<Json<ServiceList>, Problem> {
+pub(super) async fn list(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    // Other parameters are ignored, for compatibility.
+    let pairs = query.as_deref().unwrap_or_default().split('&');
+    let pairs: Vec<_> = pairs.filter(|pair| pair.split('=').next() == Some("tag")).collect();
+    let (_, tags) = params_and_tags(Some(&pairs.join("&")), &["tag"])?;
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_read(&store, &registry::keys_of(None))?;
-    let mut services: Vec<ServiceSummary> = Vec::new();
-    for instance in registry::instances(&store, None) {
-        let healthy = u64::from(instance.status == InstanceStatus::Passing);
-        match services.last_mut().filter(|last| last.service == instance.service) {
-            Some(last) => {
-                last.instances += 1;
-                last.healthy += healthy;
-            }
-            None => {
-                let service = instance.service;
-                services.push(ServiceSummary { service, instances: 1, healthy });
-            }
+    let head = ServiceList { revision: store.revision().0, services: Vec::new() };
+    let mut body = JsonBody::default();
+    body.unclosed(&head, "]}").items(summaries(registry::instances(&store, None, tags))).text("]}");
+    Ok(body.into_response(&app, store.revision()))
+}
+
+/// Counts the instances of each service. Those of one service are consecutive.
+fn summaries(instances: impl Iterator<Item = Instance>) -> impl Iterator<Item = ServiceSummary> {
+    let mut instances = instances.peekable();
+    std::iter::from_fn(move || {
+        let service = instances.peek()?.service.clone();
+        let mut summary = ServiceSummary { service, instances: 0, healthy: 0 };
+        while let Some(instance) = instances.next_if(|next| next.service == summary.service) {
+            summary.instances += 1;
+            summary.healthy += u64::from(instance.status == InstanceStatus::Passing);
         }
-    }
-    Ok(Json(ServiceList { revision: store.revision().0, services }))
+        Some(summary)
+    })
+}
+
+/// Parses a query and its `tag` parameters.
+fn params_and_tags(query: Option<&str>, known: &[&str]) -> Result<(Params, Vec<String>), Problem> {
+    let (params, tags) = Params::parse_with_list(query, known, "tag")?;
+    let text = |tag: Bytes| match String::from_utf8(tag.into()) {
+        Ok(tag) if !tag.is_empty() => Ok(tag),
+        _ => Err(invalid("the parameter `tag` must be UTF-8 and not empty; omit it to match all")),
+    };
+    Ok((params, tags.into_iter().map(text).collect::<Result<_, _>>()?))
 }
 
 /// List the instances of a service
@@ -68,6 +95,9 @@ pub(super) async fn list(State(app): State<App>) -> Result<Json<ServiceList>, Pr
             description = "Service name: 1 to 128 letters, digits and `._-:@`."),
         ("healthy" = Option<bool>, Query,
             description = "Return only instances with the status `passing`. Default: false."),
+        ("tag" = Option<Vec<String>>, Query,
+            description = "Include only instances with this tag. Repeat it to require several \
+            tags."),
     ),
     responses(
         (status = 200, body = ServiceInstances,
@@ -77,14 +107,18 @@ pub(super) async fn show(
     State(app): State<App>,
     Path(service): Path<String>,
     RawQuery(query): RawQuery,
-) -> Result<Json<ServiceInstances>, Problem> {
-    let healthy = Params::parse(query.as_deref(), &["healthy"])?.flag("healthy")?;
+) -> Result<Response, Problem> {
+    let (params, tags) = params_and_tags(query.as_deref(), &["healthy", "tag"])?;
+    let healthy = params.flag("healthy")?;
     let service = name("service", service)?;
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_read(&store, &registry::keys_of(Some(&service)))?;
-    let mut instances = registry::instances(&store, Some(&service));
-    instances.retain(|instance| !healthy || instance.status == InstanceStatus::Passing);
-    Ok(Json(ServiceInstances { service, revision: store.revision().0, instances }))
+    let instances = registry::instances(&store, Some(&service), tags)
+        .filter(move |instance| !healthy || instance.status == InstanceStatus::Passing);
+    let head = ServiceInstances { service, revision: store.revision().0, instances: Vec::new() };
+    let mut body = JsonBody::default();
+    body.unclosed(&head, "]}").items(instances).text("]}");
+    Ok(body.into_response(&app, store.revision()))
 }
 
 /// List Prometheus scrape targets
@@ -95,6 +129,9 @@ pub(super) async fn show(
     params(
         ("service" = Option<String>, Query,
             description = "Return only instances of this service. Default: all services."),
+        ("tag" = Option<Vec<String>>, Query,
+            description = "Include only instances with this tag. Repeat it to require several \
+            tags."),
     ),
     responses(
         (status = 200, body = Vec<TargetGroup>, description = "One target group per instance."),
@@ -102,15 +139,17 @@ pub(super) async fn show(
 pub(super) async fn targets(
     State(app): State<App>,
     RawQuery(query): RawQuery,
-) -> Result<Json<Vec<TargetGroup>>, Problem> {
-    let params = Params::parse(query.as_deref(), &["service"])?;
+) -> Result<Response, Problem> {
+    let (params, tags) = params_and_tags(query.as_deref(), &["service", "tag"])?;
     let service =
         params.bytes("service").map(|service| String::from_utf8_lossy(&service).into_owned());
     let service = service.map(|service| name("service", service)).transpose()?;
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_read(&store, &registry::keys_of(service.as_deref()))?;
-    let instances = registry::instances(&store, service.as_deref());
-    Ok(Json(instances.into_iter().map(target).collect()))
+    let instances = registry::instances(&store, service.as_deref(), tags);
+    let mut body = JsonBody::default();
+    body.text("[").items(instances.map(target)).text("]");
+    Ok(body.into_response(&app, store.revision()))
 }
 
 fn target(instance: Instance) -> TargetGroup {
@@ -154,6 +193,7 @@ pub(super) async fn one(
 /// Register an instance
 ///
 /// Creates the registration or replaces it completely. Use `PATCH` to change individual fields.
+/// The instance keeps its health if its address, port and `check.http` stay the same.
 #[utoipa::path(put, path = "/v1/services/{service}/{instance}", tag = "services",
     request_body = RegisterRequest,
     params(
@@ -298,13 +338,17 @@ pub(super) async fn deregister(
 
 /// Watch a service
 ///
-/// Streams the current instances and then every change as server-sent events.
+/// Streams the current instances and then every change as server-sent events. With `tag`, an
+/// instance that loses one of the tags is reported with a `delete` event.
 #[utoipa::path(get, path = "/v1/services/{service}/watch", tag = "services",
     params(
         ("service" = String, Path, example = "web",
             description = "Service name: 1 to 128 letters, digits and `._-:@`."),
         ("from_revision" = Option<u64>, Query,
             description = "Skip the current instances and report changes from this revision on."),
+        ("tag" = Option<Vec<String>>, Query,
+            description = "Include only instances with this tag. Repeat it to require several \
+            tags."),
         ("Last-Event-ID" = Option<u64>, Header,
             description = "Resume after this revision. Overrides `from_revision`."),
     ),
@@ -320,20 +364,36 @@ pub(super) async fn watch(
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let params = Params::parse(query.as_deref(), &["from_revision"])?;
+    let (params, tags) = params_and_tags(query.as_deref(), &["from_revision", "tag"])?;
     let range = registry::keys_of(Some(&name("service", service)?));
-    let filter = WatchFilter { range, puts: true, deletes: true, previous: false };
-    let told = Told { form: Form { filter, encoding: Encoding::Instance }, encode: change };
+    let filter = WatchFilter { range, puts: true, deletes: true, previous: !tags.is_empty() };
+    let form = Form { filter, encoding: Encoding::Instance { tags: tags.clone() } };
+    let wanted = tags.clone();
+    let told = Told { form, encode: move |event: &store::Event| change(event, &wanted) };
+    let keep = |record: &Record| {
+        tags.is_empty() || registry::instance(record).is_some_and(|it| has_tags(&it, &tags))
+    };
     match watch::start(&params, &headers)? {
         Some(from) => told.open(&app, Some(from)).await,
-        None => told.open_with_state(&app).await,
+        None => told.open_with_state(&app, keep).await,
     }
 }
 
-fn change(event: &store::Event) -> Option<Event> {
+/// The event for a change, as seen through a tag filter: an instance that loses a tag is deleted.
+fn change(event: &store::Event, tags: &[String]) -> Option<Event> {
     let record = &event.record;
-    if !record.is_delete() {
-        return registry::instance(record).map(|instance| watch::json(&instance).named("put"));
+    let matching = |record: &Record| registry::instance(record).filter(|it| has_tags(it, tags));
+    if let Some(instance) = matching(record) {
+        return Some(watch::json(&instance).named("put"));
+    }
+    let was_listed = match &event.previous {
+        _ if tags.is_empty() => record.is_delete(),
+        Some(previous) => matching(previous).is_some(),
+        // Unless the key is new, its previous value is compacted and may have matched.
+        None => record.version != 1,
+    };
+    if !was_listed {
+        return None;
     }
     let key = str::from_utf8(&record.key).ok()?;
     let path = key.strip_prefix(api::coordinator::SERVICE_PREFIX)?;
@@ -382,7 +442,6 @@ fn instance_value(request: RegisterRequest) -> Result<InstanceValue, Problem> {
     if let Some(check) = &check {
         check_check(check, &address, port)?;
     }
-    // Nobody has asked yet.
     let has_http = check.as_ref().is_some_and(|check| check.http.is_some());
     let status = has_http.then_some(InstanceStatus::Unknown);
     Ok(InstanceValue { address, port, tags, meta, check, status })

@@ -9,12 +9,12 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use chassis::problem::Problem;
-use futures_util::TryStreamExt as _;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
 use super::params::Params;
 use super::{App, State};
 use crate::backup::source::{self, Freshness};
-use crate::backup::{Backup, BackupRefused};
+use crate::backup::{Backup, BackupRefused, Interrupted, Piece};
 
 /// The SHA-256 of the backup, which also is its last 32 bytes.
 const CHECKSUM_HEADER: &str = "x-checksum-sha256";
@@ -61,7 +61,7 @@ pub(super) async fn snapshot(
         (header::CONTENT_DISPOSITION, name),
     ];
     let ours = [(REVISION_HEADER, backup.revision.to_string()), (CHECKSUM_HEADER, checksum)];
-    let body = Body::from_stream(backup.pieces().map_ok(|piece| piece.bytes));
+    let body = Body::from_stream(pieces(&app, backup).map_ok(|piece| piece.bytes));
     Ok((headers, ours, body).into_response())
 }
 
@@ -69,6 +69,15 @@ pub(super) async fn snapshot(
 pub(super) async fn start(app: &App, freshness: Freshness) -> Result<Backup, BackupRefused> {
     let store = source::select(app.coordinator(), app.groups(), freshness).await?;
     Backup::start(app.backups(), store).await
+}
+
+/// The contents of a backup. The stream fails if it keeps too much compacted history in memory.
+pub(super) fn pieces(
+    app: &App,
+    backup: Backup,
+) -> impl Stream<Item = Result<Piece, Interrupted>> + Send + use<> {
+    let pieces = app.coordinator().pins().abortable(backup.revision, backup.pieces());
+    pieces.map(|piece| piece.unwrap_or(Err(Interrupted)))
 }
 
 /// Reads `stale` and `consistency`. Other parameters are ignored, for compatibility.

@@ -10,6 +10,8 @@ use chassis::problem::Problem;
 use http::Method;
 
 use super::idempotency::{IdempotencyKey, Once};
+use super::json_body::{self, JsonBody};
+use super::object_limit::ObjectLimit;
 use super::params::invalid;
 use super::refusal::{Refusal as _, refused};
 use super::wire;
@@ -48,7 +50,7 @@ pub(super) fn compaction() -> Router<App> {
     ))]
 pub(super) async fn txn(
     State(app): State<App>,
-    Once(name, Json(request)): Once<Json<TxnRequest>>,
+    Once(name, ObjectLimit(Json(request))): Once<ObjectLimit<Json<TxnRequest>>>,
 ) -> Result<Response, Problem> {
     if request == TxnRequest::default() {
         return Err(invalid(
@@ -61,9 +63,15 @@ pub(super) async fn txn(
     if txn.is_read_only() {
         chassis::budget::mark_read_only();
     }
-    let result = app.coordinator().once(name).txn(txn).await.map_err(refused)?;
+    let done = app.coordinator().once(name).txn_deferring(txn).await;
+    let (result, mut reads) = done.map_err(refused)?;
     let now = [(REVISION_HEADER, result.revision.to_string())];
-    Ok((now, Json(wire::txn_reply(&result))).into_response())
+    if json_body::is_small(&result, &reads) {
+        return Ok((now, Json(wire::txn_reply(&result))).into_response());
+    }
+    let (mut body, revision) = (JsonBody::default(), result.revision);
+    wire::stream_txn_reply(&mut body, result, &mut reads);
+    Ok((now, body.into_response(&app, revision)).into_response())
 }
 
 /// Compact the history

@@ -19,7 +19,7 @@ use super::refusal::Refusal as _;
 use super::wire::{attached, key_value};
 use super::{App, State, quorum_loss};
 use crate::runs::{Crowd, Encoding, Form};
-use crate::store::{self, Denied, KeyRange, Revision, Store, WatchFilter};
+use crate::store::{self, Denied, KeyRange, Record, Revision, Store, WatchFilter};
 use crate::watching::{Reader, Seen, Watching};
 
 /// How often a quiet watch hears where the store is, if the store has moved.
@@ -110,19 +110,29 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> Told<E> {
         app.coordinator().may_read(&store, &self.form.filter.range)?;
         let from = from.unwrap_or(store.revision().next());
         store.mvcc.check_watch(from).map_err(|gone| gone.problem())?;
-        Ok(self.stream(app, &store, Some(from)))
+        Ok(self.stream(app, &store, Some(from), |_| false))
     }
 
-    /// Begins with what is there now, then goes on with what changes.
-    pub(super) async fn open_with_state(self, app: &App) -> Result<Response, Problem> {
+    /// Streams the current records that `keep` accepts, and then the changes.
+    pub(super) async fn open_with_state(
+        self,
+        app: &App,
+        keep: impl Fn(&Record) -> bool,
+    ) -> Result<Response, Problem> {
         quorum_loss::check(app)?;
         let store = app.coordinator().snapshot().await?;
         app.coordinator().may_read(&store, &self.form.filter.range)?;
-        Ok(self.stream(app, &store, None))
+        Ok(self.stream(app, &store, None, keep))
     }
 
-    /// `None` begins with what `store` holds.
-    fn stream(self, app: &App, store: &Store, from: Option<Revision>) -> Response {
+    /// `None` begins with the records of `store` that `keep` accepts.
+    fn stream(
+        self,
+        app: &App,
+        store: &Store,
+        from: Option<Revision>,
+        keep: impl Fn(&Record) -> bool,
+    ) -> Response {
         let Self { form, encode } = self;
         let one_by_one = encode.clone();
         let encode = move |events: &[store::Event]| run(events, &encode);
@@ -131,7 +141,7 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> Told<E> {
         let watching = Watching::new(app.coordinator(), store, crowd, next, BOOKMARK_PERIOD);
         let watching = match from {
             Some(_) => watching,
-            None => watching.beginning_with(store),
+            None => watching.beginning_with(store, keep),
         };
         quorum_loss::event_stream(app, pieces(watching, one_by_one))
     }

@@ -4,10 +4,11 @@ use api::coordinator::{self as wire, KeyValue, Text};
 use bytes::Bytes;
 use chassis::problem::Problem;
 
+use super::json_body::{Brackets, JsonBody};
 use super::params::{check_key, invalid};
 use crate::store::{
-    Compare, Delete, KeyRange, Lease, LeaseId, Op, OpResult, Operand, Put, RangeQuery, Record,
-    Relation, Txn, TxnResult,
+    Compare, Delete, KeyRange, Lease, LeaseId, Op, OpResult, Operand, Put, RangeQuery, RangeReads,
+    RangeRecords, Record, Relation, Txn, TxnResult,
 };
 
 pub(super) fn key_value(record: &Record, keys_only: bool) -> KeyValue {
@@ -33,12 +34,13 @@ pub(super) fn lease_id(id: Option<i64>) -> Result<LeaseId, Problem> {
     }
 }
 
-pub(super) fn lease(lease: &Lease, now_ms: u64, with_keys: bool) -> wire::Lease {
+/// A lease without its keys.
+pub(super) fn lease(lease: &Lease, now_ms: u64) -> wire::Lease {
     wire::Lease {
         id: wire::LeaseId(lease.id.0),
         ttl_seconds: lease.ttl_seconds,
         remaining_seconds: lease.remaining_seconds(now_ms),
-        keys: with_keys.then(|| lease.keys.iter().map(|key| Text::from_bytes(key)).collect()),
+        keys: None,
     }
 }
 
@@ -169,5 +171,48 @@ fn op_result(result: &OpResult) -> wire::OpResult {
             wire::OpResult::Delete(wire::DeleteResult { deleted: *deleted })
         }
         OpResult::Txn(result) => wire::OpResult::Txn(txn_reply(result)),
+    }
+}
+
+/// Appends the JSON of [`txn_reply`], including the deferred reads, to a streamed body.
+pub(super) fn stream_txn_reply(body: &mut JsonBody, result: TxnResult, reads: &mut RangeReads) {
+    let TxnResult { succeeded, revision, results } = result;
+    body.unclosed(&wire::TxnReply { succeeded, revision: revision.0, results: Vec::new() }, "]}");
+    for (at, result) in results.into_iter().enumerate() {
+        body.text(if at > 0 { "," } else { "" });
+        match result {
+            OpResult::Range(range) => {
+                let keys_only = range.keys_only;
+                let finish = |records: &mut RangeRecords, chunk: &mut Vec<u8>| {
+                    chunk.extend(format!(r#"],"count":{}}}}}"#, records.totals().count).bytes());
+                };
+                body.text(r#"{"get":{"kvs":["#);
+                let records = reads.records(range);
+                body.list(Brackets::NONE, records, move |it| key_value(&it, keys_only), finish);
+            }
+            OpResult::Txn(nested) => {
+                stream_txn_reply(body.text(r#"{"txn":"#), nested, reads);
+                body.text("}");
+            }
+            OpResult::Put { .. } | OpResult::Delete { .. } => {
+                body.value(&op_result(&result));
+            }
+        }
+    }
+    body.text("]}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::json_body::sample_txn;
+    use super::*;
+
+    #[test]
+    fn streamed_txn_reply_equals_serialized_one() {
+        let ((mut complete, mut reads), mut body) = (sample_txn(), JsonBody::default());
+        reads.complete(&mut complete);
+        let (result, mut reads) = sample_txn();
+        stream_txn_reply(&mut body, result, &mut reads);
+        assert!(body.into_text() == serde_json::to_string(&txn_reply(&complete)).unwrap());
     }
 }

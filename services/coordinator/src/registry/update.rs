@@ -92,6 +92,9 @@ fn updated_value(record: &Record, current: &Instance, new: &InstanceValue) -> Op
         (true, true) => set("status", json!(current.status)),
         (false, false) => None,
     };
+    if !has_http(check.as_ref()) && has_http(current.check.as_ref()) {
+        fields.remove("reason");
+    }
     Some(Value::Object(fields).to_string().into())
 }
 

@@ -44,22 +44,25 @@ impl Txn {
                 Operand::Value(value) => value.len(),
                 _ => 0,
             };
-            range_bytes(&compare.range) + operand
+            compare.range.byte_len() + operand
         });
         let ops = self.success.iter().chain(&self.failure).map(|op| match op {
-            Op::Range(query) => range_bytes(&query.range),
+            Op::Range(query) => query.range.byte_len(),
             Op::Put(put) => put.key.len() + put.value.as_ref().map_or(0, Bytes::len),
-            Op::Delete(delete) => range_bytes(&delete.range),
+            Op::Delete(delete) => delete.range.byte_len(),
             Op::Txn(txn) => txn.payload_bytes(),
         });
         compares.chain(ops).sum()
     }
 }
 
-fn range_bytes(range: &KeyRange) -> usize {
-    match range {
-        KeyRange::One(key) | KeyRange::From(key) => key.len(),
-        KeyRange::Between { start, end } => start.len() + end.len(),
+impl KeyRange {
+    /// The total length of the keys that delimit the range.
+    pub(crate) fn byte_len(&self) -> usize {
+        match self {
+            Self::One(key) | Self::From(key) => key.len(),
+            Self::Between { start, end } => start.len() + end.len(),
+        }
     }
 }
 

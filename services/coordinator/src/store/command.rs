@@ -140,6 +140,14 @@ impl Command {
         }
     }
 
+    /// Whether it is a compaction, with or without an idempotency key.
+    pub(crate) fn is_compaction(&self) -> bool {
+        match self {
+            Self::Once { command, .. } => command.is_compaction(),
+            command => matches!(command, Self::Compact { .. }),
+        }
+    }
+
     /// Whether it lets something go or a start needs it, so that a full disk takes it.
     #[must_use]
     pub fn is_freeing(&self) -> bool {

@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::footprint;
 use super::ids::Revision;
 use super::mvcc::{Mvcc, RevisionError};
 
@@ -40,9 +41,19 @@ impl Mvcc {
         Ok(())
     }
 
+    /// The revision and estimated memory of each value that a compaction at `at` would discard.
+    pub(crate) fn superseded(&self, at: Revision) -> impl Iterator<Item = (Revision, u64)> {
+        let changed = self.log.since(Revision::FIRST).take_while(move |(of, _)| *of <= at);
+        changed
+            .flat_map(|(_, changes)| changes.iter())
+            .filter_map(|change| self.get_at(&change.key, Revision(change.mod_revision.0 - 1)))
+            .map(|record| (record.mod_revision, footprint::record(record)))
+    }
+
     fn trim(&mut self, key: &[u8], at: Revision) {
         let Some(history) = self.keys.get_mut(key) else { return };
         let mut freed = 0;
+        self.heap_bytes -= footprint::history(key.len(), history);
         while let Some(first) = history.first() {
             let superseded = history.get(1).is_some_and(|next| next.mod_revision <= at);
             let gone = first.is_delete() && first.mod_revision < at;
@@ -50,10 +61,12 @@ impl Mvcc {
                 break;
             }
             freed += first.cost();
+            self.heap_bytes -= footprint::record(first);
             history.pop_first();
         }
         let empty = history.is_empty();
         self.bytes -= freed;
+        self.heap_bytes += footprint::history(key.len(), history);
         if empty {
             self.keys.remove(key);
         }

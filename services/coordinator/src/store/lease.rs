@@ -11,6 +11,7 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+use super::footprint;
 use super::ids::LeaseId;
 
 /// Longest TTL, in seconds.
@@ -73,6 +74,8 @@ pub struct Leases {
     chosen: u64,
     /// Those that end with their last key: each was made for one.
     scoped: OrdSet<LeaseId>,
+    /// The estimated memory of the keys of all leases.
+    keys_bytes: u64,
 }
 
 impl Leases {
@@ -94,6 +97,17 @@ impl Leases {
     /// All leases, the one that ends first first.
     pub fn by_deadline(&self) -> impl Iterator<Item = &Lease> {
         self.by_deadline.iter().filter_map(|(_, id)| self.by_id.get(id))
+    }
+
+    /// As [`by_deadline`](Self::by_deadline), for a response that outlives the borrow.
+    pub(crate) fn to_iter_by_deadline(&self) -> impl Iterator<Item = Lease> + Send + use<> {
+        let by_id = self.by_id.clone();
+        self.by_deadline.clone().into_iter().filter_map(move |(_, id)| by_id.get(&id).cloned())
+    }
+
+    /// The estimated memory of the leases.
+    pub(super) fn heap_bytes(&self) -> u64 {
+        self.by_id.len() as u64 * footprint::LEASE_BYTES + self.keys_bytes
     }
 
     /// The moment the first lease ends, on the store's clock.
@@ -170,12 +184,18 @@ impl Leases {
         let lease = self.by_id.remove(&id)?;
         self.by_deadline.remove(&(lease.deadline_ms, id));
         self.scoped.remove(&id);
+        let keys: u64 = lease.keys.iter().map(|key| footprint::attached_key(key.len())).sum();
+        self.keys_bytes -= keys + footprint::key_set(lease.keys.len());
         Some(lease)
     }
 
     pub(super) fn attach(&mut self, id: LeaseId, key: &[u8]) {
-        if let Some(lease) = self.by_id.get_mut(&id) {
-            lease.keys.insert(Bytes::copy_from_slice(key));
+        if let Some(lease) = self.by_id.get_mut(&id)
+            && lease.keys.insert(Bytes::copy_from_slice(key)).is_none()
+        {
+            let len = lease.keys.len();
+            let grown = footprint::key_set(len) - footprint::key_set(len - 1);
+            self.keys_bytes += footprint::attached_key(key.len()) + grown;
         }
     }
 
@@ -183,7 +203,11 @@ impl Leases {
         if id != LeaseId::NONE
             && let Some(lease) = self.by_id.get_mut(&id)
         {
-            lease.keys.remove(key);
+            if lease.keys.remove(key).is_some() {
+                let len = lease.keys.len();
+                let shrunk = footprint::key_set(len + 1) - footprint::key_set(len);
+                self.keys_bytes -= footprint::attached_key(key.len()) + shrunk;
+            }
             if lease.keys.is_empty() && self.scoped.contains(&id) {
                 self.remove(id);
             }

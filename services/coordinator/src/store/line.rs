@@ -17,6 +17,8 @@ use super::ids::{KeyRange, LeaseId, Revision};
 use super::lease::{GrantError, LeaseNotFound};
 use super::mvcc::{Mvcc, Record, record_cost};
 use super::quota::NoSpace;
+use super::range::{RangeQuery, SortTarget};
+use super::scan::RangeScan;
 
 /// Asks for a place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +83,12 @@ impl Mvcc {
         // Two keys of one transaction share a revision; the sort leaves them in key order.
         line.sort_by_key(|record| record.create_revision);
         line
+    }
+
+    /// As [`line`](Self::line), one batch at a time.
+    pub(crate) fn scan_line(&self, name: &[u8]) -> RangeScan {
+        let query = RangeQuery { target: SortTarget::Create, ..RangeQuery::of(places(name)) };
+        RangeScan::new(self, query)
     }
 
     /// Whoever stands right before the place with this token.

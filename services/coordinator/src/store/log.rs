@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use imbl::Vector;
 
+use super::footprint;
 use super::gaps::Gaps;
 use super::ids::Revision;
 use super::mvcc::Record;
@@ -18,18 +19,25 @@ pub(super) struct Log {
     first: Revision,
     changes: Vector<Records>,
     pub(super) gaps: Gaps,
+    /// The estimated memory of the lists in `changes`.
+    lists_bytes: u64,
 }
 
 impl Log {
     pub(super) fn new() -> Self {
-        Self { first: Revision::FIRST, changes: Vector::new(), gaps: Gaps::default() }
+        Self {
+            first: Revision::FIRST,
+            changes: Vector::new(),
+            gaps: Gaps::default(),
+            lists_bytes: 0,
+        }
     }
 
     /// A log with an empty element for each revision from `first` to `last`, both included.
     pub(super) fn spanning(first: Revision, last: Revision, gaps: Gaps) -> Self {
         let ordinals = gaps.ordinal(first)..=gaps.ordinal(last);
         let first = gaps.revision(*ordinals.start());
-        Self { first, changes: ordinals.map(|_| Records::None).collect(), gaps }
+        Self { first, changes: ordinals.map(|_| Records::None).collect(), gaps, lists_bytes: 0 }
     }
 
     /// Appends the changes of the next revision.
@@ -38,6 +46,7 @@ impl Log {
             self.first = revision;
         }
         debug_assert_eq!(self.position(revision), Some(self.changes.len()));
+        self.lists_bytes += footprint::list(&changes);
         self.changes.push_back(changes);
     }
 
@@ -45,7 +54,9 @@ impl Log {
     pub(super) fn insert(&mut self, record: Arc<Record>) {
         let changes = self.position(record.mod_revision).and_then(|at| self.changes.get_mut(at));
         if let Some(changes) = changes {
+            self.lists_bytes -= footprint::list(changes);
             changes.insert_in_order(record);
+            self.lists_bytes += footprint::list(changes);
         }
     }
 
@@ -61,9 +72,17 @@ impl Log {
 
     /// Removes the changes before `revision`.
     pub(super) fn drop_before(&mut self, revision: Revision) {
-        while self.first < revision && self.changes.pop_front().is_some() {
+        while self.first < revision
+            && let Some(changes) = self.changes.pop_front()
+        {
+            self.lists_bytes -= footprint::list(&changes);
             self.first = self.gaps.next(self.first);
         }
+    }
+
+    /// The estimated memory of the log, without the records.
+    pub(super) fn heap_bytes(&self) -> u64 {
+        self.changes.len() as u64 * footprint::REVISION_BYTES + self.lists_bytes
     }
 
     fn position(&self, revision: Revision) -> Option<usize> {

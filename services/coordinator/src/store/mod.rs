@@ -13,6 +13,7 @@ mod auth;
 mod check;
 mod command;
 mod compaction;
+mod footprint;
 mod gaps;
 mod hash;
 mod ids;
@@ -27,7 +28,9 @@ mod records;
 mod registration;
 mod requests;
 mod restore;
+mod scan;
 mod snapshot;
+mod snapshot_input;
 mod txn;
 mod watch;
 
@@ -57,9 +60,11 @@ pub use requests::{
     MAX_REQUEST_BYTES, MAX_REQUESTS, REQUEST_WINDOW_MS, RepeatError, Request, Requests,
 };
 pub use restore::Restoring;
+pub(crate) use scan::{RangeReads, RangeRecords, RangeScan};
 pub use snapshot::SnapshotError;
 pub use txn::{Compare, Delete, Op, OpResult, Operand, Put, Relation, Txn, TxnError, TxnResult};
 pub use watch::{Batch, Event, HistoryCompacted, WatchFilter};
+pub(crate) use watch::{BatchLimit, Position};
 
 #[derive(Clone, Debug)]
 pub struct Store {
@@ -109,6 +114,14 @@ pub struct Revoked {
     pub deleted: u64,
 }
 
+/// The context in which one command is applied.
+struct Execution<'a> {
+    stamp: Stamp,
+    /// The time since the previous command.
+    paused_ms: u64,
+    reads: &'a mut RangeReads,
+}
+
 impl Default for Store {
     fn default() -> Self {
         Self {
@@ -154,6 +167,11 @@ impl Store {
         self.alarms().any(|(_, raised)| raised == kind)
     }
 
+    /// A store without keys and leases that authorizes clients as this one does.
+    pub(crate) fn placeholder(&self) -> Self {
+        Self { auth: self.auth.clone(), now_ms: self.now_ms, ..Self::default() }
+    }
+
     /// This store without what must not be shown or compared.
     fn without_secrets(&self) -> Self {
         Self { auth: self.auth.without_secrets(), ..self.clone() }
@@ -177,34 +195,48 @@ impl Store {
 
     /// Carries out one command, if the caller may do that.
     pub fn apply_for(&mut self, caller: Caller, stamp: Stamp, command: Command) -> Reply {
+        self.apply_with(caller, stamp, command, &mut RangeReads::collecting())
+    }
+
+    /// As [`apply_for`](Self::apply_for). `reads` decides which range reads are deferred, which
+    /// does not affect the state.
+    pub(crate) fn apply_with(
+        &mut self,
+        caller: Caller,
+        stamp: Stamp,
+        command: Command,
+        reads: &mut RangeReads,
+    ) -> Reply {
         let paused_ms = stamp.now_ms.saturating_sub(self.now_ms);
         self.now_ms = self.now_ms.max(stamp.now_ms);
         if let Err(denied) = self.authorize(caller, &command) {
             return Reply::Denied(denied);
         }
         self.auth.note_use(caller, self.now_ms);
-        let reply = match command {
-            Command::Once { request, command } => self.once(stamp, paused_ms, request, *command),
-            command => self.carry_out(stamp, paused_ms, command),
+        let execution = Execution { stamp, paused_ms, reads };
+        let mut reply = match command {
+            Command::Once { request, command } => self.once(execution, request, *command),
+            command => self.carry_out(execution, command),
         };
-        self.note_space(&reply, stamp.quota_bytes);
+        self.note_space(&mut reply, stamp.quota_bytes);
         reply
     }
 
-    fn once(&mut self, stamp: Stamp, paused_ms: u64, request: Request, command: Command) -> Reply {
+    fn once(&mut self, execution: Execution<'_>, request: Request, command: Command) -> Reply {
         self.requests.expire(self.now_ms);
         if let Some(first) = self.requests.repeat(&request) {
             return first;
         }
-        let reply = self.carry_out(stamp, paused_ms, command);
+        let reply = self.carry_out(execution, command);
         let now = Now { ms: self.now_ms, revision: self.revision() };
         self.requests.remember(request, &reply, now);
         reply
     }
 
-    fn carry_out(&mut self, stamp: Stamp, paused_ms: u64, command: Command) -> Reply {
+    fn carry_out(&mut self, execution: Execution<'_>, command: Command) -> Reply {
+        let Execution { stamp, paused_ms, .. } = execution;
         match command {
-            Command::Txn(txn) => Reply::Txn(self.run(&txn, stamp.quota_bytes)),
+            Command::Txn(txn) => Reply::Txn(self.run(&txn, stamp.quota_bytes, execution.reads)),
             Command::Compact { revision } => Reply::Compact(self.compact(revision)),
             Command::Grant { id, ttl_seconds } => {
                 Reply::Grant(self.grant(id, ttl_seconds, stamp.quota_bytes))
@@ -235,7 +267,7 @@ impl Store {
                 Reply::Done
             }
             // Nobody wraps a command twice.
-            Command::Once { command, .. } => self.carry_out(stamp, paused_ms, *command),
+            Command::Once { command, .. } => self.carry_out(execution, *command),
             Command::Register(registration) => {
                 Reply::Register(self.register(registration, stamp.quota_bytes))
             }

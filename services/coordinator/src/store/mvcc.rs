@@ -14,6 +14,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::footprint;
 use super::gaps::Gaps;
 use super::ids::{KeyRange, LeaseId, Revision};
 use super::key::Key;
@@ -77,6 +78,8 @@ pub struct Mvcc {
     /// Keys that exist now.
     live: u64,
     pub(super) bytes: u64,
+    /// The estimated memory of `keys` and its records.
+    pub(super) heap_bytes: u64,
 }
 
 impl Mvcc {
@@ -88,6 +91,7 @@ impl Mvcc {
             log: Log::new(),
             live: 0,
             bytes: 0,
+            heap_bytes: 0,
         }
     }
 
@@ -175,13 +179,16 @@ impl Mvcc {
     }
 
     /// Puts back a record from a snapshot. Records of one key come oldest first.
-    pub(super) fn load(&mut self, record: Record) {
+    pub(super) fn load(&mut self, mut record: Record) {
+        if let Some((shared, _)) = self.keys.get_key_value(&*record.key) {
+            record.key = shared.clone();
+        }
         let record = Arc::new(record);
         self.log.insert(Arc::clone(&record));
         let was_live = self.get(&record.key).is_some();
         self.count(was_live, !record.is_delete());
         self.bytes += record.cost();
-        self.keys.entry(record.key.clone()).or_default().push(record);
+        self.heap_bytes += append(self.keys.entry(record.key.clone()).or_default(), &record);
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
@@ -197,8 +204,15 @@ impl Mvcc {
     }
 }
 
+/// Appends a record to the history of its key and returns the estimated memory that this takes.
+fn append(history: &mut Records, record: &Arc<Record>) -> u64 {
+    let before = footprint::history(record.key.len(), history);
+    history.push(Arc::clone(record));
+    footprint::record(record) + footprint::history(record.key.len(), history) - before
+}
+
 /// The last record not after `revision`, unless it is a deletion.
-fn visible(history: &Records, revision: Option<Revision>) -> Option<&Arc<Record>> {
+pub(super) fn visible(history: &Records, revision: Option<Revision>) -> Option<&Arc<Record>> {
     let newest = history.last()?;
     let record = match revision {
         Some(revision) if revision < newest.mod_revision => history.at(revision)?,
@@ -249,13 +263,13 @@ impl Writer<'_> {
                 let known = history.last().map_or_else(|| key.into(), |last| last.key.clone());
                 let previous = visible(history, None).cloned();
                 let record = next(known, previous.as_deref());
-                history.push(Arc::clone(&record));
+                self.mvcc.heap_bytes += append(history, &record);
                 (previous, record)
             }
             None => {
                 let record = next(key.into(), None);
                 let mut history = Records::default();
-                history.push(Arc::clone(&record));
+                self.mvcc.heap_bytes += append(&mut history, &record);
                 self.mvcc.keys.insert(record.key.clone(), history);
                 (None, record)
             }
@@ -278,7 +292,7 @@ impl Writer<'_> {
                 order: self.order(),
             });
             let history = self.mvcc.keys.get_mut(&*record.key).expect("the key exists");
-            history.push(Arc::clone(&deletion));
+            self.mvcc.heap_bytes += append(history, &deletion);
             self.note(&deletion, true);
         }
         previous

@@ -45,19 +45,26 @@ impl Store {
     }
 
     /// Takes down what a command met, whether it was refused for space or made some.
-    pub(super) fn note_space(&mut self, reply: &Reply, quota: u64) {
-        let refused = match reply {
-            Reply::Txn(Err(TxnError::NoSpace(refused)))
-            | Reply::Grant(Err(GrantError::NoSpace(refused)))
-            | Reply::Register(Err(GrantError::NoSpace(refused)))
-            | Reply::Enqueue(Err(EnqueueError::Grant(GrantError::NoSpace(refused)))) => {
-                Some(refused)
-            }
-            _ => None,
-        };
+    pub(super) fn note_space(&mut self, reply: &mut Reply, quota: u64) {
+        let refused = reply.no_space_mut();
         let fits = |wanted: &u64| self.used_bytes().saturating_add(*wanted) <= quota;
         let wanted = refused.map(|refused| refused.wanted).or(self.space_wanted);
         self.space_wanted = wanted.filter(|wanted| !fits(wanted));
+    }
+}
+
+impl Reply {
+    /// The error of a command that was rejected for lack of quota.
+    pub(crate) const fn no_space_mut(&mut self) -> Option<&mut NoSpace> {
+        match self {
+            Self::Txn(Err(TxnError::NoSpace(refused)))
+            | Self::Grant(Err(GrantError::NoSpace(refused)))
+            | Self::Register(Err(GrantError::NoSpace(refused)))
+            | Self::Enqueue(Err(EnqueueError::Grant(GrantError::NoSpace(refused)))) => {
+                Some(refused)
+            }
+            _ => None,
+        }
     }
 }
 

@@ -41,7 +41,7 @@ impl RevisionFilter {
         *self != Self::default()
     }
 
-    fn keeps(&self, record: &Record) -> bool {
+    pub(super) fn keeps(&self, record: &Record) -> bool {
         self.min_mod.is_none_or(|min| min <= record.mod_revision)
             && self.max_mod.is_none_or(|max| record.mod_revision <= max)
             && self.min_create.is_none_or(|min| min <= record.create_revision)
@@ -76,6 +76,17 @@ impl RangeQuery {
             keys_only: false,
             count_only: false,
             filter: RevisionFilter::default(),
+        }
+    }
+
+    /// How many keys, in key order, are sorted. As in etcd, a sort target without an order applies
+    /// only to the first keys.
+    pub(super) fn candidates(&self) -> usize {
+        match self.order {
+            SortOrder::None if self.limit > 0 && !self.filter.is_set() => {
+                usize::try_from(self.limit).unwrap_or(usize::MAX).saturating_add(1)
+            }
+            _ => usize::MAX,
         }
     }
 }
@@ -123,14 +134,9 @@ impl Mvcc {
             return Ok(result);
         }
         let limit = usize::try_from(query.limit).unwrap_or(usize::MAX);
-        // Etcd's quirk: without an order, a sort target sorts only the first keys in key order.
-        let take = match query.order {
-            SortOrder::None if limit > 0 && !query.filter.is_set() => limit.saturating_add(1),
-            _ => usize::MAX,
-        };
         result.records = self
             .scan(&query.range, query.revision)
-            .take(take)
+            .take(query.candidates())
             .filter(|record| query.filter.keeps(record))
             .cloned()
             .collect();
@@ -165,7 +171,7 @@ impl Mvcc {
         Ok(page)
     }
 
-    fn count_range(&self, range: &KeyRange, revision: Option<Revision>) -> u64 {
+    pub(super) fn count_range(&self, range: &KeyRange, revision: Option<Revision>) -> u64 {
         if revision.is_none() && matches!(range, KeyRange::From(start) if start.is_empty()) {
             return self.live_keys();
         }
@@ -174,25 +180,20 @@ impl Mvcc {
 }
 
 fn sort(records: &mut [Arc<Record>], order: SortOrder, target: SortTarget) {
-    let by_target = |a: &Arc<Record>, b: &Arc<Record>| match target {
+    if target != SortTarget::Key || order == SortOrder::Descend {
+        records.sort_by(|a, b| compare(a, b, order, target));
+    }
+}
+
+pub(super) fn compare(a: &Record, b: &Record, order: SortOrder, target: SortTarget) -> Ordering {
+    let ascending = match target {
         SortTarget::Key => a.key.cmp(&b.key),
         SortTarget::Version => a.version.cmp(&b.version),
         SortTarget::Create => a.create_revision.cmp(&b.create_revision),
         SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
         SortTarget::Value => a.value.cmp(&b.value),
     };
-    match (order, target) {
-        // Already in this order.
-        (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => {}
-        (SortOrder::None | SortOrder::Ascend, _) => records.sort_by(by_target),
-        (SortOrder::Descend, _) => {
-            records.sort_by(|a, b| match by_target(a, b) {
-                Ordering::Less => Ordering::Greater,
-                Ordering::Equal => Ordering::Equal,
-                Ordering::Greater => Ordering::Less,
-            });
-        }
-    }
+    if order == SortOrder::Descend { ascending.reverse() } else { ascending }
 }
 
 #[cfg(test)]

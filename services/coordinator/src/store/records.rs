@@ -56,6 +56,11 @@ impl Records {
         one.into_iter().chain(many.into_iter().flat_map(|records| records.iter()))
     }
 
+    /// The records from index `start` on.
+    pub(super) fn iter_from(&self, start: usize) -> impl Iterator<Item = &Arc<Record>> {
+        (start..self.len()).filter_map(|at| self.get(at))
+    }
+
     pub(super) fn push(&mut self, record: Arc<Record>) {
         *self = match std::mem::take(self) {
             Self::None => Self::One(record),

@@ -8,6 +8,7 @@
 //! empty, so that nothing that was written before changes its form.
 
 use std::convert::Infallible;
+use std::io::{self, Read};
 
 use bytes::Bytes;
 use imbl::OrdSet;
@@ -22,6 +23,7 @@ use super::ids::{LeaseId, Revision};
 use super::lease::{Lease, Leases};
 use super::mvcc::{Mvcc, Record};
 use super::requests::Requests;
+use super::snapshot_input::SnapshotInput;
 
 const VERSION: u8 = 3;
 /// The version of a store without revision gaps. Every release reads it.
@@ -93,13 +95,7 @@ impl Store {
 
     /// As [`Store::encode`], a record at a time, so that nobody holds all of it.
     pub fn encode_to<E>(&self, mut sink: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        let gaps = &self.mvcc.log.gaps;
-        let mut buffer = if gaps.is_empty() {
-            write(&self.head(), vec![WITHOUT_GAPS])
-        } else {
-            write(&(self.head(), gaps), vec![VERSION])
-        };
-        buffer = write(&(self.mvcc.record_count() as u64), buffer);
+        let mut buffer = self.encode_head();
         sink(&buffer)?;
         for record in self.mvcc.records() {
             buffer.clear();
@@ -107,6 +103,37 @@ impl Store {
             sink(&buffer)?;
         }
         sink(&write(&self.sections(), Vec::new()))
+    }
+
+    /// As [`Store::encode_to`], but drops each record once it is written. A record that the live
+    /// store has compacted is then freed without waiting for the end of the snapshot.
+    pub(crate) fn encode_into<E>(
+        mut self,
+        mut sink: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        sink(&self.encode_head())?;
+        let keys = std::mem::take(&mut self.mvcc.keys);
+        self.mvcc = Mvcc::new();
+        let mut buffer = Vec::new();
+        for (_, mut history) in keys {
+            while let Some(record) = history.pop_first() {
+                buffer.clear();
+                buffer = write(&*record, buffer);
+                sink(&buffer)?;
+            }
+        }
+        sink(&write(&self.sections(), Vec::new()))
+    }
+
+    /// Everything that precedes the records.
+    fn encode_head(&self) -> Vec<u8> {
+        let gaps = &self.mvcc.log.gaps;
+        let buffer = if gaps.is_empty() {
+            write(&self.head(), vec![WITHOUT_GAPS])
+        } else {
+            write(&(self.head(), gaps), vec![VERSION])
+        };
+        write(&(self.mvcc.record_count() as u64), buffer)
     }
 
     fn head(&self) -> Head {
@@ -157,40 +184,56 @@ impl Store {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let (version, body) = match bytes.split_first() {
-            Some((&version @ WITHOUT_SECTIONS..=VERSION, body)) => (version, body),
-            Some((version, _)) => return Err(SnapshotError::Version(*version)),
-            None => return Err(SnapshotError::Empty),
+        Self::from_input(&mut SnapshotInput::new(bytes), Mvcc::load)
+    }
+
+    /// As [`Store::decode`], without holding the encoded snapshot in memory.
+    pub(crate) fn decode_from(reader: impl Read) -> io::Result<Result<Self, SnapshotError>> {
+        let mut input = SnapshotInput::new(reader);
+        let decoded = Self::from_input(&mut input, Mvcc::load);
+        input.finish().map(|()| decoded)
+    }
+
+    /// Fails where [`Store::decode_from`] would, but keeps no records.
+    pub(crate) fn check_snapshot(reader: impl Read) -> io::Result<Result<(), SnapshotError>> {
+        let mut input = SnapshotInput::new(reader);
+        let checked = Self::from_input(&mut input, |_, _| {}).map(drop);
+        input.finish().map(|()| checked)
+    }
+
+    fn from_input(
+        input: &mut SnapshotInput<impl Read>,
+        load: fn(&mut Mvcc, Record),
+    ) -> Result<Self, SnapshotError> {
+        let version = match input.take::<u8>() {
+            Ok(version @ WITHOUT_SECTIONS..=VERSION) => version,
+            Ok(version) => return Err(SnapshotError::Version(version)),
+            Err(_) => return Err(SnapshotError::Empty),
         };
-        let (head, rest) = postcard::take_from_bytes::<Head>(body)?;
-        let (gaps, rest) = match version {
-            VERSION => postcard::take_from_bytes::<Gaps>(rest)?,
-            _ => (Gaps::default(), rest),
-        };
+        let head: Head = input.take()?;
+        let gaps: Gaps = if version == VERSION { input.take()? } else { Gaps::default() };
         if !gaps.is_valid(head.revision) {
             return Err(SnapshotError::Inconsistent("the revision gaps are out of order"));
         }
-        let (mut store, rest) = Self::from_head(head, gaps, rest)?;
+        let count: u64 = input.take()?;
+        let mvcc = Mvcc::between(head.compacted, head.revision, gaps, count);
+        let mut mvcc = mvcc.ok_or(SnapshotError::Inconsistent("there are too few records"))?;
+        for _ in 0..count {
+            let record: Record = input.take()?;
+            if record.mod_revision > head.revision {
+                return Err(SnapshotError::Inconsistent("a record is newer than the store"));
+            }
+            load(&mut mvcc, record);
+        }
+        let mut store = Self::from_head(head, mvcc);
         if version != WITHOUT_SECTIONS {
-            let sections: Vec<Section> = read(rest)?;
+            let sections: Vec<Section> = input.take()?;
             sections.iter().try_for_each(|section| store.read_section(section))?;
         }
         Ok(store)
     }
 
-    /// The store with its records, and what follows them.
-    fn from_head(head: Head, gaps: Gaps, rest: &[u8]) -> Result<(Self, &[u8]), SnapshotError> {
-        let (count, mut rest) = postcard::take_from_bytes::<u64>(rest)?;
-        let mvcc = Mvcc::between(head.compacted, head.revision, gaps, count);
-        let mut mvcc = mvcc.ok_or(SnapshotError::Inconsistent("there are too few records"))?;
-        for _ in 0..count {
-            let (record, behind) = postcard::take_from_bytes::<Record>(rest)?;
-            if head.revision < record.mod_revision {
-                return Err(SnapshotError::Inconsistent("a record is newer than the store"));
-            }
-            mvcc.load(record);
-            rest = behind;
-        }
+    fn from_head(head: Head, mvcc: Mvcc) -> Self {
         let mut leases = Leases::from_image(head.leases_chosen, head.leases);
         for record in mvcc.scan(&super::KeyRange::all(), None) {
             if record.lease != LeaseId::NONE {
@@ -199,8 +242,7 @@ impl Store {
         }
         let alarms: OrdSet<_> = head.alarms.into_iter().collect();
         let Head { cluster_id, now_ms, .. } = head;
-        let store = Self { mvcc, leases, alarms, cluster_id, now_ms, ..Self::default() };
-        Ok((store, rest))
+        Self { mvcc, leases, alarms, cluster_id, now_ms, ..Self::default() }
     }
 }
 
@@ -281,6 +323,9 @@ mod tests {
                         016309e5a712020e01ed0700";
         assert_eq!(hex(&encoded), format!("{image}{requests}"));
         assert_eq!(Store::decode(&encoded).unwrap().encode(), encoded);
+        let mut consumed = Vec::new();
+        store.encode_into(|bytes| io::Write::write_all(&mut consumed, bytes)).unwrap();
+        assert_eq!(consumed, encoded);
     }
 
     /// The fixture of version 3: revisions 2 and 2^32 + 3, with the gap between them.

@@ -16,6 +16,7 @@ use super::lease::LeaseNotFound;
 use super::mvcc::{Record, RevisionError, Writer};
 use super::quota::{NoSpace, put_cost};
 use super::range::{RangeQuery, RangeResult};
+use super::scan::RangeReads;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
@@ -160,12 +161,26 @@ impl<'a> Plan<'a> {
 impl Store {
     /// Runs a transaction that only reads.
     pub fn read(&self, txn: &Txn) -> Result<TxnResult, TxnError> {
-        debug_assert!(txn.is_read_only(), "a write needs a command");
-        // O(1): the clone shares everything, and nothing in it is changed.
-        self.clone().run(txn, u64::MAX)
+        self.read_with(txn, &mut RangeReads::collecting())
     }
 
-    pub(super) fn run(&mut self, txn: &Txn, quota: u64) -> Result<TxnResult, TxnError> {
+    /// As [`read`](Self::read). `reads` decides which range reads are deferred.
+    pub(crate) fn read_with(
+        &self,
+        txn: &Txn,
+        reads: &mut RangeReads,
+    ) -> Result<TxnResult, TxnError> {
+        debug_assert!(txn.is_read_only(), "a write needs a command");
+        // O(1): the clone shares everything, and nothing in it is changed.
+        self.clone().run(txn, u64::MAX, reads)
+    }
+
+    pub(super) fn run(
+        &mut self,
+        txn: &Txn,
+        quota: u64,
+        reads: &mut RangeReads,
+    ) -> Result<TxnResult, TxnError> {
         // Who says that there is no space means every put, also one that would not be reached.
         if !txn.is_freeing() && self.has_alarm(AlarmKind::NoSpace) {
             self.check_space(0, quota)?;
@@ -173,7 +188,7 @@ impl Store {
         let plan = self.plan(txn);
         self.check(&plan, quota)?;
         let Self { mvcc, leases, .. } = self;
-        let mut run = Run { writer: mvcc.write(), leases, left: Vec::new() };
+        let mut run = Run { writer: mvcc.write(), leases, reads, left: Vec::new() };
         let mut result = run.plan(plan);
         result.revision = run.finish();
         Ok(result)
@@ -255,6 +270,7 @@ impl Compare {
 struct Run<'a> {
     writer: Writer<'a>,
     leases: &'a mut super::lease::Leases,
+    reads: &'a mut RangeReads,
     /// Keys as they were when they left their leases.
     left: Vec<Arc<Record>>,
 }
@@ -283,7 +299,8 @@ impl Run<'_> {
     fn op(&mut self, op: &Op) -> OpResult {
         match op {
             Op::Range(query) => {
-                let mut result = self.writer.mvcc.range(query).expect("the revision was checked");
+                let result = self.reads.read(self.writer.mvcc, query);
+                let mut result = result.expect("the revision was checked");
                 result.revision = self.writer.revision();
                 OpResult::Range(result)
             }

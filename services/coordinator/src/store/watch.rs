@@ -11,6 +11,8 @@ use super::mvcc::{Mvcc, Record};
 
 /// Revisions looked at in one read, so that a watcher far behind lets others have their turn.
 const SCAN_MAX: usize = 4096;
+/// What an event counts towards [`BatchLimit::split_bytes`] besides its key and values.
+const EVENT_BYTES: usize = 128;
 
 /// What a watcher wants to see.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +41,41 @@ pub struct Batch {
     pub bytes: usize,
 }
 
+impl Batch {
+    const fn ending_with_revision(self) -> (Self, Position) {
+        let next = Position::start_of(self.next);
+        (self, next)
+    }
+}
+
+/// The next change that a watcher reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Position {
+    pub(crate) revision: Revision,
+    /// The index among the changes of the revision.
+    change: usize,
+}
+
+impl Position {
+    pub(crate) const fn start_of(revision: Revision) -> Self {
+        Self { revision, change: 0 }
+    }
+
+    /// Whether a part of the revision has been read.
+    pub(crate) const fn is_inside_revision(self) -> bool {
+        self.change > 0
+    }
+}
+
+/// Where a batch of events ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchLimit {
+    /// The batch ends with the revision that reaches this many bytes of keys and values.
+    pub(crate) bytes: usize,
+    /// A revision whose events exceed this size is split, since it may delete millions of keys.
+    pub(crate) split_bytes: usize,
+}
+
 /// The history the watcher needs is gone; it must read the keys anew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -59,26 +96,53 @@ impl Mvcc {
         filter: &WatchFilter,
         max_bytes: usize,
     ) -> Result<Batch, HistoryCompacted> {
-        self.check_watch(from)?;
-        let mut batch = Batch { events: Vec::new(), next: from, bytes: 0 };
-        let mut log = self.log.since(from);
+        let limit = BatchLimit { bytes: max_bytes, split_bytes: usize::MAX };
+        self.events_at(Position::start_of(from), filter, limit).map(|(batch, _)| batch)
+    }
+
+    /// As [`events`](Self::events), and also returns where the next batch starts. A batch that
+    /// ends inside a revision has events of only that revision, and more of them follow.
+    pub(crate) fn events_at(
+        &self,
+        from: Position,
+        filter: &WatchFilter,
+        limit: BatchLimit,
+    ) -> Result<(Batch, Position), HistoryCompacted> {
+        self.check_watch(from.revision)?;
+        let mut batch = Batch { events: Vec::new(), next: from.revision, bytes: 0 };
+        let mut log = self.log.since(from.revision);
+        let mut skipped = from.change;
         for (revision, changes) in log.by_ref().take(SCAN_MAX) {
-            for record in changes.iter().filter(|record| filter.wants(record)) {
+            let (earlier_events, earlier_bytes) = (batch.events.len(), batch.bytes);
+            let changes = (skipped..).zip(changes.iter_from(skipped));
+            for (change, record) in changes.filter(|(_, record)| filter.wants(record)) {
+                let events = batch.events.len() - earlier_events;
+                if batch.bytes - earlier_bytes + events * EVENT_BYTES > limit.split_bytes {
+                    if earlier_events == 0 {
+                        batch.next = revision;
+                        return Ok((batch, Position { revision, change }));
+                    }
+                    batch.events.truncate(earlier_events);
+                    batch.bytes = earlier_bytes;
+                    return Ok(batch.ending_with_revision());
+                }
                 let previous = filter.previous.then(|| self.before(record)).flatten();
                 batch.bytes += record.key.len() + record.value.len();
                 batch.bytes += previous.as_ref().map_or(0, |previous| previous.value.len());
                 batch.events.push(Event { record: Arc::clone(record), previous });
             }
             batch.next = revision.next();
-            if max_bytes <= batch.bytes {
-                return Ok(batch);
+            let is_resumed = std::mem::take(&mut skipped) > 0;
+            let overhead = batch.events.len() * EVENT_BYTES;
+            if is_resumed || batch.bytes >= limit.bytes || overhead > limit.split_bytes {
+                return Ok(batch.ending_with_revision());
             }
         }
         if log.next().is_none() {
             // Not every revision has changes: the first one has none, nor has a restored store.
             batch.next = batch.next.max(self.revision.next());
         }
-        Ok(batch)
+        Ok(batch.ending_with_revision())
     }
 
     /// Checks that a watch can start at `from`. It cannot if that history is compacted, or if the
@@ -161,6 +225,25 @@ mod tests {
         assert_eq!(names(&batch), [(2, "b"), (2, "a")]);
         let batch = mvcc.events(batch.next, &filter(KeyRange::all()), 1).unwrap();
         assert_eq!(names(&batch), [(3, "a")]);
+    }
+
+    #[test]
+    fn large_revision_is_read_in_parts_that_hold_no_other_revision() {
+        let (mvcc, all) = (sample(), filter(KeyRange::all()));
+        let limit = BatchLimit { bytes: usize::MAX, split_bytes: EVENT_BYTES };
+        let mut next = Position::start_of(Revision(1));
+        for (expected, is_inside) in [
+            ((2, "b"), true),
+            ((2, "a"), false),
+            ((3, "a"), false),
+            ((4, "a"), true),
+            ((4, "b"), false),
+        ] {
+            let (batch, end) = mvcc.events_at(next, &all, limit).unwrap();
+            assert_eq!((names(&batch), end.is_inside_revision()), (vec![expected], is_inside));
+            next = end;
+        }
+        assert_eq!(next, Position::start_of(Revision(5)));
     }
 
     #[test]

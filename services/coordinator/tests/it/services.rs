@@ -126,3 +126,42 @@ async fn prometheus_finds_who_is_registered() {
     assert_eq!(server.get("/v1/targets").await.json().as_array().unwrap().len(), 3);
     server.get("/v1/targets?services=broker").await.is_problem(400, "invalid-request");
 }
+
+async fn register_tagged(server: &Server, path: &str, tags: &[&str]) {
+    let request = json!({ "address": "h", "port": 80, "tags": tags }).to_string();
+    assert_eq!(server.put(&format!("/v1/services/{path}"), &request).await.status, 200);
+}
+
+#[tokio::test]
+async fn tag_filter_selects_instances_that_have_all_tags() {
+    let server = Server::start().await;
+    register_tagged(&server, "db/a", &["v1"]).await;
+    register_tagged(&server, "web/b", &["v2", "eu west"]).await;
+    register_tagged(&server, "web/c", &["v2"]).await;
+    let shown = server.get("/v1/services/web?tag=v2&healthy&tag=eu+west").await.json();
+    let instances = shown["instances"].as_array().unwrap();
+    assert_eq!((instances.len(), &instances[0]["instance"]), (1, &json!("b")));
+    let list = server.get("/v1/services?tag=v2&ignored=1").await.json();
+    assert_eq!(list["services"], json!([{ "service": "web", "instances": 2, "healthy": 2 }]));
+    let target = json!({ "targets": ["h:80"], "labels": { "node": "a", "service": "db" } });
+    assert_eq!(server.get("/v1/targets?tag=v1").await.json(), json!([target]));
+    assert_eq!(server.get("/v1/targets?tag=V1").await.json(), json!([]));
+    server.get("/v1/services/web?tag=").await.is_problem(400, "invalid-request");
+}
+
+#[tokio::test]
+async fn tagged_watch_reports_gained_tag_as_put_and_lost_tag_as_delete() {
+    let server = Server::start().await;
+    for (path, tag) in [("web/a", "v1"), ("web/a", "v1"), ("web/b", "v2"), ("web/c", "v1")] {
+        register_tagged(&server, path, &[tag]).await;
+    }
+    let mut watch = Lines::open(server.request("GET", "/v1/services/web/watch?tag=v2")).await;
+    server.call("DELETE", "/v1/services/web/c", "").await;
+    register_tagged(&server, "web/a", &["v2"]).await;
+    register_tagged(&server, "web/b", &[]).await;
+    server.call("DELETE", "/v1/services/web/a", "").await;
+    for (name, instance) in [("put", "b"), ("put", "a"), ("delete", "b"), ("delete", "a")] {
+        let event = watch.change().await;
+        assert_eq!((event.name.as_str(), &event.data["instance"]), (name, &json!(instance)));
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::convert::Infallible;
+use std::marker::PhantomData;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -16,6 +17,8 @@ use serde::de::DeserializeOwned;
 use telemetry::trace;
 
 use super::super::App;
+use super::super::json_body::JsonBody;
+use super::super::object_limit::has_too_many_objects;
 use super::cors;
 use super::error::{self, EtcdError};
 use super::message::Header;
@@ -36,6 +39,9 @@ impl<T: DeserializeOwned + Default> FromRequest<App> for Message<T> {
         let body = super::request_body::read(request, app).await?;
         if encoded_bytes(app.max_request_bytes()) < body.len() {
             return Err(error::TOO_LARGE);
+        }
+        if has_too_many_objects(&body) {
+            return Err(error::TOO_MANY_OPS);
         }
         first_document(&body).map(Self)
     }
@@ -61,6 +67,26 @@ impl<T: Serialize> IntoResponse for Reply<T> {
             Ok(()) => success(body.into()),
             Err(error) => EtcdError::internal(&error).into_response(),
         }
+    }
+}
+
+/// A reply of type `T` that is streamed if it is large.
+pub(super) struct LargeReply<T>(Response, PhantomData<fn() -> T>);
+
+impl<T: Serialize> LargeReply<T> {
+    pub(super) fn small(message: T) -> Self {
+        Self(Reply(message).into_response(), PhantomData)
+    }
+
+    /// See [`JsonBody::into_body`].
+    pub(super) fn streamed(app: &App, revision: Revision, body: JsonBody) -> Self {
+        Self(success(body.into_body(app, revision)), PhantomData)
+    }
+}
+
+impl<T> IntoResponse for LargeReply<T> {
+    fn into_response(self) -> Response {
+        self.0
     }
 }
 

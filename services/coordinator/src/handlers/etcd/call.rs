@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use super::super::caller::Peer;
 use super::super::{App, audit};
-use super::answer::{Message, Reply};
+use super::answer::{LargeReply, Message, Reply};
 use super::description::Messages;
 use super::message::Empty;
 use super::require_leader::Unguarded;
@@ -95,6 +95,10 @@ pub(super) trait Answer {
 }
 
 impl<T: ToSchema> Answer for Reply<T> {
+    type Message = T;
+}
+
+impl<T: ToSchema> Answer for LargeReply<T> {
     type Message = T;
 }
 

@@ -1,19 +1,19 @@
 //! `/v3/kv/*`.
 
-use super::EtcdError;
-use super::answer::{Message, Reply};
-use super::message::codec::Int;
+use super::super::json_body::{self, JsonBody};
+use super::answer::{LargeReply, Message, Reply};
 use super::message::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderOnly, KeyValue, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use super::require_leader::Unguarded;
-use crate::store::{Op, OpResult, Txn};
+use super::{EtcdError, streamed};
+use crate::store::{Op, OpResult, RangeReads, Txn};
 
 pub(super) async fn range(
     Unguarded(app): Unguarded,
     Message(request): Message<RangeRequest>,
-) -> Result<Reply<RangeResponse>, EtcdError> {
+) -> Result<LargeReply<RangeResponse>, EtcdError> {
     let serializable = request.serializable;
     let query = request.query()?;
     crate::trace::read(&query.range);
@@ -21,8 +21,15 @@ pub(super) async fn range(
     let store = app.read(serializable).await?;
     app.coordinator().may_read(&store, &query.range)?;
     app.coordinator().metrics().ranges.inc();
-    let result = store.mvcc.range(&query)?;
-    Ok(Reply(RangeResponse::new(app.header(result.revision), &result)))
+    let mut reads = RangeReads::deferring();
+    let result = reads.read(&store.mvcc, &query)?;
+    let header = app.header(result.revision);
+    if reads.is_complete() && json_body::are_few(&result.records) {
+        return Ok(LargeReply::small(RangeResponse::new(header, &result)));
+    }
+    let mut body = JsonBody::default();
+    streamed::range(&mut body, header, result, &mut reads);
+    Ok(LargeReply::streamed(&app, store.revision(), body))
 }
 
 pub(super) async fn put(
@@ -41,35 +48,42 @@ pub(super) async fn put(
 pub(super) async fn delete_range(
     Unguarded(app): Unguarded,
     Message(request): Message<DeleteRangeRequest>,
-) -> Result<Reply<DeleteRangeResponse>, EtcdError> {
-    let result = app.coordinator().txn(Txn::always(Op::Delete(request.delete()?))).await?;
+) -> Result<LargeReply<DeleteRangeResponse>, EtcdError> {
+    let mut result = app.coordinator().txn(Txn::always(Op::Delete(request.delete()?))).await?;
     let header = app.header(result.revision);
-    let mut response = DeleteRangeResponse { header, deleted: Int(0), prev_kvs: Vec::new() };
-    if let Some(OpResult::Delete { deleted, previous, .. }) = result.results.first() {
-        response.deleted = Int(deleted.cast_signed());
-        response.prev_kvs = previous.iter().map(|record| KeyValue::from(&**record)).collect();
-    }
-    Ok(Reply(response))
+    let Some(OpResult::Delete { deleted, previous, .. }) = result.results.pop() else {
+        unreachable!("a delete operation returns a delete result")
+    };
+    let mut body = JsonBody::default();
+    streamed::delete(&mut body, header, deleted, previous);
+    Ok(LargeReply::streamed(&app, result.revision, body))
 }
 
 pub(super) async fn txn(
     Unguarded(app): Unguarded,
     Message(request): Message<TxnRequest>,
-) -> Result<Reply<TxnResponse>, EtcdError> {
+) -> Result<LargeReply<TxnResponse>, EtcdError> {
     let serializable = request.is_serializable();
     let txn = request.txn()?;
     txn.check(app.max_txn_ops())?;
     if txn.is_read_only() {
         chassis::budget::mark_read_only();
     }
-    let result = if serializable && txn.is_read_only() {
+    let (result, mut reads) = if serializable && txn.is_read_only() {
         let store = app.read(serializable).await?;
         app.coordinator().check_txn(&store, &txn)?;
-        store.read(&txn)?
+        let mut reads = RangeReads::deferring();
+        (store.read_with(&txn, &mut reads)?, reads)
     } else {
-        app.coordinator().txn(txn).await?
+        app.coordinator().once(None).txn_deferring(txn).await?
     };
-    Ok(Reply(TxnResponse::new(app.header(result.revision), &result)))
+    let (header, revision) = (app.header(result.revision), result.revision);
+    if json_body::is_small(&result, &reads) {
+        return Ok(LargeReply::small(TxnResponse::new(header, &result)));
+    }
+    let mut body = JsonBody::default();
+    streamed::txn(&mut body, header, result, &mut reads);
+    Ok(LargeReply::streamed(&app, revision, body))
 }
 
 pub(super) async fn compaction(

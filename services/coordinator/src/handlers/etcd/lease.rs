@@ -8,8 +8,9 @@ use bytes::Bytes;
 use futures_util::stream;
 
 use super::super::App;
+use super::super::json_body::{Brackets, JsonBody};
 use super::EtcdError;
-use super::answer::{Message, Reply, chunk, live};
+use super::answer::{LargeReply, Message, Reply, chunk, live};
 use super::documents::Documents;
 use super::error;
 use super::message::codec::{Blob, Int};
@@ -57,7 +58,7 @@ pub(super) async fn revoke(
 pub(super) async fn time_to_live(
     Unguarded(app): Unguarded,
     Message(request): Message<LeaseTimeToLiveRequest>,
-) -> Result<Reply<LeaseTimeToLiveResponse>, EtcdError> {
+) -> Result<LargeReply<LeaseTimeToLiveResponse>, EtcdError> {
     let id = LeaseId(request.id.0);
     let store = authenticated(&app).await?;
     let lease = store.leases.get(id);
@@ -75,21 +76,25 @@ pub(super) async fn time_to_live(
         response.granted_ttl = Int(lease.ttl_seconds.cast_signed());
         if request.keys {
             app.may_see_keys(&store, lease)?;
-            response.keys = lease.keys.iter().cloned().map(Blob).collect();
+            let (mut body, keys) = (JsonBody::default(), lease.keys.clone().into_iter().map(Blob));
+            body.unclosed(&response, "}");
+            body.optional_items(Brackets::array(r#","keys":["#), keys).text("}");
+            return Ok(LargeReply::streamed(&app, store.revision(), body));
         }
     }
-    Ok(Reply(response))
+    Ok(LargeReply::small(response))
 }
 
 pub(super) async fn leases(
     Unguarded(app): Unguarded,
-) -> Result<Reply<LeaseLeasesResponse>, EtcdError> {
+) -> Result<LargeReply<LeaseLeasesResponse>, EtcdError> {
     let store = authenticated(&app).await?;
-    let leases = store.leases.by_deadline().map(|lease| LeaseStatus { id: Int(lease.id.0) });
-    Ok(Reply(LeaseLeasesResponse {
-        header: app.header(store.revision()),
-        leases: leases.collect(),
-    }))
+    let leases =
+        store.leases.to_iter_by_deadline().map(|lease| LeaseStatus { id: Int(lease.id.0) });
+    let head = LeaseLeasesResponse { header: app.header(store.revision()), leases: Vec::new() };
+    let mut body = JsonBody::default();
+    body.unclosed(&head, "}").optional_items(Brackets::array(r#","leases":["#), leases).text("}");
+    Ok(LargeReply::streamed(&app, store.revision(), body))
 }
 
 /// One answer per document, as they come; the response ends when the request does, because

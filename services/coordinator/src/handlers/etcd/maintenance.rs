@@ -26,7 +26,7 @@ pub(super) async fn status(Unguarded(app): Unguarded) -> Result<Reply<StatusResp
     let store = app.read(true).await?;
     let applied = app.coordinator().applied_index();
     let group = app.coordinator().status().await?;
-    let size = Int(store.used_bytes().cast_signed());
+    let size = Int(store.charged_bytes().cast_signed());
     Ok(Reply(StatusResponse {
         header: app.header(store.revision()),
         version: ETCD_VERSION,
@@ -140,7 +140,7 @@ pub(super) async fn snapshot(
         BackupRefused::Coordinator(failure) => failure.into(),
         BackupRefused::Failed(_) | BackupRefused::Log(_) => EtcdError::internal(&refused),
     })?;
-    let messages = backup.pieces().map(|piece| {
+    let messages = snapshot::pieces(&app, backup).map(|piece| {
         let piece = piece?;
         let (remaining_bytes, blob) = (Uint(piece.remaining), Blob(piece.bytes));
         Ok::<_, crate::backup::Interrupted>(chunk(SnapshotResponse { remaining_bytes, blob }))

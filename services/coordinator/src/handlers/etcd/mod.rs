@@ -29,6 +29,7 @@ mod operation_docs;
 mod refusal;
 mod request_body;
 mod require_leader;
+mod streamed;
 mod watch;
 mod watcher;
 

@@ -31,6 +31,8 @@ use crate::store::{Access, HistoryCompacted, Revision, Rights, Snapshot, Store};
 
 /// Watches that one stream may carry.
 const MAX_WATCHES: usize = 10_000;
+/// Total length of the keys that the watches of one stream may name.
+const MAX_KEY_BYTES: usize = 4 << 20;
 /// How often a quiet watch with `progress_notify` hears where the store is.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(600);
 
@@ -60,6 +62,8 @@ struct Watches {
     /// `None` when the request has ended, which does not end the stream.
     documents: Option<Documents>,
     watchers: BTreeMap<i64, Watcher>,
+    /// Total length of the keys in `watchers`.
+    key_bytes: usize,
     changes: watch::Receiver<Snapshot>,
     /// Messages that are made but not sent: one turn's at most.
     output: VecDeque<Bytes>,
@@ -93,6 +97,7 @@ impl Watches {
             app,
             documents: Some(documents),
             watchers: BTreeMap::new(),
+            key_bytes: 0,
             output: VecDeque::new(),
             progress_asked: None,
             progress: tokio::time::interval_at(first, PROGRESS_PERIOD),
@@ -112,11 +117,16 @@ impl Watches {
                 return None;
             }
             let store = self.changes.borrow_and_update().clone();
+            if self.continue_revision(&store) {
+                continue;
+            }
             self.look_at_rights(&store);
             let behind = self.take_turn(&store);
             if !behind {
                 self.answer_progress(&store);
             }
+            // A clone that is held would keep compacted history in memory.
+            drop(store);
             if self.output.is_empty() {
                 let outcome = if behind { self.look_up().await } else { self.wait().await };
                 if let Err(error) = outcome {
@@ -125,6 +135,22 @@ impl Watches {
                 }
             }
         }
+    }
+
+    /// Reads the next part of a revision that is partly sent. Returns false if there is none.
+    ///
+    /// A message that has begun cannot be canceled, so the stream ends if the rest is compacted.
+    fn continue_revision(&mut self, store: &Store) -> bool {
+        let watcher = self.watchers.get_mut(&self.turn);
+        let Some(watcher) = watcher.filter(|watcher| watcher.is_inside_revision()) else {
+            return false;
+        };
+        let parts = (!watcher.has_seen(store)).then(|| watcher.read(&self.app, store));
+        match parts {
+            Some(Ok(parts)) => self.output.extend(parts),
+            Some(Err(HistoryCompacted { .. })) | None => self.ended = true,
+        }
+        true
     }
 
     /// Lets the next watch that is behind read a batch. False if none is behind.
@@ -244,6 +270,9 @@ impl Watches {
             id => id,
         };
         let watcher = Watcher::new(id, request, now.revision())?;
+        if self.key_bytes + watcher.range().byte_len() > MAX_KEY_BYTES {
+            return Err(error::TOO_MANY_REQUESTS);
+        }
         if self.user.is_none() {
             let user = self.app.coordinator().user(now).ok().flatten();
             self.user = user.map(str::to_owned);
@@ -252,6 +281,7 @@ impl Watches {
         if !self.may_watch(&watcher, now) {
             return Err(denied());
         }
+        self.key_bytes += watcher.range().byte_len();
         self.watchers.insert(id, watcher);
         self.app.coordinator().metrics().watchers.inc();
         Ok(id)
@@ -312,16 +342,19 @@ impl Watches {
     }
 
     fn remove(&mut self, id: i64) -> bool {
-        let removed = self.watchers.remove(&id).is_some();
-        if removed {
-            self.app.coordinator().metrics().watchers.dec();
-        }
-        removed
+        let Some(watcher) = self.watchers.remove(&id) else { return false };
+        self.key_bytes -= watcher.range().byte_len();
+        self.app.coordinator().metrics().watchers.dec();
+        true
     }
 
     /// Called while no watch is behind.
     fn notify_progress(&mut self) {
         let store = self.changes.borrow().clone();
+        // The placeholder that is published while a Raft snapshot is installed has no revision.
+        if store.cluster_id() == 0 {
+            return;
+        }
         for watcher in self.watchers.values_mut() {
             let quiet = !std::mem::take(&mut watcher.active);
             if watcher.progress_notify && quiet && watcher.has_seen(&store) {

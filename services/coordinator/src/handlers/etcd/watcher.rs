@@ -13,7 +13,7 @@ use super::message::{
     EncodedEvent, FilterType, WatchCreateRequest, WatchResponse, encode_event, key_range,
 };
 use crate::runs::{Encoding, Form, Read};
-use crate::store::{Event, HistoryCompacted, KeyRange, Revision, Store, WatchFilter};
+use crate::store::{Event, HistoryCompacted, KeyRange, Position, Revision, Store, WatchFilter};
 
 /// With `fragment`, messages are cut at about this size.
 const FRAGMENT_BYTES: usize = 1 << 20;
@@ -21,8 +21,8 @@ const FRAGMENT_BYTES: usize = 1 << 20;
 pub(super) struct Watcher {
     id: i64,
     form: Arc<Form>,
-    /// The first revision that has not been looked at.
-    next: Revision,
+    /// The first change that has not been read.
+    next: Position,
     fragment: bool,
     pub(super) progress_notify: bool,
     /// Whether anything was sent since the last progress notification.
@@ -55,7 +55,7 @@ impl Watcher {
         Ok(Self {
             id,
             form: Arc::new(Form { filter, encoding: Encoding::Message { watch_id: id } }),
-            next: start.map_or(now.next(), Revision),
+            next: Position::start_of(start.map_or(now.next(), Revision)),
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             active: false,
@@ -69,7 +69,7 @@ impl Watcher {
     /// Returns whether the watch has read all of `store`. A watch that starts in a lost history has
     /// not, so that its next read cancels it.
     pub(super) fn has_seen(&self, store: &Store) -> bool {
-        store.revision() < self.next && store.mvcc.check_watch(self.next).is_ok()
+        store.revision() < self.next.revision && store.mvcc.check_watch(self.next.revision).is_ok()
     }
 
     /// The messages for the next events, if there are any.
@@ -82,27 +82,57 @@ impl Watcher {
         // What goes into one run needs no fragments.
         match app.runs().read(&self.form, self.next, store, encode)? {
             Read::Run { run, next, .. } => {
-                self.next = next;
+                self.next = Position::start_of(next);
                 self.active = true;
                 Ok(vec![run])
             }
-            Read::Batch(batch) => {
-                self.next = batch.next;
+            Read::Batch(batch, end) => {
+                let start = std::mem::replace(&mut self.next, end);
                 self.active |= !batch.events.is_empty();
-                Ok(self.messages(app, store, &batch.events))
+                Ok(self.messages(app, store, &batch.events, start))
             }
         }
     }
 
-    fn messages(&self, app: &App, store: &Store, events: &[Event]) -> Vec<Bytes> {
+    /// Whether only a part of a revision has been sent. The stream must send the rest next.
+    pub(super) const fn is_inside_revision(&self) -> bool {
+        self.next.is_inside_revision()
+    }
+
+    /// Encodes the events that were read from `start` up to the watch's current position.
+    fn messages(&self, app: &App, store: &Store, events: &[Event], start: Position) -> Vec<Bytes> {
         if events.is_empty() {
             return Vec::new();
         }
-        let limit = if self.fragment { FRAGMENT_BYTES } else { usize::MAX };
-        let parts = split(events, limit);
+        if !self.fragment {
+            return vec![self.message_part(app, store, events, start)];
+        }
+        let parts = split(events, FRAGMENT_BYTES);
         let last = parts.len() - 1;
+        let continues = |at| at < last || self.is_inside_revision();
         let parts = parts.into_iter().enumerate();
-        parts.map(|(at, events)| self.tell(app, store, events, at < last)).collect()
+        parts.map(|(at, events)| self.tell(app, store, events, continues(at))).collect()
+    }
+
+    /// Without `fragment`, a revision is one message. If it is read in several batches, each
+    /// becomes one part of that message.
+    fn message_part(&self, app: &App, store: &Store, events: &[Event], start: Position) -> Bytes {
+        const END: &[u8] = b"]}}\n";
+        let mut part = if start.is_inside_revision() {
+            let mut part = Vec::new();
+            for event in events {
+                part.push(b',');
+                part.extend_from_slice(encoded(app, event).get().as_bytes());
+            }
+            part.extend_from_slice(END);
+            Bytes::from(part)
+        } else {
+            self.tell(app, store, events, false)
+        };
+        if self.is_inside_revision() {
+            part.truncate(part.len() - END.len());
+        }
+        part
     }
 
     fn tell(&self, app: &App, store: &Store, events: &[Event], fragment: bool) -> Bytes {

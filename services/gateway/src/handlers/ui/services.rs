@@ -62,7 +62,7 @@ pub(super) async fn page(
 }
 
 fn render(row: &Row<'_>, upstreams: &[ProbedUpstream]) -> Markup {
-    let Instance { value, url, .. } = row.instance;
+    let Instance { value, url, reason, .. } = row.instance;
     let address = address_of(url.as_str()).map(|it| it.to_string()).unwrap_or_default();
     let upstream = upstreams.iter().find(|upstream| upstream.service == row.service);
     let endpoint =
@@ -76,7 +76,7 @@ fn render(row: &Row<'_>, upstreams: &[ProbedUpstream]) -> Markup {
         tr data-testid={ "instance-" (row.name) } {
             td { (row.service) }
             td.name { (row.name) }
-            td { (state) }
+            td { (state) @if let Some(reason) = reason { " " span.quiet { (reason) } } }
             td { code { (value.address) ":" (value.port) } }
             td {
                 @match &value.check {

@@ -216,6 +216,13 @@ pub(crate) struct KeyValue {
     lease: Int,
 }
 
+impl KeyValue {
+    pub(crate) fn of(record: &Record, keys_only: bool) -> Self {
+        let full = Self::from(record);
+        if keys_only { Self { value: Blob::default(), ..full } } else { full }
+    }
+}
+
 impl From<&Record> for KeyValue {
     fn from(record: &Record) -> Self {
         Self {
@@ -251,11 +258,7 @@ pub(crate) struct RangeResponse {
 
 impl RangeResponse {
     pub(crate) fn new(header: Header, result: &RangeResult) -> Self {
-        let mut kvs: Vec<KeyValue> =
-            result.records.iter().map(|record| KeyValue::from(&**record)).collect();
-        if result.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value = Blob::default());
-        }
+        let kvs = result.records.iter().map(|it| KeyValue::of(it, result.keys_only)).collect();
         Self { header, kvs, more: result.more, count: Int(result.count.cast_signed()) }
     }
 }

@@ -1,0 +1,71 @@
+//! HTTP health checks, against instances that the tests play themselves.
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::server::Server;
+
+/// Starts an instance that sends `response` to every request and keeps the connection open.
+async fn instance(response: &'static str) -> (u16, AbortOnDropHandle<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let serve = async move {
+        let mut open = Vec::new();
+        while let Ok((mut socket, _)) = listener.accept().await {
+            if socket.read(&mut [0; 1024]).await.is_ok() {
+                let _closed = socket.write_all(response.as_bytes()).await;
+            }
+            open.push(socket);
+        }
+    };
+    (port, AbortOnDropHandle::new(tokio::spawn(serve)))
+}
+
+fn registration(port: u16, interval_seconds: u64) -> Value {
+    let check = json!({ "http": "/health?token=secret", "interval_seconds": interval_seconds });
+    json!({ "address": "127.0.0.1", "port": port, "check": check })
+}
+
+#[tokio::test]
+async fn failing_check_reports_reason_and_keeps_it_when_registered_again() {
+    let server = Server::start().await;
+    let mut instances = Vec::new();
+    for (response, reason) in [
+        ("HTTP/1.1 500 secret\r\ncontent-length: 6\r\n\r\nsecret", "HTTP status 500"),
+        ("", "timeout: no response within 1 s"),
+        (
+            "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n",
+            "timeout: the response body was incomplete after 1 s",
+        ),
+        ("secret\r\n\r\n", "the connection closed early or the response is not HTTP"),
+    ] {
+        let (port, task) = instance(response).await;
+        let path = format!("/v1/services/web/{port}");
+        server.put(&path, &registration(port, 1).to_string()).await;
+        instances.push((path, port, reason, task));
+    }
+    for (path, port, reason, _task) in &instances {
+        server.until(path, |shown| shown.json()["reason"] == *reason).await;
+        server.put(path, &registration(*port, 1).to_string()).await;
+        let shown = server.get(path).await.json();
+        assert_eq!((&shown["status"], &shown["reason"]), (&json!("failing"), &json!(reason)));
+    }
+}
+
+#[tokio::test]
+async fn registering_again_keeps_health_unless_checked_endpoint_changes() {
+    let (server, path) = (Server::start().await, "/v1/services/web/a");
+    let (healthy, _task) = instance("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
+    server.put(path, &registration(healthy, 3600).to_string()).await;
+    server.until(path, |shown| shown.json()["status"] == "passing").await;
+    let mut tagged = registration(healthy, 3600);
+    tagged["tags"] = json!(["v2"]);
+    server.put(path, &tagged.to_string()).await;
+    assert_eq!(server.get(path).await.json()["status"], "passing");
+
+    let (hanging, _task) = instance("").await;
+    server.put(path, &registration(hanging, 3600).to_string()).await;
+    assert_eq!(server.get(path).await.json()["status"], "unknown");
+}
