@@ -88,7 +88,8 @@ spec:
             periodSeconds: 2
           resources:
             requests: { cpu: 250m, memory: 256Mi }
-            limits: { memory: 2Gi }
+            # Must exceed 1.5 times quota_bytes (2 GiB) plus limits.max_buffered_bytes.
+            limits: { memory: 4Gi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
