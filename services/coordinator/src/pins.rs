@@ -2,15 +2,18 @@
 //!
 //! A Raft snapshot, a backup and a streamed response each read a clone. The clone pins the values
 //! that the store compacts meanwhile, while new writes reuse their quota. When the store and the
-//! pinned values together exceed the limit, the responses that pin values are aborted. A Raft
-//! snapshot must finish, so writes wait for it instead.
+//! pinned values together exceed the limit, the responses that pin values are aborted. Writes
+//! through this node wait for a Raft snapshot instead. A follower cannot slow down its leader, so
+//! it cancels the snapshot and takes another one later.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use futures_util::{Stream, stream};
+use tokio::time::Instant;
 
 use crate::store::Revision;
 
@@ -18,6 +21,8 @@ use crate::store::Revision;
 const MIN_HEADROOM_BYTES: u64 = 8 << 20;
 /// A response that pins less than this is never aborted.
 const MIN_ABORTED_BYTES: u64 = 1 << 20;
+/// Raft snapshots are canceled for at most this long. Then one finishes, so that the log shrinks.
+const MAX_CANCEL_TIME: Duration = Duration::from_secs(60);
 
 /// The long-lived clones of one store.
 #[derive(Debug)]
@@ -26,6 +31,8 @@ pub(crate) struct Pins {
     /// The total over `entries`, for the write path.
     pinned_bytes: AtomicU64,
     next_id: AtomicU64,
+    /// When a Raft snapshot was first canceled since the last one that finished.
+    first_canceled: Mutex<Option<Instant>>,
     /// Ordered by revision.
     entries: Mutex<Vec<Entry>>,
 }
@@ -62,6 +69,7 @@ impl Pins {
             limit_bytes: quota_bytes.saturating_add(MIN_HEADROOM_BYTES.max(quota_bytes / 16)),
             pinned_bytes: AtomicU64::new(0),
             next_id: AtomicU64::new(0),
+            first_canceled: Mutex::default(),
             entries: Mutex::default(),
         }
     }
@@ -138,6 +146,20 @@ impl Pins {
         pinned > 0
             && store_bytes.saturating_add(pinned)
                 > self.limit_bytes.max(store_bytes + MIN_HEADROOM_BYTES)
+    }
+
+    /// Whether the Raft snapshot in progress must be canceled. The threshold is above the one at
+    /// which writes wait, so this happens when the entries come from another node or from the log.
+    pub(crate) fn must_cancel_snapshot(&self, store_bytes: u64, now: Instant) -> bool {
+        if !self.is_over_limit(store_bytes.saturating_sub(self.limit_bytes / 32)) {
+            return false;
+        }
+        let mut first = self.first_canceled.lock().unwrap_or_else(PoisonError::into_inner);
+        now < *first.get_or_insert(now) + MAX_CANCEL_TIME
+    }
+
+    pub(crate) fn note_snapshot_finished(&self) {
+        *self.first_canceled.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Aborts responses, largest first, until the limit holds. One that is being polled is left to
@@ -262,6 +284,20 @@ mod tests {
         assert_eq!(Arc::strong_count(&clone), 1);
         assert_eq!((old.next().await, old.next().await), (Some(Err(Aborted)), None));
         assert_eq!(new.next().await, Some(Ok(7)));
+    }
+
+    #[test]
+    fn snapshot_far_over_limit_is_canceled_but_not_indefinitely() {
+        let (pins, now) = (Arc::new(Pins::new(QUOTA)), Instant::now());
+        let _snapshot = pins.pin_snapshot(Revision(10), QUOTA);
+        pins.note_compacted([(Revision(5), QUOTA / 2)].into_iter());
+        let slightly_over = QUOTA / 2 + QUOTA / 16 + 1;
+        assert!(pins.is_over_limit(slightly_over));
+        assert!(!pins.must_cancel_snapshot(slightly_over, now));
+        assert!(pins.must_cancel_snapshot(QUOTA, now));
+        assert!(!pins.must_cancel_snapshot(QUOTA, now + MAX_CANCEL_TIME));
+        pins.note_snapshot_finished();
+        assert!(pins.must_cancel_snapshot(QUOTA, now + MAX_CANCEL_TIME));
     }
 
     #[test]

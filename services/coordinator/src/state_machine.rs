@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use consensus::{Index, Term};
 use raft_node::{Encode, Entry, Group, RestoreError, SnapshotData, StateMachine};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::pins::Pins;
 use crate::store::{Command, RangeReads, Reply, Snapshot, SnapshotError, Store};
@@ -40,6 +41,8 @@ struct Shared {
     shrunk: Notify,
     /// Locked while a Raft snapshot replaces the store.
     installing: Mutex<()>,
+    /// Counts how often the store was replaced, which makes a snapshot in progress obsolete.
+    generation: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +77,7 @@ impl Newest {
             pins: Arc::new(Pins::new(quota_bytes)),
             shrunk: Notify::new(),
             installing: Mutex::default(),
+            generation: AtomicU64::default(),
         }))
     }
 
@@ -169,6 +173,7 @@ impl Shared {
 
     fn replace(&self, state: State) {
         let old = std::mem::replace(&mut *self.lock(), state);
+        self.generation.fetch_add(1, Relaxed);
         // Tokio runs a task that a worker wakes on that worker, and this one is about to decode a
         // whole snapshot. Waking from another thread lets the publisher drop its clone meanwhile.
         std::thread::scope(|scope| {
@@ -291,15 +296,23 @@ impl StateMachine for Machine {
     fn snapshot(&self) -> Encode {
         let store = self.0.lock().store.clone();
         let pin = self.0.pins.pin_snapshot(store.revision(), store.charged_bytes());
+        let (shared, generation) = (Arc::clone(&self.0), self.0.generation.load(Relaxed));
         Box::new(move |file| {
             let mut written = 0;
             store.encode_into(|bytes| {
                 written += bytes.len() as u64;
                 if written >= RELEASE_STEP_BYTES {
                     pin.release(std::mem::take(&mut written));
+                    if shared.generation.load(Relaxed) != generation
+                        || shared.pins.must_cancel_snapshot(shared.charged_bytes(), Instant::now())
+                    {
+                        return Err(io::Error::other("the snapshot was canceled to free memory"));
+                    }
                 }
                 file.write_all(bytes)
-            })
+            })?;
+            shared.pins.note_snapshot_finished();
+            Ok(())
         })
     }
 
