@@ -169,7 +169,7 @@ pub struct QueueConfig {
     pub policy: Policy,
     /// The queue for messages that are given up.
     pub dead_letter: Option<Name>,
-    /// Messages not delivered by then expire.
+    /// Maximum age of a message. A change also applies to the messages that the queue holds.
     pub ttl_ms: Option<u64>,
     /// How long dedup ids are remembered.
     pub dedup_window_ms: u64,
@@ -195,6 +195,35 @@ pub enum Overflow {
     /// than its own. They are gone, whoever holds them, and do not become dead letters: room for
     /// them is what there is none of. Where these do not make enough room it is refused.
     DropOldest,
+}
+
+impl QueueConfig {
+    /// Checks that a message with this delay and TTL of its own becomes due before it expires.
+    ///
+    /// # Errors
+    ///
+    /// Returns the delay and the TTL that would apply if the delay is not the shorter one.
+    pub fn check_deliverable(
+        &self,
+        delay_ms: Option<u64>,
+        ttl_ms: Option<u64>,
+    ) -> Result<(), Undeliverable> {
+        let delay_ms = delay_ms.unwrap_or(self.delay_ms);
+        match ttl_ms.into_iter().chain(self.ttl_ms).min() {
+            Some(ttl_ms) if delay_ms >= ttl_ms => Err(Undeliverable { delay_ms, ttl_ms }),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A message that would expire before its first delivery is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[error("it would be delayed for {delay_ms} ms but expire after {ttl_ms} ms")]
+pub struct Undeliverable {
+    /// The message's own delay, or else the queue's.
+    pub delay_ms: u64,
+    /// The shorter of the message's and the queue's TTL.
+    pub ttl_ms: u64,
 }
 
 impl Default for QueueConfig {

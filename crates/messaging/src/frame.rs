@@ -24,7 +24,7 @@ use crate::ids::Millis;
 
 /// The newest version of commands that this code writes and applies. No command has version 5,
 /// which brokers announced for a peer protocol feature.
-pub const VERSION: u8 = 6;
+pub const VERSION: u8 = 7;
 /// The oldest that is still read.
 pub const OLDEST: u8 = 3;
 /// Where the command begins: after version and stamp.

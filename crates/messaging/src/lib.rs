@@ -23,6 +23,7 @@
 //! | messages share a key or group | the next goes when the one before is settled, or with it to the same consumer | [`dispatch`] |
 //! | a topic is compacted by key | the newest message of every key stays, and whoever reads on ends with it | [`partition::keyed`] |
 //! | a queue is full | the send is refused whole, nothing is dropped; unless its settings say to drop the oldest | checked in `apply` |
+//! | a message is removed unsettled | its queue or subscription counts it | counters in the replicated state |
 //! | a message is dead-lettered | it is never in neither queue | stored there, once per source, before it is removed here |
 //!
 //! # Deliveries and restarts
@@ -71,6 +72,7 @@ pub mod dispatch;
 pub mod bits;
 pub mod dedup;
 pub mod export;
+pub mod extension;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 #[cfg(not(feature = "mutants"))]

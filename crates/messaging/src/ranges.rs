@@ -45,6 +45,16 @@ impl Ranges {
         self.0.range(..=last).next_back().is_some_and(|(_, end)| first <= *end)
     }
 
+    /// The parts of `first..=last` that are in the set, in descending order.
+    pub(crate) fn within(
+        &self,
+        first: u64,
+        last: u64,
+    ) -> impl Iterator<Item = RangeInclusive<u64>> + '_ {
+        let overlapping = self.0.range(..=last).rev().take_while(move |(_, end)| **end >= first);
+        overlapping.map(move |(start, end)| first.max(*start)..=last.min(*end))
+    }
+
     /// The first number from `number` on that is not in it.
     #[must_use]
     pub fn first_gap(&self, number: u64) -> u64 {

@@ -11,6 +11,8 @@ pub(crate) const WITH_MORE: u8 = VERSION + 1;
 /// A partition or stream group that has applied a [`SkipIds`](crate::skip::SkipIds). Earlier
 /// releases would take its offsets for contiguous.
 pub(crate) const WITH_GAPS: u8 = 6;
+/// A queue or partition that has applied an [`ExtensionCommand`](crate::extension::ExtensionCommand).
+pub(crate) const EXTENDED: u8 = 7;
 
 pub(crate) fn encode(state: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(state, vec![VERSION]).expect("encoding state into a Vec cannot fail")
@@ -35,6 +37,18 @@ pub(crate) fn decode_with_gaps<S: DeserializeOwned>(
     snapshot: &[u8],
 ) -> Result<Option<S>, SnapshotError> {
     let Some((&WITH_GAPS, state)) = snapshot.split_first() else { return Ok(None) };
+    postcard::from_bytes(state).map(Some).map_err(|source| SnapshotError::Malformed { source })
+}
+
+pub(crate) fn encode_extended(state: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(state, vec![EXTENDED]).expect("encoding state into a Vec cannot fail")
+}
+
+/// Returns `None` if the snapshot has another version than [`EXTENDED`].
+pub(crate) fn decode_extended<S: DeserializeOwned>(
+    snapshot: &[u8],
+) -> Result<Option<S>, SnapshotError> {
+    let Some((&EXTENDED, state)) = snapshot.split_first() else { return Ok(None) };
     postcard::from_bytes(state).map(Some).map_err(|source| SnapshotError::Malformed { source })
 }
 
@@ -66,7 +80,7 @@ pub enum SnapshotError {
     /// Written by another version.
     #[error(
         "unsupported snapshot version {version}: this release reads versions {VERSION} to \
-         {WITH_GAPS}; run the release that wrote the data directory"
+         {EXTENDED}; run the release that wrote the data directory"
     )]
     Version {
         /// As written.

@@ -31,6 +31,11 @@ impl Groups {
         self.0.get(&group).map_or(0, BTreeSet::len)
     }
 
+    /// The highest id in a group.
+    pub(super) fn last(&self, group: u64) -> Option<u64> {
+        self.0.get(&group)?.last().copied()
+    }
+
     /// The message right behind this one.
     pub(super) fn after(&self, group: u64, id: u64) -> Option<u64> {
         let behind = (Bound::Excluded(id), Bound::Unbounded);

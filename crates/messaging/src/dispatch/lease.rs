@@ -174,6 +174,27 @@ impl Dispatcher {
         }
     }
 
+    /// Changes the time at which a message expires; 0 means never. An expired message that is not
+    /// removed yet becomes deliverable again if the new time has not passed.
+    pub(crate) fn set_expiry(&mut self, id: u64, expires: Millis) {
+        let Some(mut work) = self.look(id).filter(|work| work.spec.expires != expires) else {
+            return;
+        };
+        self.expiries.remove(&(work.spec.expires, id));
+        work.spec.expires = expires;
+        if expires > 0 {
+            self.expiries.insert((expires, id));
+        }
+        if work.is_plain() {
+            self.work.remove(&id);
+        } else {
+            self.work.insert(id, work);
+        }
+        if work.state == State::Doomed(Reason::Expired) && !work.spec.is_expired(self.now) {
+            self.queue_up(id);
+        }
+    }
+
     /// Messages that are given up, oldest first.
     pub fn doomed(&self, max: usize) -> Vec<Doomed> {
         let doomed = self.doomed.iter().take(max).map(|(&id, &reason)| Doomed {

@@ -339,6 +339,11 @@ impl Dispatcher {
         self.groups.len(group)
     }
 
+    /// The highest id that it knows of a group.
+    pub(crate) fn last_of(&self, group: u64) -> Option<u64> {
+        self.groups.last(group)
+    }
+
     /// How often a message it knows has been delivered.
     #[must_use]
     pub fn attempts(&self, id: u64) -> u32 {

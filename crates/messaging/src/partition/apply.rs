@@ -4,6 +4,7 @@ use bytes::Bytes;
 use consensus::Index;
 use serde::{Deserialize, Serialize};
 
+use super::keyed::Removal;
 use super::producers::{Fenced, Judgement, Producer};
 use super::spans::{self, Entry, Grain};
 use super::{
@@ -68,7 +69,7 @@ impl Partition {
     /// Applies one log entry. The same entries in the same order always make the same state.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> PartitionReply {
         let Ok(Decoded { stamp, command, records: at }) = frame::decode(payload) else {
-            return self.skip_ids(payload);
+            return self.apply_other(index, payload);
         };
         self.state.now = self.state.now.max(stamp);
         match command {
@@ -120,14 +121,21 @@ impl Partition {
                     PartitionReply::Settled(subscription.apply_settle(&settle, offsets))
                 })
             }
-            PartitionCommand::Seek { id, to } => {
-                self.with_subscription(id, |subscription, offsets| {
-                    let to = resolve(to, offsets);
-                    subscription.seek(to);
-                    PartitionReply::Sought(Offset(to))
-                })
-            }
+            PartitionCommand::Seek { id, to } => self.seek(id, to),
         }
+    }
+
+    fn seek(&mut self, id: SubscriptionId, to: Position) -> PartitionReply {
+        let counts_drops = self.is_upgraded();
+        self.with_subscription(id, |subscription, offsets| {
+            let to = resolve(to, offsets);
+            if counts_drops {
+                let skipped = subscription.unsettled_in(0..to, |from, to| offsets.count(from, to));
+                subscription.extension.drops.seek += skipped;
+            }
+            subscription.seek(to);
+            PartitionReply::Sought(Offset(to))
+        })
     }
 
     /// The key comes with a digest of the messages.
@@ -196,6 +204,10 @@ impl Partition {
     fn append(&mut self, index: Index, batch: Batch<'_>) -> Result<Published, PartitionReply> {
         let (records, at) = match batch {
             Batch::Plain(sizes) if self.keyed.is_none() => {
+                if let Some(max) = self.state.retention.bytes.filter(|_| self.is_upgraded()) {
+                    let bytes = sizes.iter().map(|size| size.total()).sum();
+                    self.state.spans.close_before_exceeding(bytes, max);
+                }
                 return Ok(self.state.append(index, sizes));
             }
             Batch::Keyed(records, at) if self.accepts_keyed() => (records, at),
@@ -251,22 +263,36 @@ impl Partition {
         PartitionReply::Done
     }
 
-    /// Retention and compaction. Messages that go are settled in every subscription.
+    /// Applies retention and compaction. Each subscription counts the removed messages that it had
+    /// not settled, and then treats them as settled.
     fn trim(&mut self) {
+        let counts_drops = self.is_upgraded();
         let State { retention, now, spans, subscriptions, .. } = &mut self.state;
         if let Some(keyed) = &mut self.keyed {
             let gone = keyed.take_due(*now, *retention);
             let offsets = Offsets::new(spans, Some(keyed));
             for subscription in subscriptions.values_mut() {
-                gone.iter().for_each(|offset| subscription.drop_one(*offset, offsets));
+                // Counted first, because dropping one message also settles the gap around it.
+                if counts_drops {
+                    count_removals(subscription, &gone);
+                }
+                gone.iter().for_each(|(offset, _)| subscription.drop_one(*offset, offsets));
             }
             return;
         }
         let oldest = retention.age_ms.map(|age| now.saturating_sub(age));
         let surplus = if mutants::is(Mutant::TrimsTooMuch) { 40 } else { 0 };
         spans.trim(|span, bytes| {
-            oldest.is_some_and(|oldest| span.last_ms < oldest)
-                || retention.bytes.is_some_and(|max| max < bytes + surplus)
+            let is_removed = oldest.is_some_and(|oldest| span.last_ms < oldest)
+                || retention.bytes.is_some_and(|max| bytes + surplus > max);
+            if is_removed && counts_drops {
+                for subscription in subscriptions.values_mut() {
+                    let lost =
+                        subscription.unsettled_in(span.first.0..span.end(), |from, to| to - from);
+                    subscription.extension.drops.retention += lost;
+                }
+            }
+            is_removed
         });
         let offsets = Offsets::new(spans, None);
         for subscription in subscriptions.values_mut() {
@@ -294,6 +320,19 @@ impl State {
         let entry = Entry { index, count, bytes, now: self.now };
         let first = self.spans.append(entry, grain(self.retention));
         Published { first, count }
+    }
+}
+
+/// Counts the messages that left a compacted partition before `subscription` settled them.
+fn count_removals(subscription: &mut Subscription, removed: &[(u64, Removal)]) {
+    for (offset, reason) in removed {
+        if !subscription.is_settled(*offset) {
+            let drops = &mut subscription.extension.drops;
+            match reason {
+                Removal::Compaction => drops.compaction += 1,
+                Removal::Retention => drops.retention += 1,
+            }
+        }
     }
 }
 

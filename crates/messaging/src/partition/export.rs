@@ -1,11 +1,13 @@
 //! A partition in a backup: its subscriptions at one moment, and its messages at a later one.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
-use super::Partition;
+use consensus::Index;
+
+use super::{Partition, with_redriven_entries};
 use crate::export::Export;
 use crate::ids::SubscriptionId;
-use crate::snapshot::{VERSION, WITH_GAPS, WITH_MORE};
 use crate::subscription::Subscription;
 
 /// The subscriptions of a partition when an export started.
@@ -29,27 +31,39 @@ impl Partition {
                 *subscription = earlier;
             }
         }
-        let keyed = self.keyed.as_ref().map(|keyed| keyed.messages());
-        let entries = match &keyed {
-            Some(_) => self.retained(),
+        let published = match &self.keyed {
+            Some(keyed) => keyed.retained(),
             None => {
                 let ends = state.spans.first_index().zip(state.spans.last_index());
                 ends.map(|(first, last)| first..=last).into_iter().collect()
             }
         };
-        let has_skipped = self.has_skipped;
-        Export::new(entries, move |writer| match keyed {
-            keyed if has_skipped => writer.serialize(&(WITH_GAPS, state, keyed)),
-            Some(keyed) => writer.serialize(&(WITH_MORE, state, keyed)),
-            None => writer.serialize(&(VERSION, state)),
-        })
+        let entries = with_redriven_entries(published, &state.subscriptions);
+        let snapshot = self.snapshot_with(state);
+        Export::new(entries, move |writer| writer.serialize(&snapshot))
+    }
+}
+
+impl PartitionDraft {
+    /// Adds the messages that were redriven to `partition` since the previous call. Call it after
+    /// every redrive, so that a message that moves during a backup is not lost.
+    pub fn observe(&mut self, partition: &Partition) {
+        for (id, earlier) in &mut self.0 {
+            if let Some(later) = partition.subscription(*id) {
+                earlier.merge_redriven(later);
+            }
+        }
+    }
+
+    /// The log entries that hold its redriven messages, ascending and disjoint.
+    #[must_use]
+    pub fn entries(&self) -> Vec<RangeInclusive<Index>> {
+        with_redriven_entries(Vec::new(), &self.0)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use consensus::Index;
-
     use super::*;
     use crate::config::SubscriptionConfig;
     use crate::frame::{self, Envelope, Records};

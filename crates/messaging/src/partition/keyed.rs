@@ -66,6 +66,15 @@ pub struct Kept {
     pub size: RecordSize,
 }
 
+/// The reason for which a message leaves a compacted partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Removal {
+    /// It is superseded, or it is an old tombstone.
+    Compaction,
+    /// The topic's age or size limit.
+    Retention,
+}
+
 /// What a snapshot holds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Messages {
@@ -203,8 +212,8 @@ impl Keyed {
         Published { first, count: records.len() as u64 }
     }
 
-    /// Lets messages go that are due, not too many at once. Answers their offsets.
-    pub(super) fn take_due(&mut self, now: Millis, retention: Retention) -> Vec<u64> {
+    /// Lets messages go that are due, not too many at once. Returns their offsets and reasons.
+    pub(super) fn take_due(&mut self, now: Millis, retention: Retention) -> Vec<(u64, Removal)> {
         std::iter::from_fn(|| self.take_one(now, retention)).take(MAX_AT_ONCE).collect()
     }
 
@@ -236,7 +245,7 @@ impl Keyed {
         self.live.insert(kept.index.0);
     }
 
-    fn take_one(&mut self, now: Millis, retention: Retention) -> Option<u64> {
+    fn take_one(&mut self, now: Millis, retention: Retention) -> Option<(u64, Removal)> {
         while let Some(&(since, offset)) = self.superseded.front() {
             // Each message is the newest of its key or waits here.
             let is_full = MAX_SUPERSEDED < self.len() - self.newest.len();
@@ -245,7 +254,7 @@ impl Keyed {
             }
             self.superseded.pop_front();
             if self.remove(offset) {
-                return Some(offset);
+                return Some((offset, Removal::Compaction));
             }
         }
         // What it took the place of went long ago, so nothing comes back with its end.
@@ -255,13 +264,15 @@ impl Keyed {
             }
             self.tombstones.pop_front();
             if self.remove(offset) {
-                return Some(offset);
+                return Some((offset, Removal::Compaction));
             }
         }
         let &(oldest, kept) = self.messages.there.get_min()?;
         let is_old = retention.age_ms.is_some_and(|age| kept.at_ms < now.saturating_sub(age));
         let is_much = retention.bytes.is_some_and(|max| max < self.bytes);
-        ((is_old || is_much) && self.remove(oldest)).then_some(oldest)
+        let is_newest = self.newest.get(&kept.key) == Some(&oldest);
+        let reason = if is_newest { Removal::Retention } else { Removal::Compaction };
+        ((is_old || is_much) && self.remove(oldest)).then_some((oldest, reason))
     }
 
     /// False if it was gone.

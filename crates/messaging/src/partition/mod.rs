@@ -6,10 +6,12 @@
 
 mod apply;
 mod export;
+mod extension;
 pub mod keyed;
 mod offsets;
 mod producers;
 mod skip;
+mod snapshot;
 pub mod spans;
 
 use std::collections::BTreeMap;
@@ -27,10 +29,12 @@ use crate::subscription::{Delivered, Position, Settle, Subscription};
 
 pub use apply::{PartitionReply, Published};
 pub use export::PartitionDraft;
+use extension::{Extension, with_redriven_entries};
 pub use keyed::{Kept, Key, Keyed, KeyedRecord};
 pub(crate) use offsets::Offsets;
 use producers::Producers;
 pub use producers::{Fenced, MAX_PRODUCER_NUMBER, MAX_PRODUCERS, PRODUCER_WINDOW_MS, Producer};
+use snapshot::PartitionSnapshot;
 pub use spans::{Span, Spans};
 
 /// How long the result of a publish is remembered under its `Idempotency-Key`.
@@ -153,6 +157,8 @@ pub struct Partition {
     keyed: Option<Box<Keyed>>,
     /// Set once a restore or forced recovery has skipped offsets. It selects the snapshot version.
     has_skipped: bool,
+    /// Present once the partition is upgraded. It selects snapshot version 7.
+    extension: Option<Extension>,
     /// The life in which this node leads, if it does.
     epoch: Option<Epoch>,
 }
@@ -176,7 +182,7 @@ impl Partition {
             subscriptions: BTreeMap::new(),
             producers: Producers::default(),
         };
-        Self { state, keyed: None, has_skipped: false, epoch: None }
+        Self { state, keyed: None, has_skipped: false, extension: None, epoch: None }
     }
 
     /// From now on this node hands out messages, and `epoch` names this life of it. Call it once
@@ -309,32 +315,31 @@ impl Partition {
 
     /// The entries that are read from the log: everything from the oldest message on, without an
     /// end. A span may go on behind whatever comes next, and is read from its first entry to its
-    /// last one: an acknowledgement missing in between is not told from a message.
+    /// last one: an acknowledgement missing in between is not told from a message. The entries of
+    /// unsettled redriven messages are retained too.
     #[must_use]
     pub fn retained(&self) -> Vec<RangeInclusive<Index>> {
-        if let Some(keyed) = &self.keyed {
-            return keyed.retained();
-        }
-        self.state.spans.first_index().map(|first| first..=Index(u64::MAX)).into_iter().collect()
+        let published = match &self.keyed {
+            Some(keyed) => keyed.retained(),
+            None => {
+                Vec::from_iter(self.state.spans.first_index().map(|first| first..=Index(u64::MAX)))
+            }
+        };
+        with_redriven_entries(published, &self.state.subscriptions)
     }
 
     /// A copy of the replicated state, to be encoded later and elsewhere.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
-        let (state, keyed) = (self.state.clone(), self.keyed.as_ref().map(|it| it.messages()));
-        let has_skipped = self.has_skipped;
-        move || match has_skipped {
-            true => crate::snapshot::encode_with_gaps(&(state, keyed)),
-            false => crate::snapshot::encode_with(&state, keyed.as_ref()),
-        }
+        let snapshot = self.snapshot_with(self.state.clone());
+        move || postcard::to_stdvec(&snapshot).expect("encoding state into a Vec cannot fail")
     }
 
     /// Takes the place of everything so far. What later leaders are not told starts anew.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
-        let with_gaps = crate::snapshot::decode_with_gaps(snapshot)?;
-        let has_skipped = with_gaps.is_some();
-        let (state, keyed) =
-            with_gaps.map_or_else(|| crate::snapshot::decode_with(snapshot), Ok)?;
+        let PartitionSnapshot { state, keyed, has_skipped, extension } =
+            PartitionSnapshot::decode(snapshot)?;
         self.state = state;
+        self.extension = extension;
         self.state.spans.find_gaps();
         self.has_skipped = has_skipped;
         self.keyed = keyed.map(|messages: keyed::Messages| Box::new(messages.into()));

@@ -5,8 +5,7 @@ use crate::ids::Offset;
 use crate::skip::Skip;
 
 impl Partition {
-    /// Applies an entry that is not a [`PartitionCommand`](super::PartitionCommand).
-    #[cold]
+    /// Applies a [`SkipIds`](crate::skip::SkipIds) entry, and ignores any other.
     pub(super) fn skip_ids(&mut self, payload: &[u8]) -> PartitionReply {
         let Some(skip) = Skip::decode(payload, &mut self.state.now) else {
             return PartitionReply::NotUnderstood;

@@ -205,6 +205,12 @@ impl Spans {
         self.closed = true;
     }
 
+    /// Closes the last span if `bytes` more would make it larger than `max_bytes`. Retention removes
+    /// whole spans, so it would otherwise remove the new messages immediately.
+    pub(super) fn close_before_exceeding(&mut self, bytes: u64, max_bytes: u64) {
+        self.closed |= self.spans.back().is_some_and(|span| span.bytes + bytes > max_bytes);
+    }
+
     /// Continues at `next`, which is above the current one.
     pub(super) fn skip_to(&mut self, next: Offset) {
         self.next = next;

@@ -7,6 +7,7 @@ use consensus::Index;
 use serde::{Deserialize, Serialize};
 
 use super::replies::Replies;
+use super::retention::{earlier, expiry};
 use super::room::ByAge;
 use super::table::{Removed, Table};
 use super::{
@@ -17,6 +18,7 @@ use crate::bits::Bits;
 use crate::config::QueueConfig;
 use crate::dedup::Answered;
 use crate::dispatch::{Progress, Spec};
+use crate::extension::ExtensionCommand;
 use crate::frame::{self, Decoded};
 use crate::ids::{MessageId, Millis};
 use crate::mutants::{self, Mutant};
@@ -93,7 +95,7 @@ impl Queue {
     /// Applies one log entry. The same entries in the same order always make the same state.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> QueueReply {
         let Ok(Decoded { stamp, command, records }) = frame::decode(payload) else {
-            return self.skip_ids(payload);
+            return self.apply_other(payload);
         };
         self.state.now = self.state.now.max(stamp);
         self.answered.clear();
@@ -116,8 +118,15 @@ impl Queue {
 
     /// Applies an entry that is not a [`QueueCommand`].
     #[cold]
-    fn skip_ids(&mut self, payload: &[u8]) -> QueueReply {
+    fn apply_other(&mut self, payload: &[u8]) -> QueueReply {
         let state = &mut self.state;
+        if let Some(Decoded { stamp, command: ExtensionCommand::Upgrade, .. }) =
+            ExtensionCommand::decode(payload)
+        {
+            state.now = state.now.max(stamp);
+            state.masked_expiries.get_or_insert_default();
+            return QueueReply::Done;
+        }
         let Some(skip) = Skip::decode(payload, &mut state.now) else {
             return QueueReply::NotUnderstood;
         };
@@ -213,7 +222,10 @@ impl Queue {
         // What is moved here has been waited for already.
         let delay = if message.source.is_some() { 0 } else { state.config.delay_ms };
         let delay = message.delay_ms.unwrap_or(delay);
-        let ttl = message.ttl_ms.into_iter().chain(state.config.ttl_ms).min();
+        let (own, of_queue) = (expiry(now, message.ttl_ms), expiry(now, state.config.ttl_ms));
+        if let Some(masked) = &mut state.masked_expiries {
+            masked.insert(id.0, own, of_queue);
+        }
         let stored = Stored {
             index: place.index,
             at: u32::try_from(place.at).expect("an entry is far below 4 GiB"),
@@ -221,7 +233,7 @@ impl Queue {
             priority: message.priority,
             sent_ms: now,
             due_ms: if delay == 0 { 0 } else { now.saturating_add(delay) },
-            expires_ms: ttl.map_or(0, |ttl| now.saturating_add(ttl)),
+            expires_ms: earlier(own, of_queue),
             group: message.group.or(state.config.fifo.then_some(0)),
             source: message.source.filter(|_| message.dead_lettered),
         };
@@ -254,7 +266,8 @@ impl Queue {
         // A leader may be behind the one before it.
         if self.state.version <= version || mutants::is(Mutant::OldSettings) {
             self.state.version = version;
-            self.state.config = config;
+            let previous = std::mem::replace(&mut self.state.config, config);
+            self.apply_ttl_to_backlog(previous.ttl_ms);
             self.ages = ByAge::of(&self.state.config, &self.state.table);
         }
         QueueReply::Done
@@ -300,6 +313,9 @@ impl Queue {
         let Some(Removed { slot, alone }) = self.state.table.remove(id.0) else { return };
         self.state.bytes -= slot.size().total();
         self.state.replies.remove(id.0);
+        if let Some(masked) = &mut self.state.masked_expiries {
+            masked.remove(id.0);
+        }
         self.dispatcher.forget(id.0);
         if alone || mutants::is(Mutant::NeighbourDropped) {
             self.live.remove(slot.index().0);
@@ -313,6 +329,9 @@ impl Queue {
         let removed = self.len();
         self.state.table = Table::default();
         self.state.replies = Replies::default();
+        if let Some(masked) = &mut self.state.masked_expiries {
+            masked.clear();
+        }
         self.live = Bits::default();
         self.state.bytes = 0;
         self.ages = ByAge::of(&self.state.config, &self.state.table);

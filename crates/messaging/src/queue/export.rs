@@ -8,6 +8,7 @@ use super::apply::Place;
 use super::{Queue, QueueCommand, QueueReply, State};
 use crate::export::{Export, StatePart};
 use crate::frame::{self, Decoded};
+use crate::snapshot::{EXTENDED, VERSION};
 
 /// A queue that gains the messages that its original stores, and never loses one.
 ///
@@ -73,14 +74,17 @@ impl QueueDraft {
             counters,
             tasks,
             replies,
+            masked_expiries,
         } = self.queue.state;
+        let format = if masked_expiries.is_some() { EXTENDED } else { VERSION };
         // Postcard encodes a struct as the concatenation of its fields.
         Export::new(self.entries, move |writer| {
-            writer.serialize(&(crate::snapshot::VERSION, version, config, table))?;
+            writer.serialize(&(format, version, config, table))?;
             writer.emit(StatePart::NextMessageId(next))?;
             writer.serialize(&(bytes, now, dedup, results, counters))?;
             writer.emit(StatePart::RedriveTasks(tasks))?;
-            writer.serialize(&replies)
+            writer.serialize(&replies)?;
+            masked_expiries.map_or(Ok(()), |masked| writer.serialize(&masked))
         })
     }
 }

@@ -146,7 +146,7 @@ impl Queue {
     }
 
     /// Reserves up to `max` messages that are to be moved elsewhere: of those that were
-    /// dead-lettered from `group`, or, without one, of all.
+    /// dead-lettered from `group`, as in [`MoveOrder::only`](super::MoveOrder::only), or else of all.
     ///
     /// # Errors
     ///
@@ -162,8 +162,8 @@ impl Queue {
         let Self { state, dispatcher, .. } = self;
         let mut reserved = Vec::new();
         for (id, slot) in state.table.iter() {
-            let from = slot.source().map(|source| source.group);
-            let wanted = group.is_none_or(|group| from == Some(group));
+            let wanted =
+                group.is_none_or(|group| slot.source().is_some_and(|it| it.matches(group)));
             if wanted && dispatcher.reserve(id, now.saturating_add(RESERVED_MS)) {
                 reserved.push((MessageId(id), dispatcher.attempts(id), slot.stored()));
                 if max <= reserved.len() {

@@ -12,6 +12,7 @@ mod apply;
 mod export;
 mod lead;
 mod replies;
+mod retention;
 mod room;
 mod table;
 mod tasks;
@@ -148,6 +149,25 @@ impl Source {
         // Ids are counted from 1 and never come near the upper half.
         Self { group, subscription: id.0 | (generation as u64) << 32, message }
     }
+
+    /// The subscription that dead-lettered the message, or `None` if a queue did.
+    #[must_use]
+    pub fn subscription_id(self) -> Option<SubscriptionId> {
+        (self.subscription != 0).then_some(SubscriptionId(self.subscription & u64::from(u32::MAX)))
+    }
+
+    /// The value of [`MoveOrder::only`] that selects the dead letters of a subscription. No group has
+    /// such an id, so a leader of an older release selects nothing.
+    #[must_use]
+    pub const fn subscription_selector(id: SubscriptionId) -> u64 {
+        1 << 63 | id.0
+    }
+
+    /// Whether `selector` is the source's group or selects its subscription.
+    fn matches(self, selector: u64) -> bool {
+        self.group == selector
+            || self.subscription_id().map(Self::subscription_selector) == Some(selector)
+    }
 }
 
 /// Why messages are removed.
@@ -229,6 +249,9 @@ struct State {
     /// At most [`MAX_TASKS`], by identity; at most one runs.
     tasks: Vec<MoveTask>,
     replies: replies::Replies,
+    /// Present once the queue is upgraded. Snapshot version 7 stores it after the other fields.
+    #[serde(skip)]
+    masked_expiries: Option<retention::MaskedExpiries>,
 }
 
 /// See the module.
@@ -270,6 +293,7 @@ impl Queue {
             counters: Counters::default(),
             tasks: Vec::new(),
             replies: replies::Replies::default(),
+            masked_expiries: None,
         };
         let (dispatcher, live) = (Dispatcher::default(), Bits::default());
         Self { state, dispatcher, live, ages: None, epoch: None, move_due: 0, answered: Vec::new() }
@@ -362,12 +386,18 @@ impl Queue {
     /// A copy of the replicated state, to be encoded later and elsewhere.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let state = self.state.clone();
-        move || crate::snapshot::encode(&state)
+        move || match &state.masked_expiries {
+            Some(masked) => crate::snapshot::encode_extended(&(&state, masked)),
+            None => crate::snapshot::encode(&state),
+        }
     }
 
     /// Takes the place of everything so far. What later leaders are not told starts anew.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
-        self.state = crate::snapshot::decode(snapshot)?;
+        self.state = match crate::snapshot::decode_extended(snapshot)? {
+            Some((state, masked)) => State { masked_expiries: Some(masked), ..state },
+            None => crate::snapshot::decode(snapshot)?,
+        };
         if mutants::is(Mutant::DedupForgotten) {
             self.state.dedup = Window::new(MAX_DEDUP_IDS);
         }

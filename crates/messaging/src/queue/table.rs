@@ -83,6 +83,14 @@ impl Slot {
         self.rare.get_or_insert_default().progress = Some(Box::new(progress));
     }
 
+    /// Sets the time at which it expires; 0 means never.
+    pub(super) fn set_expiry(&mut self, expires_ms: Millis) {
+        if self.spec().expires != expires_ms {
+            self.rare.get_or_insert_default().expires_ms = expires_ms;
+            self.rare.take_if(|rare| **rare == Rare::default());
+        }
+    }
+
     /// How often it was delivered, as far as that is replicated.
     pub(super) fn attempts(&self) -> u32 {
         self.progress().map_or(0, |progress| progress.attempts)
@@ -184,6 +192,17 @@ impl Table {
     /// All messages, by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Slot)> + '_ {
         self.chunks.iter().flat_map(numbered)
+    }
+
+    /// Calls `update` for every message, by id.
+    pub(super) fn for_each_mut(&mut self, mut update: impl FnMut(u64, &mut Slot)) {
+        let keys: Vec<u64> = self.chunks.keys().copied().collect();
+        for key in keys {
+            let Some(chunk) = self.chunks.get_mut(&key) else { continue };
+            for slot in Arc::make_mut(chunk) {
+                update((key << CHUNK_BITS) + u64::from(slot.low), slot);
+            }
+        }
     }
 
     /// Messages from this id on.

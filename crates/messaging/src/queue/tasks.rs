@@ -29,7 +29,8 @@ const MAX_BYTES: u64 = 1 << 20;
 pub struct MoveOrder {
     /// Where to. `None`: each message to the queue it came from.
     pub to: Option<Name>,
-    /// Only messages that were dead-lettered from this group.
+    /// Only the dead letters of this group, or of one
+    /// [subscription](super::Source::subscription_selector).
     pub only: Option<u64>,
     /// Most messages a second. `None`: as fast as it goes.
     pub rate: Option<u32>,
@@ -221,7 +222,7 @@ impl Queue {
                 batch.through = MessageId(id);
                 break;
             }
-            if only.is_some_and(|only| slot.source().is_none_or(|source| source.group != only)) {
+            if only.is_some_and(|only| slot.source().is_none_or(|source| !source.matches(only))) {
                 continue;
             }
             if dispatcher.reserve(id, now.saturating_add(super::RESERVED_MS)) {

@@ -123,7 +123,7 @@ impl Leading<'_> {
     /// Takes in a message with a key, unless the key has too many or an earlier one was left: then
     /// this one is left too, and the key is `full`.
     fn line_up(&mut self, key: u64, offset: u64, looked_at: &Range<u64>, full: &mut BTreeSet<u64>) {
-        let share = self.share();
+        let share = if self.subscription.has_redriven_with_key(key) { 0 } else { self.share() };
         let Local { dispatcher, left, scan, .. } = &mut self.subscription.local;
         let first = left.get(&key).map(|first| self.offsets.earliest.max(*first));
         let comes_next = first.map_or(*scan <= offset, |first| looked_at.start <= first);
@@ -150,7 +150,7 @@ impl Leading<'_> {
         if generation != self.subscription.generation {
             return Ok(Verdict::Late);
         }
-        if self.subscription.is_settled(offset) || !self.offsets.has(offset) {
+        if !self.subscription.is_pending(offset, self.offsets) {
             return Ok(Verdict::Unknown);
         }
         Ok(match self.subscription.local.dispatcher.verdict(offset, delivery, epoch) {
@@ -273,7 +273,9 @@ impl Leading<'_> {
             &*self.subscription;
         let share = self.share();
         // Not for every single one: the log is read for it.
-        let goes_on = |key: u64| dispatcher.len_of(key) * 2 <= share;
+        let goes_on = |key: u64| {
+            dispatcher.len_of(key) * 2 <= share && !self.subscription.has_redriven_with_key(key)
+        };
         let again = left.iter().filter(|(key, _)| goes_on(**key)).map(|(_, first)| *first).min();
         let new = (settled.len() < MAX_RANGES).then_some(*scan);
         let from = again.or(new)?.max(self.offsets.earliest);
@@ -283,7 +285,8 @@ impl Leading<'_> {
 
     /// How many more messages may be in mind.
     fn room(&self) -> usize {
-        MAX_OUTSTANDING.saturating_sub(self.subscription.local.dispatcher.len())
+        let limit = MAX_OUTSTANDING + self.subscription.redriven().len();
+        limit.saturating_sub(self.subscription.local.dispatcher.len())
     }
 
     /// How many one key may have of them.

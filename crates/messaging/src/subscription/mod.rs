@@ -5,7 +5,8 @@
 //! is the leader's own and starts again from the floor after a restart.
 //!
 //! **Invariant:** a settled offset is never handed out again, except after a seek.
-//! **Invariant:** at most [`MAX_OUTSTANDING`] messages are in the leader's mind, and above the floor
+//! **Invariant:** the leader tracks at most [`MAX_OUTSTANDING`] messages of the topic and
+//! [`MAX_REDRIVEN`] redriven ones, and above the floor
 //! there are at most so many settled ranges and [`MAX_RANGES`], so state stays small however long a
 //! topic is. Where a compacted partition has gaps, those beside a settled message count as settled
 //! too.
@@ -14,6 +15,7 @@
 //! leader keeps only some in mind; the others are left in the log, and looked at again when the key
 //! goes on.
 
+mod extension;
 mod lead;
 
 use std::collections::BTreeMap;
@@ -27,6 +29,8 @@ use crate::mutants::{self, Mutant};
 use crate::partition::Offsets;
 use crate::ranges::Ranges;
 
+pub use extension::{DropCounters, MAX_REDRIVEN, RedrivenMessage};
+pub(crate) use extension::{FIRST_REDRIVEN_ID, SubscriptionExtension};
 pub use lead::{Fed, Pulled};
 
 /// Most messages of one partition that a subscription has delivered, or looked at, and not
@@ -129,6 +133,9 @@ pub struct Subscription {
     settled_above: u64,
     progress: BTreeMap<u64, Progress>,
     counters: Counters,
+    /// Snapshot version 7 stores it after the state of the partition.
+    #[serde(skip)]
+    pub(crate) extension: SubscriptionExtension,
     #[serde(skip)]
     local: Local,
 }
@@ -158,6 +165,7 @@ impl Subscription {
             settled_above: 0,
             progress: BTreeMap::new(),
             counters: Counters::default(),
+            extension: SubscriptionExtension::default(),
             local: Local { scan: start, ..Local::default() },
         }
     }
@@ -198,14 +206,13 @@ impl Subscription {
         self.counters
     }
 
-    /// Messages not settled.
+    /// The number of unsettled messages, including redriven ones.
     pub(crate) fn lag(&self, offsets: Offsets<'_>) -> u64 {
+        let redriven = self.extension.redriven.len() as u64;
         if !offsets.has_gaps() {
-            return (offsets.next - self.floor) - self.settled_above;
+            return (offsets.next - self.floor) - self.settled_above + redriven;
         }
-        let settled =
-            self.settled.iter().map(|range| offsets.count(*range.start(), range.end() + 1));
-        offsets.count(self.floor, offsets.next) - settled.sum::<u64>()
+        self.unsettled_in(0..offsets.next, |from, to| offsets.count(from, to)) + redriven
     }
 
     /// Whether this offset is settled.
@@ -245,7 +252,7 @@ impl Subscription {
             return;
         }
         for (offset, progress) in &delivered.progress {
-            if !self.is_settled(*offset) && offsets.has(*offset) {
+            if self.is_pending(*offset, offsets) {
                 self.count_redelivery(*offset, progress.attempts);
                 let progress = progress.following(self.progress.get(offset));
                 if Some(progress.epoch) != own {
@@ -272,7 +279,7 @@ impl Subscription {
             if settle.generation != self.generation && !mutants::is(Mutant::SeekIgnored) {
                 return SettleReply::Late;
             }
-            if self.is_settled(*offset) || !offsets.has(*offset) {
+            if !self.is_pending(*offset, offsets) {
                 return SettleReply::Unknown;
             }
             if *delivery < self.attempts(*offset) && !mutants::is(Mutant::LateAckSettles) {
@@ -281,7 +288,11 @@ impl Subscription {
             self.count_redelivery(*offset, *delivery);
             self.progress.remove(offset);
             self.local.dispatcher.forget(*offset);
-            self.settle_all(*offset, *offset, offsets);
+            if *offset >= FIRST_REDRIVEN_ID {
+                self.extension.redriven.remove(offset);
+            } else {
+                self.settle_all(*offset, *offset, offsets);
+            }
             match settle.why {
                 Why::Acked => self.counters.acked += 1,
                 Why::DeadLettered => self.counters.dead_lettered += 1,
@@ -317,7 +328,8 @@ impl Subscription {
     /// Forgets the messages that retention or compaction has removed since this clone was made,
     /// and lifts the floor over offsets that have no message.
     pub(crate) fn drop_missing(&mut self, offsets: Offsets<'_>) {
-        self.progress.retain(|offset, _| *offset >= offsets.earliest && offsets.has(*offset));
+        let exists = |offset: u64| offset >= offsets.earliest && offsets.has(offset);
+        self.progress.retain(|id, _| *id >= FIRST_REDRIVEN_ID || exists(*id));
         self.raise_floor(offsets.earliest, offsets);
     }
 
@@ -342,6 +354,11 @@ impl Subscription {
         self.local = Local { scan: self.floor, ..Local::default() };
         for (offset, progress) in &self.progress {
             self.local.restore(*offset, progress);
+        }
+        for (id, message) in &self.extension.redriven {
+            if !self.progress.contains_key(id) {
+                self.local.dispatcher.add(*id, message.spec(self.config.ordered_by_key));
+            }
         }
     }
 

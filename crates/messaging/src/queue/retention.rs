@@ -1,0 +1,73 @@
+//! Applies a change of the queue's TTL to its backlog.
+//!
+//! A message expires at the earlier of two times: the end of its own TTL and the end of the queue's.
+//! The table stores only that earlier time. If it differs from the end of the queue's TTL, it is the
+//! message's own expiry. Otherwise [`MaskedExpiries`] has the own expiry, if there is one.
+//!
+//! A message from before the [upgrade](crate::extension) has no entry there. The queue cannot tell
+//! whether it had a TTL beyond the queue's, and assumes that it had none.
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use super::Queue;
+use crate::ids::Millis;
+
+/// The own expiry times, by message id, that the queue's TTL masks because it ends no later.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct MaskedExpiries(OrdMap<u64, Millis>);
+
+impl MaskedExpiries {
+    /// Records the own expiry of a message if the queue's expiry masks it.
+    pub(super) fn insert(&mut self, id: u64, own: Option<Millis>, of_queue: Option<Millis>) {
+        if let Some(own) = own.filter(|own| of_queue.is_some_and(|of_queue| *own >= of_queue)) {
+            self.0.insert(id, own);
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: u64) -> Option<Millis> {
+        if self.0.is_empty() { None } else { self.0.remove(&id) }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+/// The end of a TTL that starts at `sent_ms`.
+pub(super) fn expiry(sent_ms: Millis, ttl_ms: Option<u64>) -> Option<Millis> {
+    ttl_ms.map(|ttl| sent_ms.saturating_add(ttl))
+}
+
+/// The earlier of two expiry times, or 0 if there is neither.
+pub(super) fn earlier(own: Option<Millis>, of_queue: Option<Millis>) -> Millis {
+    own.into_iter().chain(of_queue).min().unwrap_or(0)
+}
+
+impl Queue {
+    /// Whether the queue follows the rules of [entry version 7](crate::extension).
+    #[must_use]
+    pub fn is_upgraded(&self) -> bool {
+        self.state.masked_expiries.is_some()
+    }
+
+    /// Recomputes the expiry of every message after the queue's TTL changed from `previous_ttl_ms`.
+    pub(super) fn apply_ttl_to_backlog(&mut self, previous_ttl_ms: Option<u64>) {
+        let Self { state, dispatcher, .. } = self;
+        let ttl_ms = state.config.ttl_ms;
+        let Some(masked) = state.masked_expiries.as_mut().filter(|_| ttl_ms != previous_ttl_ms)
+        else {
+            return;
+        };
+        state.table.for_each_mut(|id, slot| {
+            let current = Some(slot.spec().expires).filter(|expires| *expires != 0);
+            let previous = expiry(slot.sent_ms(), previous_ttl_ms);
+            let own = masked.remove(id).or(current.filter(|_| current != previous));
+            let of_queue = expiry(slot.sent_ms(), ttl_ms);
+            masked.insert(id, own, of_queue);
+            let expires = earlier(own, of_queue);
+            slot.set_expiry(expires);
+            dispatcher.set_expiry(id, expires);
+        });
+    }
+}

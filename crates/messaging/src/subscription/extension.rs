@@ -1,0 +1,125 @@
+//! Redriven dead letters and drop counters, which [entry version 7](crate::extension) adds to a
+//! subscription.
+//!
+//! A redriven message is a copy in the partition's log that belongs to one subscription. It has an
+//! id above all offsets, so the topic's readers, other subscriptions, retention, compaction and seeks
+//! do not affect it. Because the id differs from the original offset, a late settlement of the
+//! original cannot settle the copy, and a second failure creates a second dead letter.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use consensus::Index;
+use serde::{Deserialize, Serialize};
+
+use super::Subscription;
+use crate::dispatch::Spec;
+use crate::frame::RecordSize;
+use crate::ids::{Millis, Offset};
+use crate::partition::Offsets;
+
+/// Maximum number of unsettled redriven messages of a subscription in one partition.
+pub const MAX_REDRIVEN: usize = 10_000;
+/// The lowest id of a redriven message. Offsets stay far below it.
+pub(crate) const FIRST_REDRIVEN_ID: u64 = 1 << 62;
+
+/// Numbers of messages that left a subscription's backlog without being settled. They include
+/// messages that the filter had not examined yet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DropCounters {
+    /// Messages that the topic's retention removed.
+    pub retention: u64,
+    /// Superseded messages and old tombstones that compaction removed.
+    pub compaction: u64,
+    /// Messages that a seek skipped.
+    pub seek: u64,
+}
+
+/// A dead letter that was returned to its subscription and is not settled yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RedrivenMessage {
+    /// The offset at which it was published.
+    pub offset: Offset,
+    /// The hash of its key.
+    pub key_hash: Option<u64>,
+    /// The time of the redrive.
+    pub redriven_ms: Millis,
+    /// The log entry that holds it.
+    pub index: Index,
+    /// The position of its record in that entry, in bytes.
+    pub at: u32,
+    /// The lengths of its record.
+    pub size: RecordSize,
+}
+
+/// The replicated state of a subscription that snapshots before version 7 do not have.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct SubscriptionExtension {
+    pub(crate) drops: DropCounters,
+    pub(super) redriven: BTreeMap<u64, RedrivenMessage>,
+}
+
+impl Subscription {
+    /// The numbers of messages that it lost unsettled.
+    #[must_use]
+    pub fn drops(&self) -> DropCounters {
+        self.extension.drops
+    }
+
+    /// Its unsettled redriven messages, by the id that deliveries and ack ids use.
+    #[must_use]
+    pub fn redriven(&self) -> &BTreeMap<u64, RedrivenMessage> {
+        &self.extension.redriven
+    }
+
+    /// The time at which its oldest unsettled redriven message was redriven.
+    #[must_use]
+    pub fn oldest_redriven_ms(&self) -> Option<Millis> {
+        self.extension.redriven.values().next().map(|message| message.redriven_ms)
+    }
+
+    pub(crate) fn add_redriven(&mut self, id: u64, message: RedrivenMessage) {
+        self.extension.redriven.insert(id, message);
+        self.local.dispatcher.add(id, message.spec(self.config.ordered_by_key));
+    }
+
+    /// Adds the redriven messages of `later`, a later state of this subscription. The dispatcher is
+    /// not updated, so this is only for a clone that is exported.
+    pub(crate) fn merge_redriven(&mut self, later: &Self) {
+        let last = self.extension.redriven.last_key_value().map_or(0, |(id, _)| *id);
+        self.extension.redriven.extend(later.extension.redriven.range(last + 1..));
+    }
+
+    /// Whether `id` is the offset of an unsettled message or the id of a redriven one.
+    pub(super) fn is_pending(&self, id: u64, offsets: Offsets<'_>) -> bool {
+        if id >= FIRST_REDRIVEN_ID {
+            return self.extension.redriven.contains_key(&id);
+        }
+        !self.is_settled(id) && offsets.has(id)
+    }
+
+    /// Whether redriven messages with this key are unsettled. Newer messages of the key must stay in
+    /// the log until then, because their lower ids would overtake a redriven message in flight.
+    pub(super) fn has_redriven_with_key(&self, key_hash: u64) -> bool {
+        !self.extension.redriven.is_empty()
+            && self.local.dispatcher.last_of(key_hash).is_some_and(|id| id >= FIRST_REDRIVEN_ID)
+    }
+
+    /// The number of unsettled messages in `range`, where `count` returns the number of all messages
+    /// in a part of it.
+    pub(crate) fn unsettled_in(&self, range: Range<u64>, count: impl Fn(u64, u64) -> u64) -> u64 {
+        let start = range.start.max(self.floor);
+        if start >= range.end {
+            return 0;
+        }
+        let settled = self.settled.within(start, range.end - 1);
+        let settled: u64 = settled.map(|part| count(*part.start(), part.end() + 1)).sum();
+        count(start, range.end) - settled
+    }
+}
+
+impl RedrivenMessage {
+    pub(super) fn spec(&self, ordered_by_key: bool) -> Spec {
+        Spec { group: self.key_hash.filter(|_| ordered_by_key), ..Spec::default() }
+    }
+}
