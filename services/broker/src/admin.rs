@@ -21,10 +21,10 @@ use crate::broker::Broker;
 use crate::cluster::{CatalogWrite, SettingsVersion};
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::{AdminError, LogError, MessageError};
-use crate::log;
 use crate::route::{At, By, Kind, Op, propose_leading};
 use crate::sqs::check_queue_type;
-use crate::state_machine::PartitionMachine;
+use crate::state_machine::{PartitionMachine, QueueMachine};
+use crate::{log, upgrade};
 
 /// How long this broker may take to see what the catalog holds.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -245,7 +245,15 @@ pub(crate) async fn configure_queue(at: &At<QueueHandle>) -> Result<(), MessageE
     let At { broker, group, .. } = at;
     let Some(queue) = broker.directory().queue_in(group.id()) else { return Ok(()) };
     let entry = &queue.entry;
-    if group.local(|machine| machine.0.version()).await? < entry.version {
+    let read = group.local(|machine: &mut QueueMachine| {
+        let queue = &machine.0;
+        (queue.version(), queue.config().ttl_ms, queue.is_upgraded())
+    });
+    let (version, ttl_ms, is_upgraded) = read.await?;
+    if !is_upgraded && ttl_ms.or(entry.config.ttl_ms).is_some() {
+        upgrade::propose(at).await?;
+    }
+    if version < entry.version {
         let (version, config) = (entry.version, entry.config.clone());
         let configure = broker.payload(&QueueCommand::Configure { version, config });
         propose_leading(group, at.term()?, (configure, true)).await?;
@@ -263,9 +271,13 @@ pub(crate) async fn configure_partition(at: &At<PartitionHandle>) -> Result<(), 
     let look = |machine: &mut PartitionMachine| {
         let subscriptions = machine.0.subscriptions();
         let versions = subscriptions.map(|(id, subscription)| (id, subscription.version()));
-        (machine.0.version(), versions.collect::<BTreeMap<SubscriptionId, u64>>())
+        let versions: BTreeMap<SubscriptionId, u64> = versions.collect();
+        (machine.0.version(), versions, machine.0.is_upgraded())
     };
-    let (version, has) = group.local(look).await?;
+    let (version, has, is_upgraded) = group.local(look).await?;
+    if !is_upgraded && !entry.subscriptions.is_empty() {
+        upgrade::propose(at).await?;
+    }
     if version < entry.version {
         let (version, retention) = (entry.version, entry.retention);
         let configure = broker.payload(&PartitionCommand::Configure { version, retention });

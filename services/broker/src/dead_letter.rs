@@ -17,9 +17,10 @@ use messaging::subscription::{self, Settle};
 use crate::broker::Broker;
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::MessageError;
-use crate::log::{self, Places, Want};
+use crate::log::{self, Places, RedrivenMessages, Want};
 use crate::route::{At, propose_leading};
 use crate::send::{self, Fitted, Moved};
+use crate::state_machine::PartitionMachine;
 use crate::trace;
 
 /// Most earlier moves that a message remembers.
@@ -85,11 +86,12 @@ impl Messages<'_> {
         let mut full = None;
         if let Some(target) = target {
             let (topic, number) = (&partition.topic, partition.number);
-            let moves = self.records().await?.into_iter().map(|(doomed, record)| Move {
+            let (records, redriven) = self.records().await?;
+            let moves = records.into_iter().map(|(doomed, record)| Move {
                 record,
                 from: Source::of_subscription(group.id().0, (id, generation), doomed.id),
                 source: format!("topic/{topic}/subscription/{name}"),
-                source_id: format!("{number}:{}", doomed.id),
+                source_id: format!("{number}:{}", redriven.offset_of(doomed.id)),
                 priority: 0,
                 group: None,
                 doomed,
@@ -115,21 +117,28 @@ impl Messages<'_> {
         full.map_or(Ok(()), |full| Err(full.error))
     }
 
-    async fn records(&self) -> Result<Vec<(Doomed, Record)>, MessageError> {
+    async fn records(&self) -> Result<(Vec<(Doomed, Record)>, RedrivenMessages), MessageError> {
         let group = &self.at.group;
         let mut doomed = self.doomed.to_vec();
         doomed.sort_unstable_by_key(|doomed| doomed.id);
         let offsets: Vec<_> = doomed.iter().map(|doomed| doomed.id).collect();
-        let holding = offsets.clone();
-        let places = group.local(move |machine| Places::holding(machine, holding)).await?;
+        let (id, ids) = (self.subscription.0, offsets.clone());
+        let locate = move |machine: &mut PartitionMachine| {
+            (RedrivenMessages::among(machine, id, &ids), Places::holding(machine, ids))
+        };
+        let (redriven, places) = group.local(locate).await?;
         let messages = log::published(group, &places, |offset| {
             if offsets.binary_search(&offset).is_ok() { Want::Take } else { Want::Skip }
         });
-        let messages = messages.await?.into_iter().filter_map(|message| {
+        let mut messages = messages.await?;
+        if let Some(places) = redriven.places() {
+            messages.extend(log::published(group, &places, |_| Want::Take).await?);
+        }
+        let messages = messages.into_iter().filter_map(|message| {
             let at = offsets.binary_search(&message.offset).ok()?;
             Some((doomed[at].clone(), message.record))
         });
-        Ok(messages.collect())
+        Ok((messages.collect(), redriven))
     }
 }
 

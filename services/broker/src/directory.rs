@@ -164,6 +164,13 @@ impl Directory {
         reasons.map(|reason| reason.to_string())
     }
 
+    /// The dead-letter queue of each queue and subscription that has one.
+    pub(crate) fn dead_letter_queues(&self) -> impl Iterator<Item = &Name> {
+        let of_queues = self.queues.values().map(|queue| &queue.entry.config.dead_letter);
+        let subscriptions = self.topics.values().flat_map(|topic| topic.subscriptions.values());
+        of_queues.chain(subscriptions.map(|it| &it.entry.config.dead_letter)).flatten()
+    }
+
     /// Whether some group is led here.
     pub(crate) fn leads(&self) -> bool {
         self.groups.values().any(Home::is_led)

@@ -28,6 +28,7 @@ impl Broker {
         let partitions = topic.partition_count();
         let keyless =
             remembered.map_or_else(|| topic.coming_partition(), |text| pick(text, partitions));
+        topic.check_retention_of(&messages, keyless)?;
         let would = messages.into_iter().map(|message| {
             let by_key = message.key.is_some();
             let partition = message.key.as_deref().map_or(keyless, |key| pick(key, partitions));
@@ -52,6 +53,7 @@ impl Broker {
         jobs: &[NewJob],
     ) -> Result<WouldSend, MessageError> {
         let queue = self.directory().queue(queue)?;
+        jobs.iter().try_for_each(|job| queue.check_deliverable(job))?;
         let max = queue.entry.config.max_priority;
         if let Some(NewJob { priority, .. }) = jobs.iter().find(|job| max < job.priority) {
             return Err(MessageError::Priority(Refused::Priority { priority: *priority, max }));

@@ -367,6 +367,30 @@ pub(crate) enum MessageError {
          messages, and retry a request without changes"
     )]
     OtherMessages,
+    /// A message that would expire before it is due.
+    #[error(
+        "queue `{queue}` could never deliver the message: {cause}; shorten the delay, or raise the \
+         TTL of the message or the queue"
+    )]
+    Undeliverable {
+        /// The queue.
+        queue: Name,
+        /// The delay and the TTL.
+        cause: messaging::config::Undeliverable,
+    },
+    /// A publish that retention would remove immediately.
+    #[error(
+        "topic `{topic}` retains at most {max} bytes per partition, but the request has {bytes} for \
+         one partition, including attributes; publish a smaller batch or raise retention.bytes"
+    )]
+    ExceedsRetention {
+        /// The topic.
+        topic: Name,
+        /// The size of the messages for one partition.
+        bytes: u64,
+        /// The topic's `retention.bytes`.
+        max: u64,
+    },
 }
 
 /// The partition or queue in which an error occurred. It displays as the prefix of a message.

@@ -19,7 +19,7 @@ use crate::host::{Keep, Next};
 use crate::push::Pushers;
 use crate::route::{At, propose_leading};
 use crate::state_machine::{PartitionMachine, QueueMachine};
-use crate::{admin, dead_letter, moves};
+use crate::{admin, dead_letter, moves, upgrade};
 
 /// Most messages reported in one log entry.
 const MAX_PROGRESS: usize = 1_000;
@@ -73,6 +73,7 @@ struct QueueLook {
     dead_letter: Option<Name>,
     /// Those that expired are no dead letters.
     drop_expired: bool,
+    needs_upgrade: bool,
     next_due: Option<Millis>,
 }
 
@@ -91,6 +92,7 @@ async fn tend_queue(at: &At<QueueHandle>) -> Result<Next, MessageError> {
             doomed: machine.0.doomed(MAX_DOOMED),
             dead_letter: machine.0.config().dead_letter.clone(),
             drop_expired: machine.0.config().drop_expired,
+            needs_upgrade: !machine.0.is_upgraded() && machine.0.config().ttl_ms.is_some(),
             next_due: machine.0.dispatcher().next_due(),
         }
     };
@@ -107,6 +109,7 @@ async fn tend_queue(at: &At<QueueHandle>) -> Result<Next, MessageError> {
             return Err(error.into());
         }
     }
+    let upgrade_due = if look.needs_upgrade { upgrade::propose(at).await? } else { None };
     if !look.doomed.is_empty() {
         let QueueLook { doomed, drop_expired, .. } = look;
         let is_letter = |doomed: &Doomed| !drop_expired || doomed.reason == Reason::MaxDeliveries;
@@ -116,7 +119,9 @@ async fn tend_queue(at: &At<QueueHandle>) -> Result<Next, MessageError> {
         dead_letter::give_up_jobs(at, &letters, look.dead_letter.as_ref()).await?;
     }
     Ok(match moves::tend(at).await? {
-        Next::Due(due) if !more => Next::Due(look.next_due.into_iter().chain(due).min()),
+        Next::Due(due) if !more => {
+            Next::Due([look.next_due, due, upgrade_due].into_iter().flatten().min())
+        }
         Next::Due(_) | Next::Now => Next::Now,
     })
 }
@@ -125,6 +130,7 @@ struct PartitionLook {
     subscriptions: Vec<SubscriptionLook>,
     next_due: Option<Millis>,
     trim: bool,
+    needs_upgrade: bool,
 }
 
 struct SubscriptionLook {
@@ -157,39 +163,50 @@ async fn tend_partition(at: &At<PartitionHandle>) -> Result<Next, MessageError> 
         let trim = (broker.payload(&PartitionCommand::Trim), true);
         propose_leading(group, term, trim).await?;
     }
-    let mut more = look.trim;
-    let mut moved = Ok(());
+    let (mut more, mut failure) = (look.trim, None);
+    // One subscription's failure, such as a full dead-letter queue, must not hold up the others.
     for subscription in look.subscriptions {
-        let SubscriptionLook { id, delivered, doomed, .. } = &subscription;
-        more |= doomed.len() == MAX_DOOMED;
-        if let Some(delivered) = delivered {
-            more |= delivered.progress.len() == MAX_PROGRESS;
-            let (id, delivered) = (*id, delivered.clone());
-            let command = PartitionCommand::Delivered { id, delivered: delivered.clone() };
-            // Consumers must be able to drain a full disk.
-            let command = (broker.payload(&command), true);
-            if let Err(error) = propose_leading(group, term, command).await {
-                let again = move |machine: &mut PartitionMachine| {
-                    if let Some(mut leading) = machine.0.subscription_mut(id) {
-                        leading.report_again(&delivered);
-                    }
-                };
-                group.local(again).await?;
-                return Err(error.into());
-            }
-        }
-        if !doomed.is_empty() {
-            let given_up = dead_letter::Messages {
-                at,
-                subscription: (*id, &subscription.name, subscription.generation),
-                doomed,
-            };
-            // One full dead-letter queue must not hold up the other subscriptions.
-            moved = moved.and(given_up.give_up(subscription.dead_letter.as_ref()).await);
+        match tend_subscription(at, subscription).await {
+            Ok(has_more) => more |= has_more,
+            Err(error) => failure = Some(error),
         }
     }
-    moved?;
-    Ok(if more { Next::Now } else { Next::Due(look.next_due) })
+    let upgrade_due = if look.needs_upgrade { upgrade::propose(at).await? } else { None };
+    match failure {
+        _ if more => Ok(Next::Now),
+        Some(error) => Err(error),
+        None => Ok(Next::Due(look.next_due.into_iter().chain(upgrade_due).min())),
+    }
+}
+
+/// Logs a subscription's delivery progress and moves its dead letters. Returns true if more are due.
+async fn tend_subscription(
+    at: &At<PartitionHandle>,
+    subscription: SubscriptionLook,
+) -> Result<bool, MessageError> {
+    let SubscriptionLook { id, name, generation, delivered, doomed, dead_letter } = subscription;
+    let mut more = doomed.len() == MAX_DOOMED;
+    if let Some(delivered) = delivered {
+        more |= delivered.progress.len() == MAX_PROGRESS;
+        let command = PartitionCommand::Delivered { id, delivered: delivered.clone() };
+        // Consumers must be able to drain a full disk.
+        let command = (at.broker.payload(&command), true);
+        if let Err(error) = propose_leading(&at.group, at.term()?, command).await {
+            let again = move |machine: &mut PartitionMachine| {
+                if let Some(mut leading) = machine.0.subscription_mut(id) {
+                    leading.report_again(&delivered);
+                }
+            };
+            at.group.local(again).await?;
+            return Err(error.into());
+        }
+    }
+    if !doomed.is_empty() {
+        let subscription = (id, &name, generation);
+        let given_up = dead_letter::Messages { at, subscription, doomed: &doomed };
+        given_up.give_up(dead_letter.as_ref()).await?;
+    }
+    Ok(more)
 }
 
 fn look_at(machine: &mut PartitionMachine, now: Millis) -> PartitionLook {
@@ -216,5 +233,6 @@ fn look_at(machine: &mut PartitionMachine, now: Millis) -> PartitionLook {
     let expires = machine.0.next_trim();
     let trim = expires.is_some_and(|at| at <= now);
     let next_due = next_due.into_iter().chain(expires).min();
-    PartitionLook { subscriptions, next_due, trim }
+    let needs_upgrade = !machine.0.is_upgraded() && machine.0.subscriptions().next().is_some();
+    PartitionLook { subscriptions, next_due, trim, needs_upgrade }
 }

@@ -62,6 +62,7 @@ mod redrive;
 mod replies;
 mod trace;
 mod transfer;
+mod upgrade;
 
 mod backup;
 mod cluster;

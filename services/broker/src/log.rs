@@ -2,6 +2,7 @@
 
 mod batch;
 mod places;
+mod redriven;
 
 use bytes::Bytes;
 use consensus::Index;
@@ -20,6 +21,7 @@ use crate::state_machine::{PartitionMachine, QueueMachine};
 
 pub(crate) use batch::{batch, reserve_fitting};
 pub(crate) use places::{Places, kept, published, published_at};
+pub(crate) use redriven::RedrivenMessages;
 
 /// Bytes asked of the log at once.
 const READ_BYTES: usize = 1 << 20;

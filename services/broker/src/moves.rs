@@ -1,12 +1,11 @@
 //! Tasks that move messages out of a queue, above all dead letters on their way back: begun,
 //! looked at and cancelled by anybody, carried out by whoever leads the queue they leave.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use messaging::ids::{MessageId, Name};
 use messaging::queue::{
-    MoveBatch, MoveOrder, MoveStep, MoveTask, NextMove, QueueCommand, QueueReply, Stored,
+    MoveBatch, MoveOrder, MoveStep, MoveTask, NextMove, QueueCommand, QueueReply, Source,
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,9 +13,8 @@ use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
 use crate::host::Next;
-use crate::redrive::{self, Reserved};
+use crate::redrive::{NO_SOURCE, Obstacle, RedriveTo, Routed, Transfer};
 use crate::route::{At, By, Kind, Op, propose_leading};
-use crate::send::Fitted;
 
 /// Most messages moved at a time.
 const BATCH: usize = 100;
@@ -57,15 +55,23 @@ impl Broker {
 
     /// Where the dead letters of a queue are, and what brings them back: those of `queue` from its
     /// dead-letter queue; or, if it has none, those it holds to where they came from. With `to`,
-    /// there instead.
+    /// there instead. If `to` is a subscription, `queue` is the one that holds its dead letters.
     pub(crate) fn way_back(
         &self,
         queue: &Name,
-        to: Option<&Name>,
+        to: Option<&RedriveTo>,
     ) -> Result<(Name, MoveOrder), MessageError> {
         let directory = self.directory();
         let queue = directory.queue(queue)?;
-        let to = to.map(|to| directory.queue(to)).transpose()?.map(|to| to.name.clone());
+        let to = match to {
+            None => None,
+            Some(RedriveTo::Queue(to)) => Some(directory.queue(to)?.name.clone()),
+            Some(RedriveTo::Subscription { topic, name }) => {
+                let id = directory.topic(topic)?.subscription(name)?.entry.id;
+                let only = Some(Source::subscription_selector(id));
+                return Ok((queue.name.clone(), MoveOrder { only, ..MoveOrder::default() }));
+            }
+        };
         Ok(match &queue.entry.config.dead_letter {
             Some(dead) => {
                 let (to, only) = (to.or_else(|| Some(queue.name.clone())), Some(queue.port.id.0));
@@ -156,47 +162,36 @@ async fn step(at: &At<QueueHandle>, batch: MoveBatch) -> Result<Outcome, Message
     match to.map(|to| directory.queue(&to)).transpose() {
         Err(gone) => step = MoveStep { failed: true, reason: Some(gone.to_string()), ..step },
         Ok(to) => {
-            let (targets, nowhere) =
-                sorted(messages, |stored| to.clone().or_else(|| redrive::home(&directory, stored)));
-            if !nowhere.is_empty() {
-                step.reason = Some(redrive::NOWHERE.to_owned());
+            let Routed { targets, unroutable: mut skipped } =
+                Routed::new(messages, to.as_ref(), &directory);
+            if !skipped.is_empty() {
+                step.reason = Some(NO_SOURCE.to_owned());
             }
             for (target, messages) in targets {
-                let Fitted { count, full } = redrive::store_in(at, &target, &messages).await?;
+                let Transfer { count, obstacle } = target.store(at, &messages).await?;
                 let (there, rest) = messages.split_at(count);
                 step.moved.extend(there.iter().map(|(id, last, _)| (id.0, *last)));
-                if let Some(full) = full {
-                    // The next step begins with the first of them, and those behind it that are
-                    // moved are not there any more.
-                    let first = rest.iter().map(|(id, ..)| *id).min();
-                    step.through = first.unwrap_or(step.through).min(step.through);
-                    step.reason = Some(full.to_string());
-                    outcome = Outcome::Full;
+                let rest = rest.iter().map(|(id, ..)| *id);
+                match obstacle {
+                    None => (),
+                    Some(Obstacle::Full(reason)) => {
+                        // The next step starts with the first of them. Later messages that were
+                        // moved are gone by then.
+                        step.through = rest.fold(step.through, MessageId::min);
+                        step.reason = Some(reason);
+                        outcome = Outcome::Full;
+                    }
+                    Some(Obstacle::Unavailable(reason)) => {
+                        skipped.extend(rest);
+                        step.reason = Some(reason);
+                    }
                 }
             }
-            let left = held.iter().chain(&nowhere).filter(|id| **id < step.through);
+            let left = held.iter().chain(&skipped).filter(|id| **id < step.through);
             step.left = left.count() as u64;
         }
     }
     let command = (at.broker.payload(&QueueCommand::AdvanceMove(step)), true);
     propose_leading(&at.group, at.term()?, command).await?;
     Ok(outcome)
-}
-
-type Sorted = (Vec<(Arc<QueueHandle>, Vec<Reserved>)>, Vec<MessageId>);
-
-/// Messages by where they go, and those that have nowhere to go.
-fn sorted(messages: Vec<Reserved>, target: impl Fn(&Stored) -> Option<Arc<QueueHandle>>) -> Sorted {
-    let mut targets: BTreeMap<Name, (Arc<QueueHandle>, Vec<Reserved>)> = BTreeMap::new();
-    let mut nowhere = Vec::new();
-    for reserved in messages {
-        match target(&reserved.2) {
-            Some(target) => {
-                let entry = targets.entry(target.name.clone());
-                entry.or_insert_with(|| (target, Vec::new())).1.push(reserved);
-            }
-            None => nowhere.push(reserved.0),
-        }
-    }
-    (targets.into_values().collect(), nowhere)
 }

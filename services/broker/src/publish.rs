@@ -10,6 +10,7 @@ use messaging::partition::{
     Key, KeyedRecord, PartitionCommand, PartitionReply, Producer, Published,
 };
 use sha2::{Digest as _, Sha256};
+use telemetry::trace::TraceContext;
 
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
@@ -87,7 +88,12 @@ impl Broker {
         topic.check_keys(&messages)?;
         // What a producer sends without a key stays in order: in the partition that knows it.
         let id = producer.as_ref().map(|producer| producer.id.as_str());
-        let parts = split(topic, messages, id.or(idempotency_key.as_deref()), creator);
+        // A retry must reach the partition that remembers its producer or idempotency key.
+        let remembered = id.or(idempotency_key.as_deref());
+        let keyless = remembered
+            .map_or_else(|| topic.next_partition(), |text| pick(text, topic.partition_count()));
+        let parts = split(topic, messages, keyless, creator);
+        parts.iter().try_for_each(|part| topic.check_retention(part.records.len()))?;
         if producer.is_some() && parts.len() != 1 {
             return Err(MessageError::SeveralPartitions);
         }
@@ -166,6 +172,28 @@ impl TopicHandle {
         let is_refused = self.entry.compacted && messages.iter().any(|it| it.key.is_none());
         if is_refused { Err(MessageError::NoKey(self.name.clone())) } else { Ok(()) }
     }
+
+    /// Rejects records for one partition that retention would remove as soon as they are stored.
+    fn check_retention(&self, bytes: usize) -> Result<(), MessageError> {
+        let bytes = bytes as u64;
+        match self.entry.retention.bytes {
+            Some(max) if bytes > max => {
+                Err(MessageError::ExceedsRetention { topic: self.name.clone(), bytes, max })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The same check for a dry run, in which messages without a key go to the partition `keyless`.
+    pub(crate) fn check_retention_of(
+        &self,
+        messages: &[NewMessage],
+        keyless: u32,
+    ) -> Result<(), MessageError> {
+        let creator = Creator { traceparent: TraceContext::random().text(), tracestate: None };
+        let parts = split(self, messages.to_vec(), keyless, &creator);
+        parts.iter().try_for_each(|part| self.check_retention(part.records.len()))
+    }
 }
 
 /// The partition of what has this key.
@@ -188,18 +216,16 @@ struct Part {
     keys: Vec<Key>,
 }
 
-/// The records of each partition that gets some, in the order they came. Those without a key go by
-/// what the request is remembered under.
+/// The records of each partition that gets some, in the order they came. Those without a key go to
+/// the partition `keyless`.
 fn split(
     topic: &TopicHandle,
     messages: Vec<NewMessage>,
-    remembered: Option<&str>,
+    keyless: u32,
     creator: &Creator,
 ) -> Vec<Part> {
     let partitions = topic.partition_count();
     let pick = |key: &str| pick(key, partitions);
-    // A repeat must meet the partition that remembers it.
-    let keyless = remembered.map_or_else(|| topic.next_partition(), pick);
     let part = |partition| Part { partition, records: Records::default(), keys: Vec::new() };
     let mut parts: Vec<_> = (0..partitions).map(part).collect();
     for message in messages {

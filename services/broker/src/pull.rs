@@ -20,7 +20,7 @@ use crate::broker::Broker;
 use crate::directory::{Part, PartitionHandle, SubscriptionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::handed::Handed;
-use crate::log::{self, Places, Published, Want};
+use crate::log::{self, Places, Published, RedrivenMessages, Want};
 use crate::receive::{Ask, MAX_ANSWER_BYTES, record_bytes};
 use crate::route::{At, By, Kind, Moment, Op};
 use crate::state_machine::PartitionMachine;
@@ -39,9 +39,10 @@ pub(crate) struct Delivered {
     pub ack_id: AckId,
     /// Where the message is.
     pub partition: u32,
-    /// Which delivery, until when.
+    /// The offset, the number of the delivery and its deadline. A redriven message has its original
+    /// offset here, and its own id in `ack_id`.
     pub taken: Taken,
-    /// When it was published.
+    /// The time at which it was published or redriven.
     pub at_ms: Millis,
     /// The message.
     pub record: Record,
@@ -237,6 +238,7 @@ struct PartitionSource<'a> {
 struct Out {
     pulled: Pulled,
     places: Places,
+    redriven: RedrivenMessages,
     handed: Handed<Part, PartitionMachine>,
     generation: u32,
 }
@@ -265,6 +267,7 @@ impl PartitionSource<'_> {
             let generation = leading.get().generation();
             let mut offsets: Vec<_> = pulled.taken.iter().map(|taken| taken.id).collect();
             offsets.sort_unstable();
+            let redriven = RedrivenMessages::among(machine, id, &offsets);
             let looking = pulled.feed.clone().filter(|_| offsets.is_empty());
             let places = match looking {
                 Some(range) => Places::within(machine, &range),
@@ -272,7 +275,7 @@ impl PartitionSource<'_> {
             };
             let taken = pulled.taken.clone();
             let handed = Handed::new((id, generation, pulled.epoch), taken, returned, port);
-            Ok::<_, NotLeading>(Some(Out { pulled, places, handed, generation }))
+            Ok::<_, NotLeading>(Some(Out { pulled, places, redriven, handed, generation }))
         };
         Ok(self.at.group.local(take).await??)
     }
@@ -310,7 +313,7 @@ impl PartitionSource<'_> {
     }
 
     async fn read(&self, out: Out) -> Result<Looked<Delivered>, LogError> {
-        let Out { pulled, places, handed, generation } = out;
+        let Out { pulled, places, redriven, handed, generation } = out;
         if pulled.taken.is_empty() {
             return Ok(Looked { messages: Vec::new(), next_due: pulled.next_due });
         }
@@ -325,7 +328,7 @@ impl PartitionSource<'_> {
         });
         let (batch, confirmed) = tokio::join!(batch, self.at.confirm());
         confirmed?;
-        let batch = batch?.reserve()?;
+        let batch = batch?.with_redriven(group, &redriven).await?.reserve()?;
         let end = batch.truncated_at().unwrap_or(u64::MAX);
         let messages = batch.messages;
         let mut delivered = Vec::with_capacity(messages.len());
@@ -342,7 +345,8 @@ impl PartitionSource<'_> {
                 delivery: taken.delivery,
                 epoch: pulled.epoch,
             };
-            let (partition, taken) = (self.at.handle.number, *taken);
+            let partition = self.at.handle.number;
+            let taken = Taken { id: redriven.offset_of(offset), ..*taken };
             delivered.push(Delivered { ack_id, partition, taken, at_ms, record });
         }
         handed.deliver_below(end);

@@ -1,12 +1,14 @@
 //! Dead letters on their way back, and other looks at a whole queue.
 
-use std::collections::BTreeMap;
+mod subscription;
+mod target;
+
+use std::str::FromStr;
 use std::sync::Arc;
 
-use consensus::GroupId;
 use messaging::frame::Record;
-use messaging::ids::{MessageId, Name};
-use messaging::queue::{Outgoing, QueueCommand, QueueReply, Source, Stored, Why};
+use messaging::ids::{InvalidName, MessageId, Name};
+use messaging::queue::{QueueCommand, QueueReply, Stored, Why};
 use serde::{Deserialize, Serialize};
 
 use crate::broker::Broker;
@@ -14,11 +16,36 @@ use crate::directory::{Directory, QueueHandle};
 use crate::error::{LogError, MessageError};
 use crate::log;
 use crate::route::{At, By, Kind, Op, propose_leading};
-use crate::send::{self, Fitted, Moved};
 use crate::state_machine::QueueMachine;
+use target::Target;
+
+pub(crate) use target::{NO_SOURCE, Obstacle, Routed, Transfer};
 
 /// Messages moved at a time.
 const BATCH: usize = 100;
+
+/// The destination that a redrive request names.
+#[derive(Debug)]
+pub(crate) enum RedriveTo {
+    /// Receives all selected messages.
+    Queue(Name),
+    /// Receives only its own dead letters.
+    Subscription { topic: Name, name: Name },
+}
+
+impl FromStr for RedriveTo {
+    type Err = InvalidName;
+
+    /// Accepts a queue name, or a source as dead letters spell it.
+    fn from_str(text: &str) -> Result<Self, InvalidName> {
+        match text.strip_prefix("topic/").and_then(|rest| rest.split_once("/subscription/")) {
+            Some((topic, name)) => {
+                Ok(Self::Subscription { topic: topic.parse()?, name: name.parse()? })
+            }
+            None => text.strip_prefix("queue/").unwrap_or(text).parse().map(Self::Queue),
+        }
+    }
+}
 
 /// What a redrive did.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,10 +71,6 @@ pub(crate) struct Peeked {
     pub record: Record,
 }
 
-/// Why a message is left that is to go where it came from.
-pub(crate) const NOWHERE: &str =
-    "the source queue no longer exists, or the message did not come from a queue; set `to`";
-
 pub(crate) type Reserved = (MessageId, u32, Stored);
 
 impl Broker {
@@ -70,7 +93,7 @@ impl Broker {
     pub(crate) async fn redrive(
         &self,
         queue: &Name,
-        to: Option<&Name>,
+        to: Option<&RedriveTo>,
         max: usize,
     ) -> Result<Redriven, MessageError> {
         let (from, order) = self.way_back(queue, to)?;
@@ -116,7 +139,7 @@ pub(crate) struct Redrive {
     /// Where to; if not given, to where they came from.
     to: Option<Name>,
     max: usize,
-    /// Only those that came from this group.
+    /// As [`messaging::queue::MoveOrder::only`].
     only: Option<u64>,
 }
 
@@ -188,74 +211,34 @@ impl Mover {
     }
 
     async fn move_batch(&self, batch: Vec<Reserved>) -> Result<Redriven, MessageError> {
-        let mut done = Redriven::default();
-        let mut targets: BTreeMap<Name, (Arc<QueueHandle>, Vec<Reserved>)> = BTreeMap::new();
-        for reserved in batch {
-            match self.to.clone().or_else(|| home(&self.directory, &reserved.2)) {
-                Some(target) => {
-                    let entry = targets.entry(target.name.clone());
-                    entry.or_insert_with(|| (target, Vec::new())).1.push(reserved);
-                }
-                None => {
-                    done.left += 1;
-                    done.reason = Some(NOWHERE.into());
-                }
-            }
-        }
-        for (target, messages) in targets.into_values() {
-            let Fitted { count, full } = self.move_to(&target, &messages).await?;
+        let Routed { targets, unroutable } = Routed::new(batch, self.to.as_ref(), &self.directory);
+        let reason = (!unroutable.is_empty()).then(|| NO_SOURCE.to_owned());
+        let mut done = Redriven { moved: 0, left: unroutable.len() as u64, reason };
+        for (target, messages) in targets {
+            let Transfer { count, obstacle } = self.move_to(&target, &messages).await?;
             done.moved += count as u64;
             done.left += (messages.len() - count) as u64;
-            done.reason = full.map(|full| full.to_string()).or(done.reason.take());
+            if let Some(Obstacle::Full(reason) | Obstacle::Unavailable(reason)) = obstacle {
+                done.reason = Some(reason);
+            }
         }
         Ok(done)
     }
 
-    /// Stored there before they are removed here.
+    /// Stores messages in `target`, and only then removes them from this queue.
     async fn move_to(
         &self,
-        target: &Arc<QueueHandle>,
+        target: &Target,
         messages: &[Reserved],
-    ) -> Result<Fitted, MessageError> {
+    ) -> Result<Transfer, MessageError> {
         let At { broker, group, .. } = &self.at;
-        let fitted = store_in(&self.at, target, messages).await?;
-        if 0 < fitted.count {
-            let items = messages[..fitted.count].iter();
+        let transfer = target.store(&self.at, messages).await?;
+        if transfer.count > 0 {
+            let items = messages[..transfer.count].iter();
             let items = items.map(|(id, attempts, _)| (id.0, *attempts)).collect();
             let settle = broker.payload(&QueueCommand::Settle { why: Why::Redriven, items });
             propose_leading(group, self.at.term()?, (settle, true)).await?;
         }
-        Ok(fitted)
+        Ok(transfer)
     }
-}
-
-/// The queue that a message was dead-lettered from.
-pub(crate) fn home(directory: &Directory, stored: &Stored) -> Option<Arc<QueueHandle>> {
-    match stored.source? {
-        Source { group, subscription: 0, .. } => directory.queue_in(GroupId(group)),
-        _ => None,
-    }
-}
-
-/// Stores messages of a queue in another one, each once, as many as there is room for.
-pub(crate) async fn store_in(
-    at: &At<QueueHandle>,
-    target: &Arc<QueueHandle>,
-    messages: &[Reserved],
-) -> Result<Fitted, MessageError> {
-    let At { broker, group, .. } = at;
-    let stored: Vec<_> = messages.iter().map(|(.., stored)| stored).collect();
-    let bodies = log::stored(group, &stored, &broker.shared.recent).await?;
-    let max_priority = target.entry.config.max_priority;
-    let moved = messages.iter().zip(bodies).map(|((id, _, stored), record)| {
-        let outgoing = Outgoing {
-            priority: record.envelope.priority(stored.priority).min(max_priority),
-            group: stored.group,
-            source: Some(Source { group: group.id().0, subscription: 0, message: id.0 }),
-            ..Outgoing::default()
-        };
-        Moved { record, outgoing }
-    });
-    let moved: Vec<_> = moved.collect();
-    send::store_moved(broker, target, &moved).await
 }

@@ -50,6 +50,7 @@ impl Broker {
         let begun = self.shared.clock.now();
         let queue = self.directory().queue(queue)?;
         let Batch { jobs, idempotency_key } = batch;
+        jobs.iter().try_for_each(|job| queue.check_deliverable(job))?;
         let mut span = trace::publish(&queue.name, jobs.iter().map(|job| &job.message));
         let creator = Creator::of(&span);
         let room = jobs.iter().map(|job| job.message.room()).sum();
@@ -70,6 +71,14 @@ impl Broker {
         }
         trace::finish(span, &result);
         Ok((result?, creator))
+    }
+}
+
+impl QueueHandle {
+    /// Rejects a message that would expire before it is due.
+    pub(crate) fn check_deliverable(&self, job: &NewJob) -> Result<(), MessageError> {
+        let checked = self.entry.config.check_deliverable(job.delay_ms, job.ttl_ms);
+        checked.map_err(|cause| MessageError::Undeliverable { queue: self.name.clone(), cause })
     }
 }
 

@@ -83,6 +83,7 @@ impl StateMachine for PartitionMachine {
         let due = self.0.next_trim();
         let reply = self.0.apply(entry.index, &entry.payload);
         self.1.hear(due, self.0.next_trim());
+        self.2.observe_partition(entry, &self.0);
         reply
     }
 

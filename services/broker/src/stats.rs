@@ -8,8 +8,8 @@ use messaging::dispatch::Depth;
 use messaging::ids::{Millis, Name, Offset, SubscriptionId};
 use messaging::partition::{PartitionCommand, PartitionReply};
 use messaging::queue;
-use messaging::subscription::{self, Position};
-use serde::{Deserialize, Serialize};
+use messaging::subscription::{self, DropCounters, Position};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::admin::position;
 use crate::broker::Broker;
@@ -44,6 +44,14 @@ pub(crate) struct SubscriptionStats {
     pub oldest_ms: Option<Millis>,
     /// What has happened so far.
     pub counters: subscription::Counters,
+    /// Must stay last: release 013e6e4 ends its reply before this field, and ignores it in ours.
+    #[serde(deserialize_with = "zero_if_absent")]
+    pub drops: DropCounters,
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "serde requires this signature")]
+fn zero_if_absent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<DropCounters, D::Error> {
+    Ok(DropCounters::deserialize(deserializer).unwrap_or_default())
 }
 
 /// A queue.
@@ -188,15 +196,18 @@ impl Op for SubscriptionLook {
                 depth: subscription.dispatcher().depth(),
                 oldest_ms: machine.0.published_by(Offset(oldest)),
                 counters: subscription.counters(),
+                drops: subscription.drops(),
             };
-            Some((stats, oldest, Places::page(machine, oldest, 1)))
+            let redriven_ms = subscription.oldest_redriven_ms();
+            Some((stats, oldest, Places::page(machine, oldest, 1), redriven_ms))
         };
         let looked = at.group.local(look).await?;
         at.confirm().await?;
-        let Some((mut stats, oldest, places)) = looked else { return Ok(None) };
+        let Some((mut stats, oldest, places, redriven_ms)) = looked else { return Ok(None) };
         if let Ok(exactly) = log::published_at(&at.group, &places, oldest).await {
             stats.oldest_ms = exactly;
         }
+        stats.oldest_ms = stats.oldest_ms.into_iter().chain(redriven_ms).min();
         Ok(Some(stats))
     }
 }
@@ -275,6 +286,9 @@ impl SubscriptionStats {
         self.counters.redelivered += other.counters.redelivered;
         self.counters.dead_lettered += other.counters.dead_lettered;
         self.counters.discarded += other.counters.discarded;
+        self.drops.retention += other.drops.retention;
+        self.drops.compaction += other.drops.compaction;
+        self.drops.seek += other.drops.seek;
     }
 }
 
@@ -291,4 +305,23 @@ fn start_in(to: &From, partition: u32) -> Option<Start> {
 
 fn gone(topic: &TopicHandle, name: &Name) -> NotFound {
     NotFound::Subscription { topic: topic.name.clone(), name: name.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subscription_stats_reply_is_compatible_with_release_without_drop_counters() {
+        type Released = (u64, Depth, Option<Millis>, subscription::Counters);
+        let released: Released = (3, Depth::default(), Some(9), subscription::Counters::default());
+        let bytes = postcard::to_extend(&released, Vec::new()).unwrap();
+        let mut stats: SubscriptionStats = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!((stats.lag, stats.drops), (3, DropCounters::default()));
+
+        stats.drops.retention = 5;
+        let bytes = postcard::to_extend(&stats, Vec::new()).unwrap();
+        assert_eq!(postcard::from_bytes::<Released>(&bytes).unwrap(), released);
+        assert_eq!(postcard::from_bytes::<SubscriptionStats>(&bytes).unwrap().drops.retention, 5);
+    }
 }

@@ -43,7 +43,8 @@ pub struct QueueSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<String>,
     /// Time after which an undelivered message expires, in seconds. Expired messages are
-    /// dead-lettered, or discarded if there is no dead-letter queue. Default: no expiry.
+    /// dead-lettered, or discarded if there is no dead-letter queue. A change also applies to the
+    /// messages in the queue. Default: no expiry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_ttl_seconds: Option<f64>,
     /// Time for which a deduplication id is remembered, in seconds, up to 7 days. At most the
@@ -58,8 +59,8 @@ pub struct QueueSpec {
     /// unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_in_flight: Option<u64>,
-    /// Delivery delay for messages sent without `x-delay-ms`, in milliseconds, up to 365 days.
-    /// Default: 0.
+    /// Delivery delay for messages sent without `x-delay-ms`, in milliseconds, up to 365 days and
+    /// shorter than `message_ttl_seconds`. Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
     /// Policy for a send that exceeds `capacity`. Default: `reject`.
@@ -163,6 +164,21 @@ pub struct QueueStats {
     /// Total number of messages dropped by the `drop-oldest` overflow policy.
     #[serde(default)]
     pub dropped: u64,
+    /// Total number of messages removed by a purge.
+    #[serde(default)]
+    pub purged: u64,
+    /// Total number of messages that a redrive moved out of this queue.
+    #[serde(default)]
+    pub redriven: u64,
+}
+
+impl QueueStats {
+    /// The number of messages that the broker gave up without a client's request and without a
+    /// dead letter: the sum of `expired`, `discarded` and `dropped`.
+    #[must_use]
+    pub const fn lost(&self) -> u64 {
+        self.expired + self.discarded + self.dropped
+    }
 }
 
 /// The depth of a queue at one priority.
@@ -234,7 +250,9 @@ pub struct Purged {
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"max": 100}))]
 pub struct RedriveRequest {
-    /// Destination queue for all messages. Default: the source queue of each message.
+    /// Destination queue for all messages, or `topic/TOPIC/subscription/NAME` to return only that
+    /// subscription's dead letters to it. Default: the source queue or subscription of each
+    /// message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// Maximum number of messages to move, 1 to 10,000. Default: 1,000.
@@ -247,7 +265,7 @@ pub struct RedriveRequest {
 pub struct Redriven {
     /// Number of messages moved.
     pub moved: u64,
-    /// Number of messages skipped because their destination queue does not exist or is full.
+    /// Number of messages skipped because their destination does not exist or is full.
     pub left: u64,
     /// Reason for skipping messages, if any were skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]

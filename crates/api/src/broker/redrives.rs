@@ -11,7 +11,9 @@ pub const MAX_REDRIVE_RATE: u32 = 100_000;
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"rate_per_second": 100}))]
 pub struct BeginRedrive {
-    /// Destination queue for all messages. Default: the source queue of each message.
+    /// Destination queue for all messages, or `topic/TOPIC/subscription/NAME` to return only that
+    /// subscription's dead letters to it. Default: the source queue or subscription of each
+    /// message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// Maximum number of messages per second, 1 to 100,000. Default: unlimited.
@@ -56,7 +58,7 @@ pub struct RedriveView {
     pub state: RedriveState,
     /// Number of messages moved.
     pub moved: u64,
-    /// Number of messages skipped because they had no destination queue or were in flight.
+    /// Number of messages skipped because they had no destination or were in flight.
     pub left: u64,
     /// Upper bound on the number of messages still to process. 0 after the task has ended.
     pub remaining: u64,

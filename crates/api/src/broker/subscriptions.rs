@@ -125,8 +125,8 @@ pub struct DeliveryPause {
 /// Lag and counters of a subscription, summed over all partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct SubscriptionStats {
-    /// Messages that are not settled yet, including those in flight. Messages that do not match the
-    /// filter count until they are skipped.
+    /// Messages that are not settled yet, including those in flight and redriven ones. Messages that
+    /// do not match the filter count until they are skipped.
     pub lag: u64,
     /// Messages that were delivered and are not settled yet.
     pub in_flight: u64,
@@ -148,6 +148,26 @@ pub struct SubscriptionStats {
     /// Total number of messages discarded after `max_deliveries` because there was no dead-letter
     /// queue.
     pub discarded: u64,
+    /// Total number of messages that the topic's retention removed before they were settled. Like
+    /// `lag`, it includes messages that the filter had not examined yet.
+    #[serde(default)]
+    pub dropped: u64,
+    /// Total number of superseded messages and old tombstones that compaction removed before they
+    /// were settled.
+    #[serde(default)]
+    pub compacted: u64,
+    /// Total number of unsettled messages that a seek skipped.
+    #[serde(default)]
+    pub skipped: u64,
+}
+
+impl SubscriptionStats {
+    /// The number of messages that the broker gave up without a client's request and without a
+    /// dead letter: `discarded` plus `dropped`.
+    #[must_use]
+    pub const fn lost(&self) -> u64 {
+        self.discarded + self.dropped
+    }
 }
 
 /// Request to move a subscription to another position.

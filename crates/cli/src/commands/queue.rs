@@ -84,11 +84,12 @@ pub(crate) enum QueueCommand {
         /// Queue name.
         queue: Segment,
     },
-    /// Move one batch of dead letters back to their source queues.
+    /// Move one batch of dead letters back to their source queues and subscriptions.
     Redrive {
         /// Name of the dead-letter queue.
         queue: Segment,
-        /// Destination queue. Default: the source queue of each message.
+        /// Destination queue, or `topic/TOPIC/subscription/NAME` to return only that subscription's
+        /// dead letters. Default: the source of each message.
         #[arg(long, value_name = "QUEUE")]
         to: Option<String>,
         /// Maximum number of messages to move, 1 to 10000. Default: 1000.
@@ -217,6 +218,7 @@ fn table(views: Vec<QueueView>) {
         "OLDEST",
         "REDELIVERED",
         "DEAD LETTERED",
+        "DROPPED",
     ]);
     for QueueView { name, stats, .. } in views {
         table.row([
@@ -228,6 +230,7 @@ fn table(views: Vec<QueueView>) {
             or_dash(stats.oldest_age_seconds.map(|age| format!("{age:.1} s"))),
             stats.redelivered.to_string(),
             stats.dead_lettered.to_string(),
+            stats.lost().to_string(),
         ]);
     }
     table.print();

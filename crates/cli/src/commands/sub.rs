@@ -237,6 +237,8 @@ fn table(views: Vec<SubscriptionView>) {
         "OLDEST UNACKED",
         "REDELIVERED",
         "ACKED",
+        "DEAD LETTERED",
+        "DROPPED",
     ]);
     for view in views {
         table.row([
@@ -247,6 +249,8 @@ fn table(views: Vec<SubscriptionView>) {
             or_dash(view.stats.oldest_unacked_seconds.map(|age| format!("{age:.1} s"))),
             view.stats.redelivered.to_string(),
             view.stats.acked.to_string(),
+            view.stats.dead_lettered.to_string(),
+            view.stats.lost().to_string(),
         ]);
     }
     table.print();

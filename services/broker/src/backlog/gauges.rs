@@ -2,7 +2,7 @@
 
 use telemetry::metrics::{Family, Gauge, Overflow, Registry};
 
-use super::sampler::{Backlog, Sample};
+use super::sampler::{Backlog, QUEUE_DROP_REASONS, SUBSCRIPTION_DROP_REASONS, Sample};
 
 const QUEUE: &[&str] = &["messaging_destination_name"];
 const SUBSCRIPTION: &[&str] =
@@ -14,6 +14,9 @@ pub(super) struct Gauges {
     subscriptions: BacklogGauges,
     queue_ready: Family<Gauge>,
     dead_letters: Family<Gauge>,
+    /// Replicated totals. They are gauges because they move between brokers with the leadership.
+    queue_dropped: Family<Gauge>,
+    subscription_dropped: Family<Gauge>,
 }
 
 /// The gauges that both queues and subscriptions have.
@@ -40,6 +43,22 @@ impl Gauges {
                 "Messages in a queue that is the dead-letter queue of a queue or subscription",
                 QUEUE,
             ),
+            queue_dropped: registry.gauges(
+                "messaging_quartet_queue_dropped_messages",
+                "Messages that a queue has removed unacknowledged since it was created, by reason: \
+                 expired, max_deliveries, overflow or purge",
+                &["messaging_destination_name", "reason"],
+            ),
+            subscription_dropped: registry.gauges(
+                "messaging_quartet_subscription_dropped_messages",
+                "Messages that a subscription has lost unacknowledged since it was created, by \
+                 reason: retention, max_deliveries, compaction or seek",
+                &[
+                    "messaging_destination_name",
+                    "messaging_destination_subscription_name",
+                    "reason",
+                ],
+            ),
         }
     }
 
@@ -57,7 +76,19 @@ impl Gauges {
         let subscriptions = sample.subscriptions.iter();
         let subscriptions =
             subscriptions.map(|((topic, name), it)| ([topic.as_str(), name.as_str()], it));
-        self.subscriptions.set(&subscriptions.collect::<Vec<_>>());
+        let subscriptions: Vec<_> = subscriptions.collect();
+        self.subscriptions.set(&subscriptions);
+
+        let dropped = queues.iter().flat_map(|&([queue], backlog)| {
+            let totals = QUEUE_DROP_REASONS.into_iter().zip(backlog.dropped);
+            totals.map(move |(reason, total)| ([queue, reason], total as f64))
+        });
+        self.queue_dropped.set_all(dropped, Overflow::Sum);
+        let dropped = subscriptions.iter().flat_map(|&([topic, name], backlog)| {
+            let totals = SUBSCRIPTION_DROP_REASONS.into_iter().zip(backlog.dropped);
+            totals.map(move |(reason, total)| ([topic, name, reason], total as f64))
+        });
+        self.subscription_dropped.set_all(dropped, Overflow::Sum);
     }
 }
 

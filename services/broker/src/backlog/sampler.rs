@@ -15,7 +15,7 @@ use raft_node::{Group, StateMachine};
 use tokio::time::{Instant, timeout_at};
 
 use crate::broker::Broker;
-use crate::directory::{Directory, Home, PartitionHandle, QueueHandle};
+use crate::directory::{Home, PartitionHandle, QueueHandle};
 use crate::log::{self, Places};
 use crate::route::{Port, Route};
 use crate::state_machine::{PartitionMachine, QueueMachine};
@@ -32,7 +32,16 @@ pub(super) struct Backlog {
     pub(super) depth: Depth,
     /// Age of the oldest message, or 0 without messages.
     pub(super) age_ms: u64,
+    /// Totals of dropped messages, in the order of [`QUEUE_DROP_REASONS`] or
+    /// [`SUBSCRIPTION_DROP_REASONS`].
+    pub(super) dropped: [u64; 4],
 }
+
+/// The `reason` labels of a queue's dropped messages.
+pub(super) const QUEUE_DROP_REASONS: [&str; 4] = ["expired", "max_deliveries", "overflow", "purge"];
+/// The `reason` labels of a subscription's dropped messages.
+pub(super) const SUBSCRIPTION_DROP_REASONS: [&str; 4] =
+    ["retention", "max_deliveries", "compaction", "seek"];
 
 /// This broker's part of the backlog.
 #[derive(Debug, Default)]
@@ -61,6 +70,8 @@ struct Position {
     floor: Offset,
     /// When that message was published at the latest.
     published_by: Option<Millis>,
+    /// When the oldest unsettled redriven message was redriven.
+    redriven_ms: Option<Millis>,
 }
 
 /// The subscriptions of one partition.
@@ -91,7 +102,7 @@ impl Sampler {
 
         let mut sample = Sample {
             queues: queues.into_iter().flatten().collect(),
-            dead_letter_queues: dead_letter_queues(&directory),
+            dead_letter_queues: directory.dead_letter_queues().cloned().collect(),
             subscriptions: BTreeMap::new(),
         };
         self.publish_times.clear();
@@ -119,7 +130,7 @@ impl Sampler {
         let read = group.local(move |machine| positions(machine, now));
         let positions = timeout_at(deadline, read).await.ok()?.ok()?;
         let mut sample = PartitionSample::default();
-        for Position { id, mut backlog, floor, published_by } in positions {
+        for Position { id, mut backlog, floor, published_by, redriven_ms } in positions {
             if backlog.messages > 0 {
                 let key = (group.id(), floor);
                 let cached = self.publish_times.get(&key).or(sample.publish_times.get(&key));
@@ -128,7 +139,7 @@ impl Sampler {
                     None => timeout_at(deadline, publish_time(&group, floor)).await.ok().flatten(),
                 };
                 sample.publish_times.extend(exact.map(|exact| (key, exact)));
-                backlog.age_ms = age_ms(now, exact.or(published_by));
+                backlog.age_ms = age_ms(now, exact.or(published_by)).max(age_ms(now, redriven_ms));
             }
             sample.backlogs.insert(id, backlog);
         }
@@ -148,7 +159,9 @@ async fn read_queue(
         let queue = &mut machine.0;
         queue.advance(now);
         let (messages, depth) = (queue.len(), queue.dispatcher().depth());
-        Backlog { messages, depth, age_ms: age_ms(now, queue.oldest_ms()) }
+        let counters = queue.counters();
+        let dropped = [counters.expired, counters.discarded, counters.dropped, counters.purged];
+        Backlog { messages, depth, age_ms: age_ms(now, queue.oldest_ms()), dropped }
     });
     Some((queue.name.clone(), timeout_at(deadline, read).await.ok()?.ok()?))
 }
@@ -174,8 +187,12 @@ fn positions(machine: &mut PartitionMachine, now: Millis) -> Vec<Position> {
         partition.subscription_mut(id)?.advance(now);
         let subscription = partition.subscription(id)?;
         let (depth, floor) = (subscription.dispatcher().depth(), Offset(subscription.floor()));
-        let backlog = Backlog { messages: partition.lag(id)?, depth, age_ms: 0 };
-        Some(Position { id, backlog, floor, published_by: partition.published_by(floor) })
+        let (drops, discarded) = (subscription.drops(), subscription.counters().discarded);
+        let dropped = [drops.retention, discarded, drops.compaction, drops.seek];
+        let backlog = Backlog { messages: partition.lag(id)?, depth, age_ms: 0, dropped };
+        let published_by = partition.published_by(floor);
+        let redriven_ms = subscription.oldest_redriven_ms();
+        Some(Position { id, backlog, floor, published_by, redriven_ms })
     };
     ids.into_iter().filter_map(position).collect()
 }
@@ -189,13 +206,6 @@ fn age_ms(now: Millis, since: Option<Millis>) -> u64 {
     since.map_or(0, |since| now.saturating_sub(since))
 }
 
-fn dead_letter_queues(directory: &Directory) -> BTreeSet<Name> {
-    let of_queues = directory.queues.values().map(|queue| &queue.entry.config.dead_letter);
-    let subscriptions = directory.topics.values().flat_map(|topic| topic.subscriptions.values());
-    let of_subscriptions = subscriptions.map(|it| &it.entry.config.dead_letter);
-    of_queues.chain(of_subscriptions).flatten().cloned().collect()
-}
-
 impl Backlog {
     /// Adds the backlog in another partition.
     fn add(&mut self, other: Self) {
@@ -205,5 +215,8 @@ impl Backlog {
         self.depth.delayed += other.depth.delayed;
         self.depth.doomed += other.depth.doomed;
         self.age_ms = self.age_ms.max(other.age_ms);
+        for (total, dropped) in self.dropped.iter_mut().zip(other.dropped) {
+            *total += dropped;
+        }
     }
 }

@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use consensus::Index;
 use messaging::export::Export;
-use messaging::frame::Command;
-use messaging::partition::{PartitionCommand, PartitionDraft};
+use messaging::extension::ExtensionCommand;
+use messaging::frame::{self, Command};
+use messaging::partition::{Partition, PartitionCommand, PartitionDraft};
 use messaging::queue::{QueueCommand, QueueDraft, QueueReply};
 use messaging::stream::StreamCommand;
 use raft_node::Entry;
@@ -75,6 +76,18 @@ impl Captures {
         });
     }
 
+    /// Adds the dead letters that an applied entry has redriven to the open captures.
+    pub(crate) fn observe_partition(&self, entry: &Entry, partition: &Partition) {
+        if frame::needed(&entry.payload) < u32::from(ExtensionCommand::VERSION) {
+            return;
+        }
+        for capture in self.0.iter().filter_map(Weak::upgrade) {
+            if let Stage::Open(Draft::Partition(draft)) = &mut *capture.stage() {
+                draft.observe(partition);
+            }
+        }
+    }
+
     /// Invalidates the open captures, because the state machine skips entries.
     pub(crate) fn interrupt(&self) {
         for capture in self.0.iter().filter_map(Weak::upgrade) {
@@ -98,8 +111,9 @@ impl Captures {
         for capture in self.0.iter().filter_map(Weak::upgrade) {
             match &*capture.stage() {
                 Stage::Open(Draft::Queue(draft)) => ranges.extend_from_slice(draft.entries()),
+                Stage::Open(Draft::Partition(draft)) => ranges.extend(draft.entries()),
                 Stage::Sealed(entries) => ranges.extend_from_slice(entries),
-                Stage::Open(_) | Stage::Detached => {}
+                Stage::Open(Draft::Streams) | Stage::Detached => {}
             }
         }
         if ranges.len() > own {

@@ -134,7 +134,10 @@ impl MessageError {
         match self {
             Self::NotFound(error) => error.code(),
             Self::Log(error, _) => log_code(error),
-            Self::Priority(_) | Self::SeveralPartitions | Self::NoKey(_) => Code::InvalidRequest,
+            Self::Priority(_)
+            | Self::SeveralPartitions
+            | Self::NoKey(_)
+            | Self::Undeliverable { .. } => Code::InvalidRequest,
             Self::TooManyTopics { .. }
             | Self::TooManyKeys { .. }
             | Self::Fenced { fenced: Fenced::TooMany, .. } => Code::LimitReached,
@@ -146,7 +149,7 @@ impl MessageError {
             Self::OtherMessages => Code::IdempotencyMismatch,
             Self::TooManyWaiting { .. } => Code::Overloaded,
             Self::QueueFull { .. } => Code::QueueFull,
-            Self::TooMuch { .. } => Code::TooLarge,
+            Self::TooMuch { .. } | Self::ExceedsRetention { .. } => Code::TooLarge,
         }
     }
 }
@@ -167,6 +170,9 @@ impl From<MessageError> for Problem {
             },
             MessageError::Future { partition, next, .. } => {
                 problem.with("partition", partition).with("next", next)
+            }
+            MessageError::ExceedsRetention { bytes, max, .. } => {
+                problem.with("limit", "retention.bytes").with("max", max).with("value", bytes)
             }
             MessageError::MoveRuns { id, .. } => problem.with("task", id),
             MessageError::QueueFull { queue, refused }

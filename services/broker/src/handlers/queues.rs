@@ -22,7 +22,7 @@ use serde::Deserialize;
 use super::messages::PublishQuery;
 use super::places::places;
 use super::rules::{may_redrive, may_send_to};
-use super::{age_seconds, created, incoming, outgoing, settings, trace_headers};
+use super::{age_seconds, created, incoming, outgoing, redrives, settings, trace_headers};
 use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::send::Batch;
@@ -133,7 +133,8 @@ async fn delete(
         ("x-priority" = Option<u8>, Header, description = "Priority, from 0 to the queue's \
             `max_priority`. Higher priorities are delivered first. Default: 0."),
         ("x-delay-ms" = Option<u64>, Header, description = "Delay before the first delivery, in \
-            milliseconds, up to 365 days. Default: the queue's `delay_ms`."),
+            milliseconds, up to 365 days and shorter than the message's and the queue's TTL. \
+            Default: the queue's `delay_ms`."),
         ("x-ttl-ms" = Option<u64>, Header,
             description = "Time after which the message expires, in milliseconds, up to 365 days."),
         ("x-dedup-id" = Option<String>, Header, description = "Deduplication id. Another message \
@@ -258,7 +259,8 @@ async fn purge(
 /// Redrive a batch of dead letters
 ///
 /// If the queue has a dead-letter queue, moves its own dead letters back from there. Otherwise,
-/// treats the queue as a dead-letter queue and returns each message to its source.
+/// treats the queue as a dead-letter queue and returns each message to its source queue or
+/// subscription.
 #[utoipa::path(post, path = "/v1/queues/{queue}/redrive", tag = "queues",
     params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
     request_body = RedriveRequest,
@@ -273,10 +275,7 @@ async fn redrive(
 ) -> Result<Json<Redriven>, Problem> {
     let Json(RedriveRequest { to, max }) = request.unwrap_or_default();
     let max = settings::count("max", max, REDRIVE_MAX)?;
-    let to: Option<Name> = to
-        .map(|to| to.parse())
-        .transpose()
-        .map_err(|error| Problem::new(Code::InvalidRequest, format!("to: {error}")))?;
+    let to = redrives::destination(to.as_deref())?;
     may_redrive(&caller, &broker, &queue, to.as_ref())?;
     let done = broker.redrive(&queue, to.as_ref(), max).await?;
     Ok(Json(Redriven { moved: done.moved, left: done.left, reason: done.reason }))
@@ -324,6 +323,8 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueView
             discarded: stats.counters.discarded,
             refused: stats.counters.refused,
             dropped: stats.counters.dropped,
+            purged: stats.counters.purged,
+            redriven: stats.counters.redriven,
             by_priority,
         },
         placement: None,

@@ -18,6 +18,7 @@ use messaging::queue::{MoveOrder, MoveState, MoveTask};
 use super::rules::may_redrive;
 use crate::broker::Broker;
 use crate::error::MessageError;
+use crate::redrive::RedriveTo;
 
 pub(super) fn router() -> Router<Broker> {
     Router::new()
@@ -28,8 +29,8 @@ pub(super) fn router() -> Router<Broker> {
 /// Start a redrive task
 ///
 /// If the queue has a dead-letter queue, moves its own dead letters back from there. Otherwise,
-/// treats the queue as a dead-letter queue and returns each message to its source. The task runs in
-/// the background and survives restarts and leader changes.
+/// treats the queue as a dead-letter queue and returns each message to its source queue or
+/// subscription. The task runs in the background and survives restarts and leader changes.
 #[utoipa::path(post, path = "/v1/queues/{queue}/redrives", tag = "queues",
     params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
     request_body = BeginRedrive,
@@ -51,10 +52,16 @@ async fn begin(
     if max == Some(0) {
         return Err(invalid("max must be at least 1; omit it to move all messages"));
     }
-    let to: Option<Name> =
-        to.map(|to| to.parse()).transpose().map_err(|error| invalid(format!("to: {error}")))?;
+    let to = destination(to.as_deref())?;
     may_redrive(&caller, &broker, &queue, to.as_ref())?;
     let (from, order) = broker.way_back(&queue, to.as_ref())?;
+    // The task routes of such a queue refer to the tasks of its dead-letter queue.
+    if broker.way_back(&queue, None)?.0 != from {
+        return Err(invalid(format!(
+            "queue `{queue}` has a dead-letter queue, so it cannot run a task that redrives to a \
+             subscription; use POST /v1/queues/{queue}/redrive"
+        )));
+    }
     let order = MoveOrder { rate: rate_per_second, max, ..order };
     let task = broker.begin_move(&from, order).await?;
     let location = format!("{}/{}", REDRIVES.replace("{queue}", queue.as_str()), task.id);
@@ -111,6 +118,13 @@ async fn cancel(
     let (from, _) = task(&broker, &queue, id).await?;
     let task = broker.cancel_move(&from, id).await?;
     Ok(Json(view(&broker, &from, task)))
+}
+
+/// Parses the `to` of a request.
+pub(super) fn destination(to: Option<&str>) -> Result<Option<RedriveTo>, Problem> {
+    to.map(str::parse::<RedriveTo>).transpose().map_err(|error| {
+        invalid(format!("to must be a queue or topic/TOPIC/subscription/NAME: {error}"))
+    })
 }
 
 /// The redrives that begin at this queue: of those in its dead-letter queue, only its own.

@@ -19,6 +19,7 @@ use messaging::ids::Name;
 use super::streams::STREAM;
 use crate::broker::Broker;
 use crate::queue_access::{INTERNAL_QUEUES, may_return_dead_letters, may_use};
+use crate::redrive::RedriveTo;
 
 pub(crate) const RULES: &[Rule] = &[
     rule(TOPIC_MESSAGES, Named(Read), Named(Write)),
@@ -76,10 +77,12 @@ pub(super) fn may_redrive(
     caller: &Caller,
     broker: &Broker,
     queue: &Name,
-    to: Option<&Name>,
+    to: Option<&RedriveTo>,
 ) -> Result<(), Problem> {
-    if to.is_some() {
-        return may_send_to(caller, to);
+    match to {
+        Some(RedriveTo::Queue(to)) => return may_use(caller, Write, to),
+        Some(RedriveTo::Subscription { topic, .. }) => return caller.may(Write, topic.as_str()),
+        None => (),
     }
     let directory = broker.directory();
     match directory.queue(queue)?.entry.config.dead_letter {

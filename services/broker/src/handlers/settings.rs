@@ -181,7 +181,7 @@ pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
     if spec.delay_ms.is_some_and(|delay| MAX_AHEAD_MS < delay) {
         return Err(invalid(format!("delay_ms must be at most {MAX_AHEAD_MS} (365 days)")));
     }
-    Ok(QueueConfig {
+    let config = QueueConfig {
         max_messages: messages.unwrap_or(defaults.max_messages),
         max_bytes: bytes.unwrap_or(defaults.max_bytes),
         max_priority,
@@ -197,7 +197,14 @@ pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
             Overflow::DropOldest => config::Overflow::DropOldest,
         },
         drop_expired: defaults.drop_expired,
-    })
+    };
+    config.check_deliverable(None, None).map_err(|cause| {
+        invalid(format!(
+            "delay_ms must be shorter than message_ttl_seconds, or the queue could never deliver \
+             a message: {cause}"
+        ))
+    })?;
+    Ok(config)
 }
 
 /// The same, as the API spells it.

@@ -115,6 +115,7 @@ async fn delete(
 /// Seek a subscription
 ///
 /// Moves the subscription to another position. The ack ids of messages in flight become invalid.
+/// Unsettled messages before the new position count as `skipped`. Redriven dead letters stay.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/seek", tag = "subscriptions",
     params(
         ("topic" = String, Path, description = "Topic name.", example = "orders"),
@@ -208,6 +209,9 @@ pub(super) async fn describe(
             acked: stats.counters.acked,
             dead_lettered: stats.counters.dead_lettered,
             discarded: stats.counters.discarded,
+            dropped: stats.drops.retention,
+            compacted: stats.drops.compaction,
+            skipped: stats.drops.seek,
         },
     })
 }

@@ -3,7 +3,7 @@
 use chassis::budget::Charge;
 use raft_node::Group;
 
-use super::{Places, Published, Want, published, published_in};
+use super::{Places, Published, RedrivenMessages, Want, published, published_in};
 use crate::error::LogError;
 use crate::receive::{MAX_ANSWER_BYTES, fitting, record_bytes};
 use crate::state_machine::PartitionMachine;
@@ -20,6 +20,22 @@ impl Batch {
     /// The offset after the last message, if the read stopped there because of its size.
     pub(crate) fn truncated_at(&self) -> Option<u64> {
         self.messages.last().filter(|_| self.is_truncated).map(|last| last.offset + 1)
+    }
+
+    /// Appends the first of the `redriven` messages, unless the batch is already truncated.
+    pub(crate) async fn with_redriven(
+        mut self,
+        group: &Group<PartitionMachine>,
+        redriven: &RedrivenMessages,
+    ) -> Result<Self, LogError> {
+        if !self.is_truncated
+            && let Some(places) = redriven.places()
+        {
+            let mut more = Box::pin(batch(group, &places, |_| Want::Take)).await?;
+            self.messages.append(&mut more.messages);
+            self.is_truncated = more.is_truncated;
+        }
+        Ok(self)
     }
 
     /// Keeps the messages that fit into one response, and reserves memory for them.

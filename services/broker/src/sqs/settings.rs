@@ -109,6 +109,11 @@ impl Settings {
         for (name, value) in attributes {
             self.set(name, value, home)?;
         }
+        if self.config.check_deliverable(None, None).is_err() {
+            let reason =
+                "Must be less than MessageRetentionPeriod, or messages expire undelivered.";
+            return Err(Fault::attribute("DelaySeconds", reason));
+        }
         let per_group = self.note(THROUGHPUT_LIMIT) == Some("perMessageGroupId");
         if per_group && self.note(DEDUP_SCOPE) != Some("messageGroup") {
             let reason = "perMessageGroupId requires DeduplicationScope to be messageGroup.";

@@ -484,7 +484,7 @@ async fn a_broker_that_cannot_lead_is_told_why() {
 async fn a_leader_with_a_wrong_clock_lets_nothing_expire_and_tells() {
     const DAY_MS: i64 = 86_400_000;
     let trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({ "message_ttl_seconds": 600 })).await;
+    trio.put(0, "/v1/queues/q", json!({ "message_ttl_seconds": 7200 })).await;
     assert_eq!(trio.send(0, "/v1/queues/q/messages", "before").await.status(), 201);
     let leader = trio.leader_of(0, "q").await.expect("it took a message");
     trio.until_ready(leader, "[+]clock ok").await;

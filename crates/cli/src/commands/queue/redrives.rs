@@ -20,7 +20,8 @@ pub(crate) enum RedrivesCommand {
     Begin {
         /// Name of the dead-letter queue.
         queue: Segment,
-        /// Destination queue. Default: the source queue of each message.
+        /// Destination queue, or `topic/TOPIC/subscription/NAME` to return only that subscription's
+        /// dead letters. Default: the source of each message.
         #[arg(long, value_name = "QUEUE")]
         to: Option<String>,
         /// Maximum number of messages to move per second.

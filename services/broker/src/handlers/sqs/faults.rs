@@ -116,6 +116,8 @@ impl From<MessageError> for Fault {
             | MessageError::NoSuchPosition
             | MessageError::TooMuch { .. }
             | MessageError::OtherMessages
+            | MessageError::Undeliverable { .. }
+            | MessageError::ExceedsRetention { .. }
             | MessageError::Future { .. } => Self::new(Code::InvalidParameterValue, error),
             MessageError::MoveRuns { .. } => Self::new(Code::UnsupportedOperation, error),
             MessageError::NoMove { .. } => Self::new(Code::ResourceNotFoundException, error),

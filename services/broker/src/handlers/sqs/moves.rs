@@ -52,8 +52,7 @@ fn queue_of(call: &Call, arn: Option<&str>, parameter: &str) -> Result<Arc<Queue
 fn source(call: &Call, request: &Request) -> Result<Arc<QueueHandle>, Fault> {
     let queue = queue_of(call, request.source_arn.as_deref(), "SourceArn")?;
     let directory = call.broker.listed()?;
-    let mut others = directory.queues.values();
-    if others.any(|other| other.entry.config.dead_letter.as_ref() == Some(&queue.name)) {
+    if directory.dead_letter_queues().any(|name| *name == queue.name) {
         return Ok(queue);
     }
     let message = "Source queue must be configured as a Dead Letter Queue.";

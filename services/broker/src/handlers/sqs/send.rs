@@ -45,7 +45,11 @@ pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, F
     let mut bytes = 0;
     for mut entry in entries {
         let id = entry.id.take().unwrap_or_default();
-        match prepare(entry, &settings) {
+        let prepared = prepare(entry, &settings).and_then(|prepared| {
+            queue.check_deliverable(&prepared.job)?;
+            Ok(prepared)
+        });
+        match prepared {
             Ok(Prepared { job, body_md5, attributes_md5, system_md5, size }) => {
                 bytes += size;
                 jobs.push(job);

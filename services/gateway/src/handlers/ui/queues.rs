@@ -30,7 +30,7 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
                 tr {
                     th { "Queue" } th.number { "Messages" } th.number { "Ready" } th.number { "In flight" }
                     th.number { "Delayed" } th.number { "Sent" } th.number { "Acked" } th.number { "Oldest" }
-                    th.number { "Dead-lettered" }
+                    th.number { "Dead-lettered" } th.number { "Dropped" }
                 }
             }
             tbody {
@@ -46,6 +46,7 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
                         td.number { (show::rate(course.rate(ACKED))) }
                         td.number { (show::maybe(stats.oldest_age_seconds, show::seconds)) }
                         td.number.bad[0 < stats.dead_lettered] { (show::count(stats.dead_lettered)) }
+                        td.number.bad[stats.lost() > 0] { (show::count(stats.lost())) }
                     }
                 }
             }
@@ -105,6 +106,9 @@ fn now(queue: &QueueView, course: &Course) -> Markup {
             (show::fact("Oldest", &html! { (show::maybe(stats.oldest_age_seconds, show::seconds)) }))
             (show::fact("Redelivered", &html! { (show::count(stats.redelivered)) }))
             (show::fact("Dead-lettered", &html! { (show::count(stats.dead_lettered)) }))
+            (show::fact("Dropped (expired)", &html! { (show::count(stats.expired)) }))
+            (show::fact("Dropped (max deliveries)", &html! { (show::count(stats.discarded)) }))
+            (show::fact("Dropped (queue full)", &html! { (show::count(stats.dropped)) }))
             (show::fact("Rejected (queue full)", &html! { (show::count(stats.refused)) }))
             @if let Some(leader) = queue.placement.as_ref().and_then(|group| group.leader.as_ref()) {
                 (show::fact("Leader", &html! { (leader) }))

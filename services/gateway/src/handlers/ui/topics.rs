@@ -155,7 +155,7 @@ fn consumers(mut list: SubscriptionList) -> Markup {
     html! {
         table {
             thead {
-                tr { th { "Subscription" } th.number { "Lag" } th.number { "In flight" } th.number { "Oldest" } th.number { "Redelivered" } th.number { "Dead-lettered" } th { "Delivery" } }
+                tr { th { "Subscription" } th.number { "Lag" } th.number { "In flight" } th.number { "Oldest" } th.number { "Redelivered" } th.number { "Dead-lettered" } th.number { "Dropped" } th { "Delivery" } }
             }
             tbody {
                 @for subscription in &list.subscriptions {
@@ -166,6 +166,7 @@ fn consumers(mut list: SubscriptionList) -> Markup {
                         td.number { (show::maybe(stats.oldest_unacked_seconds, show::seconds)) }
                         td.number { (show::count(stats.redelivered)) }
                         td.number.bad[0 < stats.dead_lettered] { (show::count(stats.dead_lettered)) }
+                        td.number.bad[stats.lost() > 0] { (show::count(stats.lost())) }
                         td {
                             @match (&subscription.config.push, &subscription.push_paused, &subscription.push_failing) {
                                 (None, ..) => "pull",

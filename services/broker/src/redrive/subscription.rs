@@ -1,0 +1,130 @@
+//! Returns dead letters to the subscription that they came from.
+//!
+//! The partition stores a copy that only this subscription receives, so the original does not have to
+//! be in the topic any longer. A dead letter that the partition does not accept stays in its queue.
+
+use std::sync::Arc;
+
+use messaging::extension::{DeadLetter, ExtensionCommand, Redrive};
+use messaging::frame::{DeadLetterNote, Record, Records};
+use messaging::ids::{MessageId, Name, Offset, SubscriptionId, stable_hash};
+use messaging::partition::PartitionReply;
+use messaging::subscription::MAX_REDRIVEN;
+
+use super::RedriveTo;
+use super::target::{Obstacle, Transfer};
+use crate::directory::{Directory, PartitionHandle, QueueHandle};
+use crate::error::{LogError, MessageError};
+use crate::route::At;
+
+/// A log entry ends with the dead letter that reaches this size.
+const MAX_ENTRY_BYTES: usize = 1 << 20;
+const OUTDATED: &str = "a broker runs an older release that cannot redrive to a subscription; \
+    upgrade it and retry, or set `to` to a queue";
+
+/// The position at which a dead letter was published, according to its note.
+struct Origin {
+    topic: Name,
+    subscription: Name,
+    partition: u32,
+    offset: Offset,
+}
+
+impl Origin {
+    /// Parses the note, because a restore changes the group ids by which a queue knows its sources.
+    fn of(record: &Record) -> Result<Self, LogError> {
+        let parse = |note: &DeadLetterNote| {
+            let Ok(RedriveTo::Subscription { topic, name }) = note.source.parse() else {
+                return None;
+            };
+            let (partition, offset) = note.source_id.split_once(':')?;
+            Some(Self {
+                topic,
+                subscription: name,
+                partition: partition.parse().ok()?,
+                offset: Offset(offset.parse().ok()?),
+            })
+        };
+        let note = record.envelope.dead_letter.as_deref();
+        note.and_then(parse).ok_or(LogError::Unreadable { source: None })
+    }
+
+    /// Returns `None` if the subscription was deleted, even if another one has its name.
+    fn partition(&self, directory: &Directory, id: SubscriptionId) -> Option<Arc<PartitionHandle>> {
+        let topic = directory.topic(&self.topic).ok()?;
+        topic.subscription(&self.subscription).ok().filter(|found| found.entry.id == id)?;
+        topic.partition(self.partition).ok().cloned()
+    }
+
+    fn deleted(&self) -> Obstacle {
+        let Self { topic, subscription, .. } = self;
+        Obstacle::Unavailable(format!(
+            "subscription `{subscription}` of topic `{topic}` was deleted after it dead-lettered \
+             the message; set `to` to a queue"
+        ))
+    }
+
+    fn full(&self) -> Obstacle {
+        let Self { topic, subscription, partition, .. } = self;
+        Obstacle::Full(format!(
+            "subscription `{subscription}` of topic `{topic}` has {MAX_REDRIVEN} unsettled \
+             redriven messages in partition {partition}; consume them first"
+        ))
+    }
+}
+
+/// Stores as many `letters` of the queue `from` as fit. All are from the same partition.
+pub(super) async fn store(
+    from: &At<QueueHandle>,
+    subscription: SubscriptionId,
+    letters: &[(MessageId, Record)],
+) -> Result<Transfer, MessageError> {
+    let (broker, mut count) = (&from.broker, 0);
+    let Some((_, first)) = letters.first() else { return Ok(Transfer { count, obstacle: None }) };
+    let origin = Origin::of(first)?;
+    let directory = broker.directory();
+    directory.check_whole()?;
+    let Some(partition) = origin.partition(&directory, subscription) else {
+        return Ok(Transfer { count, obstacle: Some(origin.deleted()) });
+    };
+    // The proposal may pass through an older broker, which does not check its own version.
+    let oldest = broker.shared.catalog.local(|machine| machine.0.min_version()).await?;
+    let outdated = || Obstacle::Unavailable(OUTDATED.to_owned());
+    let mut obstacle = (oldest < u32::from(ExtensionCommand::VERSION)).then(outdated);
+    while obstacle.is_none() && count < letters.len() {
+        let (batch, records) = next_batch(&letters[count..])?;
+        let (len, queue_group) = (batch.len(), from.group.id().0);
+        let command =
+            ExtensionCommand::Redrive(Redrive { subscription, queue_group, letters: batch });
+        match broker.propose(&partition, command.payload(broker.now_ms(), &records), false).await {
+            Ok(PartitionReply::Published(accepted)) => {
+                let accepted = accepted.count as usize;
+                count += accepted;
+                obstacle = (accepted < len).then(|| origin.full());
+            }
+            Ok(PartitionReply::NoSubscription) => obstacle = Some(origin.deleted()),
+            Ok(_) => return Err(LogError::Misunderstood.into()),
+            Err(MessageError::Log(LogError::Outdated { .. }, _)) => obstacle = Some(outdated()),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Transfer { count, obstacle })
+}
+
+/// Encodes the leading `letters` that fit into one log entry.
+fn next_batch(letters: &[(MessageId, Record)]) -> Result<(Vec<DeadLetter>, Records), LogError> {
+    let (mut batch, mut records) = (Vec::new(), Records::default());
+    for (id, record) in letters {
+        records.push(&record.envelope, &record.body);
+        batch.push(DeadLetter {
+            id: *id,
+            offset: Origin::of(record)?.offset,
+            key_hash: record.envelope.key.as_deref().map(|key| stable_hash(key.as_bytes())),
+            size: *records.sizes.last().expect("a record was just pushed"),
+        });
+        if records.len() >= MAX_ENTRY_BYTES {
+            break;
+        }
+    }
+    Ok((batch, records))
+}
