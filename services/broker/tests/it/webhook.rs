@@ -24,7 +24,7 @@ pub(crate) enum Act {
     /// Takes the call and closes the connection.
     HangUp,
     /// Applies the action to bodies that start with `poison`, and accepts all others.
-    OnPoison(&'static Act),
+    OnPoison(&'static Self),
 }
 
 pub(crate) const OK: Act = Act::Answer("204 No Content\r\n");
