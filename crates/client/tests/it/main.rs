@@ -7,6 +7,7 @@ mod process;
 
 #[cfg(test)]
 mod base_url;
+#[cfg(test)]
 mod breaker;
 #[cfg(test)]
 mod etcd;

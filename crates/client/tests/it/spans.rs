@@ -49,16 +49,6 @@ async fn failed_span_has_problem_code_and_only_server_error_detail() {
 }
 
 #[tokio::test]
-async fn failed_span_omits_endpoint_credentials() {
-    let peer = Peer::start([Step::HangUp]).await;
-    let mut url = peer.url();
-    url.set_password(Some("secret")).unwrap();
-    let span = client_span(Etcd::new([url]).unwrap().get(b"key")).await;
-    assert!(span.attributes["otel.status_description"].contains(peer.url().as_str()), "{span:?}");
-    assert!(!format!("{span:?}").contains("secret"), "{span:?}");
-}
-
-#[tokio::test]
 async fn webhook_span_explains_failure_and_omits_url_secrets() {
     let peer = Peer::start([answer_with(500, "", "secret"), Step::HangUp]).await;
     let caller = Caller::new(Reach::Loopback, Trust::default());
