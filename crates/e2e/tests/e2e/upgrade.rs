@@ -24,17 +24,29 @@ fn other() -> Option<PathBuf> {
     other
 }
 
-/// From the other version to this one and back, one node at a time: every mixture is met with old and new
-/// leaders. Returns the nodes and what was acknowledged.
+/// When a service can return to the other version.
+#[derive(Clone, Copy)]
+enum Rollback {
+    AfterUpgrade,
+    /// A cluster whose members all support a newer log format no longer admits the older version.
+    BeforeLastNode,
+}
+
+/// Upgrades and rolls back one node at a time under load. Returns the nodes and the acknowledged writes.
 async fn roll(
     mut nodes: [Node; 3],
     other: &Path,
+    rollback: Rollback,
     write: impl Fn(&Client, &str, u64) -> RequestBuilder + Clone + Send + 'static,
 ) -> ([Node; 3], Vec<u64>) {
     let (client, urls) = (nodes[0].client().clone(), nodes.each_ref().map(|node| node.url("")));
     let load = Load::start(move |number| write(&client, &urls[number as usize % 3], number));
-    for version in [None, Some(other)] {
-        for node in &mut nodes {
+    let steps: &[_] = match rollback {
+        Rollback::AfterUpgrade => &[(None, 3), (Some(other), 3)],
+        Rollback::BeforeLastNode => &[(None, 2), (Some(other), 2), (None, 3)],
+    };
+    for &(version, count) in steps {
+        for node in &mut nodes[..count] {
             load.progress(LOAD).await;
             let ended = node.terminate().await;
             assert!(ended.success(), "{}: {ended}\n{}", node.name(), node.log());
@@ -59,7 +71,7 @@ async fn coordinators_of_two_versions_are_one_store() {
     let write = |client: &Client, url: &str, number| {
         client.put(format!("{url}/v1/kv/upgrade/{number}")).body(format!("{number}"))
     };
-    let (nodes, acknowledged) = roll(nodes, &other, write).await;
+    let (nodes, acknowledged) = roll(nodes, &other, Rollback::AfterUpgrade, write).await;
     for number in acknowledged {
         let answer = ok(nodes[0].get(&format!("/v1/kv/upgrade/{number}"))).await;
         assert_eq!(answer.text().await.unwrap(), number.to_string());
@@ -74,7 +86,7 @@ async fn brokers_of_two_versions_keep_every_message() {
     let write = |client: &Client, url: &str, number| {
         client.post(format!("{url}/v1/queues/upgrade/messages")).json(&number)
     };
-    let (nodes, acknowledged) = roll(nodes, &other, write).await;
+    let (nodes, acknowledged) = roll(nodes, &other, Rollback::BeforeLastNode, write).await;
     let mut received = std::collections::BTreeSet::new();
     while !acknowledged.iter().all(|number| received.contains(number)) {
         let take = json!({ "max": 500, "wait_seconds": 10 });
@@ -100,7 +112,7 @@ async fn replicas_of_two_versions_follow_each_other() {
     let write = |client: &Client, url: &str, number| {
         client.put(format!("{url}/v1/kv/upgrade/{number}")).body(format!("{number}"))
     };
-    let (nodes, acknowledged) = roll(nodes, &other, write).await;
+    let (nodes, acknowledged) = roll(nodes, &other, Rollback::AfterUpgrade, write).await;
     for number in acknowledged {
         let path = format!("/v1/kv/upgrade/{number}?consistency=strong");
         assert_eq!(ok(nodes[0].get(&path)).await.text().await.unwrap(), number.to_string());
