@@ -365,7 +365,7 @@ impl Coordinator {
         self.execute(command).await.map(|outcome| outcome.reply)
     }
 
-    /// Waits until a Raft snapshot has released enough of the compacted values that it pins.
+    /// Waits until a Raft snapshot and the allocator have released enough compacted values.
     async fn wait_for_memory(&self) -> Result<(), Failure> {
         let released = async {
             while self.inner.newest.is_over_memory_limit() {

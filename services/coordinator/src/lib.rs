@@ -33,6 +33,7 @@ mod commit_hint;
 mod config;
 mod coordinator;
 mod force;
+mod freed;
 mod identity;
 mod leading;
 mod line;

@@ -13,6 +13,7 @@ use raft_node::{Encode, Entry, Group, RestoreError, SnapshotData, StateMachine};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::freed::FreedMemory;
 use crate::pins::Pins;
 use crate::store::{Command, RangeReads, Reply, Snapshot, SnapshotError, Store};
 
@@ -37,6 +38,7 @@ struct Shared {
     surcharge_bytes: AtomicU64,
     quota_bytes: u64,
     pins: Arc<Pins>,
+    freed: FreedMemory,
     /// Notified when the store has discarded data that its older clones still hold.
     shrunk: Notify,
     /// Locked while a Raft snapshot replaces the store.
@@ -75,6 +77,7 @@ impl Newest {
             surcharge_bytes: AtomicU64::default(),
             quota_bytes,
             pins: Arc::new(Pins::new(quota_bytes)),
+            freed: FreedMemory::new(quota_bytes),
             shrunk: Notify::new(),
             installing: Mutex::default(),
             generation: AtomicU64::default(),
@@ -156,9 +159,11 @@ impl Newest {
         &self.0.pins
     }
 
-    /// Whether the store and the values that its clones pin exceed their limit.
+    /// Returns whether the store exceeds its limit together with the compacted values that its
+    /// clones pin, or that the allocator has yet to return.
     pub(crate) fn is_over_memory_limit(&self) -> bool {
-        self.0.pins.is_over_limit(self.0.charged_bytes())
+        let bytes = self.0.charged_bytes();
+        self.0.pins.is_over_limit(bytes) || self.0.freed.is_over_limit(bytes, Instant::now)
     }
 
     pub(crate) fn is_auth_enabled(&self) -> bool {
@@ -275,7 +280,7 @@ impl StateMachine for Machine {
         let shared = &*self.0;
         let mut state = shared.lock();
         state.snapshot = None;
-        let mut pinned = None;
+        let (mut pinned, bytes_before) = (None, shared.charged_bytes());
         let outcome = apply_entry(&mut state.store, entry, |command, store| {
             pinned =
                 (command.is_compaction() && !shared.pins.is_empty()).then(|| store.mvcc.clone());
@@ -284,6 +289,9 @@ impl StateMachine for Machine {
         shared.note(&state.store);
         drop(state);
         if let Reply::Compact(Ok(done)) = &outcome.reply {
+            shared
+                .freed
+                .record(bytes_before.saturating_sub(shared.charged_bytes()), Instant::now());
             if let Some(before) = pinned {
                 shared.pins.note_compacted(before.superseded(done.compacted));
             }
