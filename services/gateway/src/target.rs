@@ -134,7 +134,7 @@ fn no_dot_segments(path: &str) -> Result<(), TargetError> {
 }
 
 /// The path without escapes that mean what they stand for, and with the others in capitals: so RFC 3986
-/// §6.2.2 compares them. `/%61dmin` is `/admin` to whoever serves it, so it is for routes. An encoded
+/// §6.2.2 compares them. An upstream reads `/%61dmin` as `/admin`, so routing does too. An encoded
 /// slash is left exactly as it is.
 pub(crate) fn normal(path: &str) -> Result<Cow<'_, str>, TargetError> {
     let Some((plain, escapes)) = path.split_once('%') else { return Ok(path.into()) };

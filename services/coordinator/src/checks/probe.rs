@@ -41,7 +41,7 @@ impl ProbeError {
     }
 }
 
-/// A client that connects anew for each probe, and so also checks that the instance accepts
+/// A client that opens a connection for each probe, and so also checks that the instance accepts
 /// connections.
 pub(super) fn client() -> HttpClient {
     Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build_http()

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::server::Server;
 
@@ -20,7 +20,7 @@ async fn instance(response: &'static str) -> (u16, AbortOnDropHandle<()>) {
             open.push(socket);
         }
     };
-    (port, AbortOnDropHandle::new(tokio::spawn(serve)))
+    (port, AbortOnDropHandle::new(TaskTracker::new().spawn(serve)))
 }
 
 fn registration(port: u16, interval_seconds: u64) -> Value {
