@@ -77,9 +77,10 @@ async fn older_copy_of_only_replica_is_refused_until_loss_is_accepted() {
     trio.nodes[host].kill().await;
     let older = copy(trio.nodes[host].dir.path());
     trio.nodes[host].start().await;
+    trio.until(host, "/v1/queues/single", |queue| queue["stats"]["messages"] == 0).await;
     trio.send_surely(host, "/v1/queues/single/messages", "lost").await;
     for queue in ["a", "b"] {
-        trio.put(host, &format!("/v1/queues/{queue}"), json!({})).await;
+        trio.put_retrying(host, &format!("/v1/queues/{queue}"), json!({})).await;
     }
     trio.nodes[host].kill().await;
     trio.nodes[host].dir = older;

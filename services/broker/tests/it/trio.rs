@@ -205,6 +205,20 @@ impl Trio {
         read(self.request(node, Method::PUT, path).json(&body).send().await.unwrap()).await
     }
 
+    /// Like [`put`](Self::put), for a cluster that may still be recovering from a restart.
+    pub(crate) async fn put_retrying(&self, node: usize, path: &str, body: Value) -> Value {
+        let put = async || self.request(node, Method::PUT, path).json(&body).send().await.unwrap();
+        let mut response = put().await;
+        for _ in 0..100 {
+            if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            response = put().await;
+        }
+        read(response).await
+    }
+
     pub(crate) async fn post(&self, node: usize, path: &str, body: Value) -> Value {
         read(self.request(node, Method::POST, path).json(&body).send().await.unwrap()).await
     }
