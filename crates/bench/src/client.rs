@@ -53,7 +53,7 @@ pub(crate) async fn run(command: Command, cluster: &Cluster) -> anyhow::Result<E
             }
             () = sleep(LOOK) => after = Clocks::read(cluster, 0, pid),
         }
-        if CLIENT_TIMEOUT < began.elapsed() {
+        if began.elapsed() > CLIENT_TIMEOUT {
             bail!("{program} did not exit within {CLIENT_TIMEOUT:?}");
         }
     };

@@ -73,7 +73,7 @@ pub(crate) fn keep_on(core: usize, pid: u32) -> anyhow::Result<()> {
         // One that has just ended does not matter.
         kept += usize::from(sched_setaffinity(id, &only(core)).is_ok());
     }
-    ensure!(0 < kept, "cannot pin process {pid} to CPU core {core}");
+    ensure!(kept > 0, "cannot pin process {pid} to CPU core {core}");
     Ok(())
 }
 
@@ -156,7 +156,7 @@ impl Machine {
 fn file_system(mounts: &str, data: &Path) -> Option<String> {
     let fields = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
     fields
-        .filter(|fields| 3 <= fields.len() && data.starts_with(fields[1]))
+        .filter(|fields| fields.len() >= 3 && data.starts_with(fields[1]))
         .max_by_key(|fields| fields[1].len())
         .map(|fields| fields[..3].join(" "))
 }

@@ -81,7 +81,7 @@ impl Sample {
     /// What another generator than ours has counted. It ends at the first error.
     pub(crate) fn of_client(counted: &Counted, spent: &CpuSpent) -> Self {
         let per_request = |spent: Duration| spent.as_secs_f64() * 1e6 / counted.requests;
-        let any = 0.0 < counted.requests;
+        let any = counted.requests > 0.0;
         let servers = spent.servers.as_ref().filter(|_| any);
         let seconds = counted.length.as_secs_f64();
         Self {

@@ -57,7 +57,7 @@ fn end_round() {
 fn count_write() -> bool {
     let Some(Writes { now, before }) = WRITES.get() else { return false };
     WRITES.set(Some(Writes { now: now.saturating_add(1), before }));
-    BUSY_WRITES <= now.max(before)
+    now.max(before) >= BUSY_WRITES
 }
 
 /// Call it right before a write: on a busy thread, the tasks that are ready go first. Does nothing without

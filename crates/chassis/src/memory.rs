@@ -47,7 +47,7 @@ mod tests {
         const MANY: usize = 100_000;
         let blocks: Vec<_> = (0..MANY).map(|number| vec![number as u8; 1024]).collect();
         let busy = resident();
-        assert!(MANY * 1024 < busy);
+        assert!(busy > MANY * 1024);
         drop(blocks);
         let gone = async {
             while busy - MANY * 1024 / 2 < resident() {

@@ -161,7 +161,7 @@ impl Log {
     /// durable, and none behind `settled`.
     pub(crate) fn shrink(&mut self, max_bytes: usize, settled: Index) {
         let settled = settled.min(self.durable);
-        while max_bytes < self.recent_bytes
+        while self.recent_bytes > max_bytes
             && self.recent.front().is_some_and(|entry| entry.index <= settled)
         {
             self.recent_bytes -=
@@ -195,7 +195,7 @@ impl Log {
         let mut bytes = 0;
         for entry in self.recent.range((from.0 - first.0) as usize..) {
             bytes += entry.cost();
-            if max_bytes < bytes && !entries.is_empty() {
+            if bytes > max_bytes && !entries.is_empty() {
                 break;
             }
             entries.push(entry.clone());

@@ -26,7 +26,7 @@ impl Policy {
     /// Whether a message that has failed this often is given up.
     #[must_use]
     pub fn is_exhausted(&self, failed: u32) -> bool {
-        self.max_deliveries.is_some_and(|max| max <= failed)
+        self.max_deliveries.is_some_and(|max| failed >= max)
     }
 }
 
@@ -267,7 +267,7 @@ mod tests {
         let mut waits: Vec<_> = (0..100).map(|message| backoff.after(message, 1)).collect();
         waits.sort_unstable();
         waits.dedup();
-        assert!(80 < waits.len(), "{} different waits", waits.len());
+        assert!(waits.len() > 80, "{} different waits", waits.len());
     }
 
     #[test]

@@ -28,7 +28,7 @@ impl<V: Clone> Window<V> {
     /// An empty one that holds up to `max` results.
     #[must_use]
     pub fn new(max: usize) -> Self {
-        assert!(0 < max, "a deduplication window needs a capacity of at least 1");
+        assert!(max > 0, "a deduplication window needs a capacity of at least 1");
         Self { max, results: OrdMap::new(), order: Vector::new(), sequence: 0 }
     }
 
@@ -39,7 +39,7 @@ impl<V: Clone> Window<V> {
 
     /// Remembers a result until then. A key that is known gets the new result and time.
     pub fn insert(&mut self, key: &str, value: V, until: Millis) {
-        while self.max <= self.order.len() {
+        while self.order.len() >= self.max {
             self.forget_oldest();
         }
         self.sequence += 1;

@@ -40,7 +40,7 @@ pub trait Command: Serialize {
 /// The version that whoever applies this payload has to know; 0 if all do.
 #[must_use]
 pub fn needed(payload: &[u8]) -> u32 {
-    payload.first().copied().filter(|version| OLDEST < *version).map_or(0, u32::from)
+    payload.first().copied().filter(|version| *version > OLDEST).map_or(0, u32::from)
 }
 
 /// What travels with a body.

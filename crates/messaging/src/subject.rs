@@ -56,7 +56,7 @@ impl FromStr for Pattern {
     type Err = InvalidPattern;
 
     fn from_str(text: &str) -> Result<Self, InvalidPattern> {
-        if text.is_empty() || MAX_PATTERN_BYTES < text.len() {
+        if text.is_empty() || text.len() > MAX_PATTERN_BYTES {
             return Err(InvalidPattern::Length);
         }
         let is_known = |c: char| c.is_ascii_alphanumeric() || "._-*>".contains(c);
@@ -68,7 +68,7 @@ impl FromStr for Pattern {
             if token == ">" && tokens.peek().is_some() {
                 return Err(InvalidPattern::Rest);
             }
-            if 1 < token.len() && token.contains(['*', '>']) {
+            if token.len() > 1 && token.contains(['*', '>']) {
                 return Err(InvalidPattern::Wildcard);
             }
         }

@@ -131,7 +131,7 @@ impl Work<'_> {
                     Ok(Some(entry)) => {
                         bytes += entry.cost();
                         piece.push(entry);
-                        if PIECE_BYTES <= bytes {
+                        if bytes >= PIECE_BYTES {
                             break Ok(false);
                         }
                     }

@@ -151,7 +151,7 @@ impl<M: StateMachine> Group<M> {
 
     fn check_len(&self, command: &Bytes) -> Result<(), ProposeError> {
         let (len, max) = (command.len(), self.shared.config.max_command_bytes);
-        if max < len { Err(ProposeError::TooLarge { len, max }) } else { Ok(()) }
+        if len > max { Err(ProposeError::TooLarge { len, max }) } else { Ok(()) }
     }
 
     /// Like [`propose`](Self::propose), but only while this node leads in this term: never passed
@@ -232,7 +232,7 @@ impl<M: StateMachine> Group<M> {
         let mut leadership = self.leadership.clone();
         tokio::time::sleep(PAUSE).await;
         // One who is known and cannot be reached is no reason to try for ever.
-        if deadline <= Instant::now() {
+        if Instant::now() >= deadline {
             return None;
         }
         let known = leadership.wait_for(|now| now.leader.is_some());

@@ -179,7 +179,7 @@ impl Primary {
     pub fn append(&mut self, command: Bytes) -> Result<Position, Refused> {
         match self.fenced_by {
             Some(by) => Err(Refused::Fenced { by }),
-            None if WAITING_MAX <= self.waiting.len() => Err(Refused::Full),
+            None if self.waiting.len() >= WAITING_MAX => Err(Refused::Full),
             None => Ok(self.extend(command)),
         }
     }
@@ -204,7 +204,7 @@ impl Primary {
     /// Tells `ticket` by [`Effect::Leads`] that no other primary had begun when this was called. By then
     /// this node has every write that a quorum had acknowledged; what it shows has to be committed.
     pub fn ask(&mut self, ticket: Ticket) {
-        if self.fenced_by.is_some() || WAITING_MAX <= self.rounds.len() {
+        if self.fenced_by.is_some() || self.rounds.len() >= WAITING_MAX {
             return self.effects.push(Effect::Lost { ticket });
         }
         self.rounds.ask(ticket);

@@ -167,7 +167,7 @@ pub fn encode_large(message: &impl Serialize, bytes: usize) -> Bytes {
 pub fn decode<M: DeserializeOwned>(buffer: &mut BytesMut) -> Result<Option<M>, InvalidFrame> {
     let Some(length) = buffer.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;
-    if FRAME_MAX < length {
+    if length > FRAME_MAX {
         return Err(InvalidFrame::TooLong(length));
     }
     if buffer.len() < LENGTH_BYTES + length {

@@ -106,7 +106,7 @@ impl Slot {
 
 const fn is_newer(word: u64, epoch: u64) -> bool {
     let ahead = (word >> (2 * COUNT_BITS)).wrapping_sub(epoch) & EPOCH_MASK;
-    word != 0 && 0 < ahead && ahead < EPOCH_MASK / 2
+    word != 0 && ahead > 0 && ahead < EPOCH_MASK / 2
 }
 
 const fn pack(epoch: u64, counts: Counts) -> u64 {

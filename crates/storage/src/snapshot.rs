@@ -276,10 +276,10 @@ impl<'a> BodyWriter<'a> {
 
 impl Write for BodyWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if PIECE <= self.piece.len() + bytes.len() {
+        if self.piece.len() + bytes.len() >= PIECE {
             self.flush()?;
         }
-        match PIECE <= bytes.len() {
+        match bytes.len() >= PIECE {
             true => self.append(bytes)?,
             false => self.piece.extend_from_slice(bytes),
         }

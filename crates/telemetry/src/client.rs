@@ -127,9 +127,9 @@ impl Known {
     fn with_values<T>(&self, key: Key, then: impl FnOnce(&[&str]) -> T) -> T {
         let (host, port) = &self.address;
         let (port, status) = (port.to_string(), key.status.to_string());
-        let answered = 0 < key.status;
+        let answered = key.status > 0;
         // By the convention, a status that says of an error is its type.
-        let error = if 400 <= key.status { &status } else { key.error };
+        let error = if key.status >= 400 { &status } else { key.error };
         let status = if answered { status.as_str() } else { "" };
         then(&[key.method, host, &port, status, error])
     }
@@ -139,7 +139,7 @@ impl Drop for Known {
     fn drop(&mut self) {
         let mut peers = lock();
         // Somebody may have met the address again since the last handle went.
-        if peers.get(&self.address).is_some_and(|known| 0 < known.strong_count()) {
+        if peers.get(&self.address).is_some_and(|known| known.strong_count() > 0) {
             return;
         }
         peers.remove(&self.address);

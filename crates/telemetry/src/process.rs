@@ -61,7 +61,7 @@ mod tests {
         for name in ["process_resident_memory_bytes", "process_open_fds", "process_threads"] {
             let line = text.lines().find(|line| line.starts_with(name)).unwrap();
             let value: f64 = line.rsplit(' ').next().unwrap().parse().unwrap();
-            assert!(0.0 < value, "{line}");
+            assert!(value > 0.0, "{line}");
         }
     }
 }

@@ -222,7 +222,7 @@ async fn append(
             deliveries: moved.doomed.attempts,
             moved_ms: now,
             history,
-            priority: Some(priority).filter(|priority| max_priority < *priority),
+            priority: Some(priority).filter(|priority| *priority > max_priority),
         }));
         let outgoing = Outgoing {
             priority: priority.min(max_priority),

@@ -55,7 +55,7 @@ impl Broker {
         let queue = self.directory().queue(queue)?;
         jobs.iter().try_for_each(|job| queue.check_deliverable(job))?;
         let max = queue.entry.config.max_priority;
-        if let Some(NewJob { priority, .. }) = jobs.iter().find(|job| max < job.priority) {
+        if let Some(NewJob { priority, .. }) = jobs.iter().find(|job| job.priority > max) {
             return Err(MessageError::Priority(Refused::Priority { priority: *priority, max }));
         }
         Ok(WouldSend {

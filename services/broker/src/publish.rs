@@ -119,7 +119,7 @@ impl Broker {
             let (appended, repeated) =
                 self.append_to(topic, partition, (payload, is_keyed)).await?;
             // Of a repeat that is long ago, nobody knows any more what was appended.
-            let is_known = 0 < appended.count;
+            let is_known = appended.count > 0;
             return Ok((if is_known { vec![appended] } else { Vec::new() }, repeated));
         }
         let appends = payloads

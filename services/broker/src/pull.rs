@@ -126,7 +126,7 @@ impl Source for SubscriptionSource {
             }
         }
         let count = looked.messages.len() as u64;
-        if 0 < count {
+        if count > 0 {
             let took = self.broker.shared.clock.now() - begun;
             self.subscription.metrics.consumed(count, took);
         }

@@ -81,7 +81,7 @@ impl Broker {
             let handle = topic.partition(number)?;
             let offset = match from {
                 // Without a partition it is from when the first one was all there was.
-                From::Start(Start::Offset(_)) if partition.is_none() && 0 < number => 0,
+                From::Start(Start::Offset(_)) if partition.is_none() && number > 0 => 0,
                 From::Start(Start::Offset(offset)) => *offset,
                 From::Start(Start::Earliest) => 0,
                 From::Start(from) => self.run(handle, Locate { from: *from }).await?,
@@ -92,7 +92,7 @@ impl Broker {
             positions.push(Position { partition: number, offset, seen: Moment::default() });
         }
         if matches!(from, From::Offsets(_) | From::Start(Start::Offset(_))) {
-            let given = positions.iter().filter(|at| 0 < at.offset);
+            let given = positions.iter().filter(|at| at.offset > 0);
             try_join_all(given.map(|at| self.check(&topic, at))).await?;
         }
         let is_whole = partition.is_none();

@@ -39,13 +39,13 @@ impl Recent {
     /// Keeps an entry in place of the oldest. One that is kept already, or too large, is not.
     pub(crate) fn keep(&self, group: GroupId, entry: &Entry) {
         let len = entry.payload.len();
-        if MAX_BYTES / 4 < len || self.get(group, entry.index).is_some() {
+        if len > MAX_BYTES / 4 || self.get(group, entry.index).is_some() {
             return;
         }
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         kept.bytes += len;
         kept.entries.push_back((group, entry.clone()));
-        while MAX_ENTRIES < kept.entries.len() || MAX_BYTES < kept.bytes {
+        while kept.entries.len() > MAX_ENTRIES || kept.bytes > MAX_BYTES {
             let Some((_, oldest)) = kept.entries.pop_front() else { return };
             kept.bytes -= oldest.payload.len();
         }

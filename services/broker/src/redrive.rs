@@ -167,7 +167,7 @@ impl Op for Redrive {
                 return Err(error);
             }
             // All go there, and there is no room.
-            if mover.to.is_some() && 0 < done.left {
+            if mover.to.is_some() && done.left > 0 {
                 break;
             }
         }

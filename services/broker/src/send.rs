@@ -86,9 +86,9 @@ impl QueueHandle {
 fn never(error: MessageError, (len, bytes): (u64, u64), config: &QueueConfig) -> MessageError {
     let MessageError::QueueFull { queue, refused } = error else { return error };
     let (max_messages, max_bytes) = (config.max_messages, config.max_bytes);
-    if max_messages < len {
+    if len > max_messages {
         MessageError::TooMuch { queue, refused: Refused::TooMany { len, max: max_messages } }
-    } else if max_bytes < bytes {
+    } else if bytes > max_bytes {
         MessageError::TooMuch { queue, refused: Refused::TooBig { bytes, max: max_bytes } }
     } else {
         MessageError::QueueFull { queue, refused }
@@ -164,7 +164,7 @@ pub(crate) async fn store_moved(
         match propose(broker, target, (payload, false)).await {
             Ok(_) => count += len,
             // A command is taken whole or not at all: fewer may fit.
-            Err(MessageError::QueueFull { .. }) if 1 < len => most = len / 2,
+            Err(MessageError::QueueFull { .. }) if len > 1 => most = len / 2,
             Err(full @ MessageError::QueueFull { .. }) => {
                 return Ok(Fitted { count, full: Some(full) });
             }
@@ -183,7 +183,7 @@ fn command<'a>(broker: &Broker, moved: impl Iterator<Item = &'a Moved>) -> (usiz
         records.push(&record.envelope, &record.body);
         let size = *records.sizes.last().expect("a record was just pushed");
         messages.push(Outgoing { size, ..outgoing.clone() });
-        if MAX_BYTES <= records.len() {
+        if records.len() >= MAX_BYTES {
             break;
         }
     }

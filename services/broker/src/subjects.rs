@@ -122,7 +122,7 @@ impl Listener {
             |name: &Name| !self.positions.contains_key(name) && self.pattern.matches(name.as_str());
         let names: Vec<Name> =
             directory.topics.keys().filter(|name| is_new(name)).cloned().collect();
-        if MAX_TOPICS < self.positions.len() + names.len() {
+        if self.positions.len() + names.len() > MAX_TOPICS {
             return Err(MessageError::TooManyTopics { max: MAX_TOPICS });
         }
         let broker = self.broker.clone();

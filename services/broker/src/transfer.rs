@@ -211,7 +211,7 @@ fn fits(status: &Status, to: NodeId) -> Result<(), Stays> {
     let peer = status.peers.iter().find(|peer| peer.node == to && peer.reachable);
     let Index(matched) = peer.ok_or(Stays::Silent)?.matched;
     match status.last.0.saturating_sub(matched) {
-        entries if MAX_LAG < entries => Err(Stays::Behind { entries }),
+        entries if entries > MAX_LAG => Err(Stays::Behind { entries }),
         _ => Ok(()),
     }
 }

@@ -142,7 +142,7 @@ impl Authenticator {
     }
 
     async fn verify(&self, known: &PasswordHash, password: &str) -> Result<bool, Failure> {
-        if MAX_PASSWORD_BYTES < password.len() {
+        if password.len() > MAX_PASSWORD_BYTES {
             return Ok(false);
         }
         let fingerprint = self.fingerprint(known, password);
@@ -154,7 +154,7 @@ impl Authenticator {
         let right = is_same(&hash, &known.hash);
         if right {
             let mut verified = self.verified();
-            if VERIFIED_MAX <= verified.len() {
+            if verified.len() >= VERIFIED_MAX {
                 // Rare, and whoever comes again pays once.
                 verified.clear();
             }

@@ -159,7 +159,7 @@ fn measure(store: &Store) -> (u64, [u8; CHECKSUM_BYTES]) {
 fn send(store: &Store, sender: &mpsc::Sender<Bytes>) {
     let mut piece = Vec::with_capacity(PIECE_BYTES);
     let outcome = write(store, |mut bytes| {
-        while PIECE_BYTES <= piece.len() + bytes.len() {
+        while piece.len() + bytes.len() >= PIECE_BYTES {
             let (now, later) = bytes.split_at(PIECE_BYTES - piece.len());
             piece.extend_from_slice(now);
             bytes = later;

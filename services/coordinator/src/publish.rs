@@ -67,7 +67,7 @@ pub(crate) async fn run(
 fn pause(watchers: usize) -> Option<Duration> {
     let watchers = u32::try_from(watchers).unwrap_or(u32::MAX);
     let pause = PAUSE_PER_WATCHER.saturating_mul(watchers).min(PAUSE_MAX);
-    (PAUSE_MIN <= pause).then_some(pause)
+    (pause >= PAUSE_MIN).then_some(pause)
 }
 
 #[cfg(test)]

@@ -168,7 +168,7 @@ impl Kept {
     fn keep(&mut self, run: KeptRun) {
         self.bytes += run.bytes();
         self.runs.push_back(run);
-        while KEPT_MAX < self.runs.len() || KEPT_BYTES_MAX < self.bytes {
+        while self.runs.len() > KEPT_MAX || self.bytes > KEPT_BYTES_MAX {
             let Some(oldest) = self.runs.pop_front() else { return };
             self.bytes -= oldest.bytes();
         }

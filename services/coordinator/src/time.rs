@@ -41,7 +41,7 @@ impl Time {
 
     /// It is at least as late as somebody has stamped. 0 is nobody.
     pub(crate) fn follow(&self, seen_ms: u64) {
-        if 0 < seen_ms {
+        if seen_ms > 0 {
             let start_ms = seen_ms.cast_signed().saturating_sub(self.elapsed_ms());
             self.0.start_ms.fetch_max(start_ms, Ordering::Relaxed);
         }

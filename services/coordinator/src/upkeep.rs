@@ -197,7 +197,7 @@ async fn compact(
 ) -> Result<(), Failure> {
     let (store, now_ms) = (coordinator.recent().await, coordinator.now_ms());
     let mut due = compaction(&store, history.revisions, coordinator.quota_bytes());
-    if 0 < history.seconds {
+    if history.seconds > 0 {
         due = due.max(past.revision(history.seconds, now_ms, store.revision()));
     }
     let due = due.filter(|due| store.mvcc.compacted() < *due);
@@ -272,7 +272,7 @@ mod tests {
                 compacted = revision.0;
             }
             let age = now.0 - compacted;
-            assert!(100 <= age || compacted == 0, "{second}: {age}");
+            assert!(age >= 100 || compacted == 0, "{second}: {age}");
             assert!(age <= 111 || second < 111, "{second}: {age}");
             assert!(past.0.len() <= 11);
         }

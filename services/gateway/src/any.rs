@@ -130,7 +130,7 @@ fn template(text: &str) {
     let Ok(filled) = template.fill(&fields.collect::<BTreeMap<_, _>>()) else { return };
     let Ok(target) = filled.parse::<PathAndQuery>() else {
         // Only because it is longer than any target.
-        return assert!(usize::from(u16::MAX) <= filled.len() + 1, "{filled}");
+        return assert!(filled.len() + 1 >= usize::from(u16::MAX), "{filled}");
     };
     assert_eq!((target.path(), target.query()), (filled.as_str(), None));
     // Data adds no segment.

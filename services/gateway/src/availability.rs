@@ -79,7 +79,7 @@ impl Record {
         } else {
             self.outages += 1;
             self.last.push_back(Outage { from_ms: now_ms, until_ms: None });
-            if OUTAGES < self.last.len() {
+            if self.last.len() > OUTAGES {
                 self.last.pop_front();
             }
         }
@@ -177,7 +177,7 @@ impl Availability {
                 changed |= record.look(is_up, now_ms);
             }
         }
-        while SERVICES < records.len() {
+        while records.len() > SERVICES {
             let oldest = records.iter().min_by_key(|(_, record)| record.last_available_ms());
             let Some(name) = oldest.map(|(name, _)| name.clone()) else { break };
             records.remove(&name);

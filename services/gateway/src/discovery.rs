@@ -157,7 +157,7 @@ impl Sources {
         let mut wanted = wanted(fixed(), (services.as_deref(), &self.zone), &addresses);
         self.clusters.apply(&mut wanted);
         gateway.upstreams().replace(&wanted);
-        let has_answered = |services: &Arc<Services>| 0 < services.revision && 0 < stored.revision;
+        let has_answered = |services: &Arc<Services>| services.revision > 0 && stored.revision > 0;
         let mut table = Table::new(&gateway.shared.table.load(), &routes);
         table.is_partial = !services.as_ref().is_none_or(has_answered);
         self.shares.apply(&table, &gateways(services.as_deref()), false);

@@ -310,7 +310,7 @@ mod tests {
         };
         // An error is an answer, too.
         assert_eq!(sent(StatusCode::INTERNAL_SERVER_ERROR).await, 1_000);
-        assert!(900 < sent(StatusCode::SERVICE_UNAVAILABLE).await, "half of all were accepted");
+        assert!(sent(StatusCode::SERVICE_UNAVAILABLE).await > 900, "half of all were accepted");
         let sent = sent(StatusCode::TOO_MANY_REQUESTS).await;
         assert!((500..950).contains(&sent), "{sent}");
     }

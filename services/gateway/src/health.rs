@@ -63,7 +63,7 @@ async fn check(endpoint: &Arc<Endpoint>, path: &str) {
     let was_well = endpoint.is_well();
     match outcome {
         Ok(()) => endpoint.value.checked_well(),
-        Err(reason) if FAILURES <= endpoint.value.checked_unwell() => {
+        Err(reason) if endpoint.value.checked_unwell() >= FAILURES => {
             if was_well {
                 tracing::warn!(endpoint = %endpoint.key.address.authority, reason, "endpoint failed its health check");
             }

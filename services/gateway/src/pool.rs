@@ -256,7 +256,7 @@ impl Pool {
         let waiting = Waiting::begin(&inner.waiting);
         let busy =
             CheckoutError::Busy { max: inner.config.max_connections, waiting: waiting.before };
-        if inner.config.max_waiting <= waiting.before {
+        if waiting.before >= inner.config.max_waiting {
             return Err(busy);
         }
         let acquired = Arc::clone(&inner.lent).acquire_owned();
@@ -270,7 +270,7 @@ impl Pool {
         let mut idle = self.idle();
         let timeout = self.inner.config.idle_timeout;
         while let Some(last) = idle.last() {
-            if timeout <= now.saturating_duration_since(last.since) {
+            if now.saturating_duration_since(last.since) >= timeout {
                 // The rest has been idle for even longer.
                 idle.clear();
                 return None;

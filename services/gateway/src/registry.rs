@@ -188,7 +188,7 @@ impl<T: Document> Registry<T> {
         let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
         let known = self.known().await?;
         let existed = known.entries.contains_key(name.as_str());
-        if !existed && MAX_DOCUMENTS <= known.entries.len() {
+        if !existed && known.entries.len() >= MAX_DOCUMENTS {
             return Err(RegistryError::TooMany);
         }
         let text = serde_json::to_vec(document).expect("documents serialize to JSON");

@@ -222,7 +222,7 @@ fn check_policy(policy: &RoutePolicy) -> Result<(), InvalidRoute> {
         return Err(InvalidRoute::InFlight);
     }
     let fits = policy.split.iter().all(|share| share.weight <= MAX_WEIGHT);
-    if MAX_SHARES < policy.split.len() || !fits {
+    if policy.split.len() > MAX_SHARES || !fits {
         return Err(InvalidRoute::Split);
     }
     match &policy.mirror {
@@ -291,7 +291,7 @@ fn authority(field: &'static str, text: &str) -> Result<(), InvalidRoute> {
 }
 
 fn changes(field: &'static str, changes: &HeaderChanges) -> Result<(), InvalidRoute> {
-    if MAX_FIELDS < changes.remove.len() {
+    if changes.remove.len() > MAX_FIELDS {
         return Err(InvalidRoute::TooManyFields { field });
     }
     fields(field, &changes.set)?;
@@ -306,7 +306,7 @@ fn changes(field: &'static str, changes: &HeaderChanges) -> Result<(), InvalidRo
 }
 
 fn fields(field: &'static str, fields: &BTreeMap<String, String>) -> Result<(), InvalidRoute> {
-    if MAX_FIELDS < fields.len() {
+    if fields.len() > MAX_FIELDS {
         return Err(InvalidRoute::TooManyFields { field });
     }
     for (name, value) in fields {

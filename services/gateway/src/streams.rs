@@ -137,7 +137,7 @@ impl Streams {
         self.lock().retain(|shared| {
             let is_idle = shared.requests.load(Relaxed) == 0;
             let is_old =
-                shared.retires <= now || idle_timeout <= now.saturating_duration_since(shared.used);
+                shared.retires <= now || now.saturating_duration_since(shared.used) >= idle_timeout;
             !(shared.sender.is_closed() || is_idle && is_old)
         });
     }
@@ -150,7 +150,7 @@ impl Streams {
     fn least_busy(&self, want: Want, now: Instant) -> Option<Stream> {
         let mut connections = self.lock();
         connections.retain(|shared| !shared.sender.is_closed());
-        let is_full = CONNECTIONS <= connections.len();
+        let is_full = connections.len() >= CONNECTIONS;
         let will_do = |shared: &&mut Shared| match want {
             Want::Any => now < shared.retires,
             Want::MadeAfter(then) => then < shared.born,

@@ -376,7 +376,7 @@ impl ServiceConfig for Config {
 
     fn validate(&self) -> Result<(), String> {
         let Replication { group, role, members, heartbeat_ms, .. } = &self.replication;
-        if group.is_empty() || 64 < group.len() {
+        if group.is_empty() || group.len() > 64 {
             return Err("replication.group must be 1 to 64 bytes long".to_owned());
         }
         if !(10..=10_000).contains(heartbeat_ms) {
@@ -432,7 +432,7 @@ impl Replication {
                  \"{group}\", in the same order on every node"
             ));
         }
-        if GROUPS_MAX < groups.len() {
+        if groups.len() > GROUPS_MAX {
             return Err(format!("replication.groups lists more than {GROUPS_MAX} groups"));
         }
         for (i, it) in groups.iter().enumerate() {

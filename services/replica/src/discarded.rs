@@ -66,7 +66,7 @@ impl Discarded {
         }
         std::fs::create_dir_all(&self.dir)?;
         let path = self.dir.join("entries");
-        if path.metadata().is_ok_and(|file| FILE_BYTES_MAX <= file.len()) {
+        if path.metadata().is_ok_and(|file| file.len() >= FILE_BYTES_MAX) {
             std::fs::rename(&path, self.unused_archive_name())?;
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&path)?;

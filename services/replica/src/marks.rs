@@ -63,11 +63,11 @@ struct Line(VecDeque<Mark>);
 impl Line {
     fn add(&mut self, mark: Mark) {
         // Entries may have been dropped before this one took their place.
-        while self.0.back().is_some_and(|last| 1 < self.0.len() && mark.index <= last.index) {
+        while self.0.back().is_some_and(|last| self.0.len() > 1 && mark.index <= last.index) {
             self.0.pop_back();
         }
         self.join(mark, RESOLUTION_MS);
-        if MARKS_MAX < self.0.len() {
+        if self.0.len() > MARKS_MAX {
             self.thin(mark.at_ms);
         }
     }
@@ -90,7 +90,7 @@ impl Line {
             let age_ms = self.0.back().map_or(0, |last| now_ms.saturating_sub(last.at_ms));
             self.join(mark, (age_ms / BLUR).max(RESOLUTION_MS));
         }
-        while MARKS_MAX < self.0.len() {
+        while self.0.len() > MARKS_MAX {
             self.0.pop_front();
         }
     }

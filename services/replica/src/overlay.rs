@@ -149,7 +149,7 @@ impl Tail {
         self.loose = 0;
         let layers = Arc::make_mut(&mut self.overlay.layers);
         layers.push(Arc::new(Layer::new(steps)));
-        if LAYERS_MAX < layers.len() {
+        if layers.len() > LAYERS_MAX {
             merge(layers, self.entries.front().map_or(Index::ZERO, |(step, _)| step.head.index()));
         }
     }
@@ -179,7 +179,7 @@ impl Tail {
         let is_over =
             |layer: &Arc<Layer>| layer.steps.last().is_none_or(|step| step.head.index() <= through);
         let over = self.overlay.layers.iter().take_while(|layer| is_over(layer)).count();
-        if 0 < over {
+        if over > 0 {
             Arc::make_mut(&mut self.overlay.layers).drain(..over);
         }
     }
@@ -227,7 +227,7 @@ impl Tail {
 fn merge(layers: &mut Vec<Arc<Layer>>, first: Index) {
     let mut from = layers.len() - 1;
     let mut changes = layers[from].changes;
-    while 0 < from && layers[from - 1].changes <= 2 * changes {
+    while from > 0 && layers[from - 1].changes <= 2 * changes {
         from -= 1;
         changes += layers[from].changes;
     }

@@ -85,7 +85,7 @@ fn replicating(replica: &ReplicaHandle) -> Result<(), String> {
             let max = replica.shared.config.replication.ready_max_lag_ms;
             match view.lag_ms(replica.local_ms()) {
                 None => Err("the replication lag is not known yet".to_owned()),
-                Some(lag) if max < lag => Err(format!(
+                Some(lag) if lag > max => Err(format!(
                     "this node is {lag} ms behind the primary; replication.ready_max_lag_ms is {max}"
                 )),
                 Some(_) => Ok(()),

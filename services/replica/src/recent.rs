@@ -33,7 +33,7 @@ impl Recent {
             window.bytes += entry.command.len();
             window.entries.push_back(entry.clone());
         }
-        while BYTES_MAX < window.bytes
+        while window.bytes > BYTES_MAX
             && let Some(oldest) = window.entries.pop_front()
         {
             window.bytes -= oldest.command.len();

@@ -165,7 +165,7 @@ impl ReplicaHandle {
         acked_by: u32,
         until: Instant,
     ) -> Result<u32, WriteError> {
-        if AckLevel::Quorum <= ack || self.may_answer_alone() {
+        if ack >= AckLevel::Quorum || self.may_answer_alone() {
             return Ok(acked_by);
         }
         // Epochs that are not remembered any more were committed long ago.

@@ -157,7 +157,7 @@ impl Page {
         for found in found {
             let (key, record) = found?;
             bytes += key.len() + record.value.len();
-            let is_large = range.max_bytes < bytes && !page.records.is_empty();
+            let is_large = bytes > range.max_bytes && !page.records.is_empty();
             if is_large || page.records.len() == range.limit {
                 page.more = true;
                 break;

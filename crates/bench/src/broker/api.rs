@@ -125,7 +125,7 @@ pub(super) async fn until_taken(
         if answer.status.is_success() {
             return Ok(refusals);
         }
-        let is_over = OVERLOAD_MAX < began.elapsed();
+        let is_over = began.elapsed() > OVERLOAD_MAX;
         ensure!(
             answer.status == StatusCode::SERVICE_UNAVAILABLE && !is_over,
             "{} {} returned {answer}",
@@ -144,7 +144,7 @@ pub(super) async fn leader(cluster: &Cluster, name: &str) -> anyhow::Result<usiz
         if let Ok(Some(leader)) = find_leader(cluster, name, cluster.members.len()).await {
             return Ok(leader);
         }
-        if deadline <= Instant::now() {
+        if Instant::now() >= deadline {
             bail!("`{name}` has no leader or too few replicas after {COPIES_TIMEOUT:?}");
         }
         sleep(POLL).await;

@@ -59,7 +59,7 @@ fn below(what: String, wanted: f64, measured: f64, unit: &str) -> Bar {
 fn publish(row: &Row, bars: &mut Vec<Bar>) {
     let what = format!("{}, {} node(s)", row.operation, row.nodes);
     // Its replicas may lack what its primary has acknowledged: that is another promise.
-    let is_weaker = row.system == System::Redis && 1 < row.nodes;
+    let is_weaker = row.system == System::Redis && row.nodes > 1;
     if let Some(ratio) = row.quartet_rate.filter(|_| !is_weaker) {
         let than = format!("x {}", row.system.name());
         bars.push(at_least(format!("{what}: messages/s"), 1.0, ratio, &than));
@@ -71,7 +71,7 @@ fn publish(row: &Row, bars: &mut Vec<Bar>) {
             what,
             wanted: format!("at least {ONE_NODE_RATE:.0}/s"),
             measured: format!("{rate:.0}/s"),
-            met: ONE_NODE_RATE <= rate,
+            met: rate >= ONE_NODE_RATE,
             label: None,
         });
     }

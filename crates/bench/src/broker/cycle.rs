@@ -149,7 +149,7 @@ impl Job {
         let filler = api::payload(number, self.case.size);
         let mut connection = Exchange::open(&self.target).await?;
         while !self.is_over() {
-            if BACKLOG_MAX <= self.backlog.get() {
+            if self.backlog.get() >= BACKLOG_MAX {
                 let _ = timeout_at(self.window.end, self.room.notified()).await;
                 continue;
             }

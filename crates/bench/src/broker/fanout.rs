@@ -185,7 +185,7 @@ impl Readers {
         // Without a number publishing has failed: then nobody waits for us either.
         if let Ok(expected) = expected.await {
             let deadline = Instant::now() + PATIENCE;
-            while 0 < board.borrow().missing(expected) && Instant::now() < deadline {
+            while board.borrow().missing(expected) > 0 && Instant::now() < deadline {
                 sleep(LOOK).await;
             }
         }

@@ -96,7 +96,7 @@ fn nginx(rows: &[Row], bars: &mut Vec<Bar>) {
             what: format!("{}: per core", name(row)),
             wanted: format!("at least {NGINX_SHARE} x nginx"),
             measured: format!("{share:.2} x ({rate:.2} x in requests/s)"),
-            met: NGINX_SHARE <= share,
+            met: share >= NGINX_SHARE,
             label: None,
         });
     }

@@ -296,7 +296,7 @@ fn run_watchers(
         // Without a number the writers have failed: then nobody waits for us either.
         let Ok(expected) = expected.await else { return };
         let deadline = Instant::now() + PATIENCE;
-        while 0 < board.borrow().missing(expected) && Instant::now() < deadline {
+        while board.borrow().missing(expected) > 0 && Instant::now() < deadline {
             sleep(LOOK).await;
         }
     });

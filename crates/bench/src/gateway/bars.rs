@@ -87,7 +87,7 @@ fn large(rows: &[Row], bars: &mut Vec<Bar>) {
             what: "1 MiB answers".to_owned(),
             wanted: format!("at least {LARGE_RATE} x nginx"),
             measured: format!("{:.2} x nginx", ours / theirs),
-            met: LARGE_RATE <= ours / theirs,
+            met: ours / theirs >= LARGE_RATE,
             label: Some("rate of 1 MiB responses".to_owned()),
         });
     }

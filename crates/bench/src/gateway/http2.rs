@@ -42,7 +42,7 @@ pub(super) async fn sample(
     let Ended { output, spent } = run(command, cluster).await?;
     let log = tokio::fs::read_to_string(log).await.context("cannot read the h2load log")?;
     let counted = count(&log, length)?;
-    ensure!(0.0 < counted.requests, "h2load received no successful response: {output}");
+    ensure!(counted.requests > 0.0, "h2load received no successful response: {output}");
     Ok(Sample::of_client(&counted, &spent))
 }
 

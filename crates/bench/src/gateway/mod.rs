@@ -62,7 +62,7 @@ pub(crate) async fn run(
     let data = args.extent.directory()?;
     let machine = Machine::look(&data);
     ensure!(
-        2 <= machine.cores,
+        machine.cores >= 2,
         "the gateway benchmark needs 2 CPU cores, one for the proxy and one for the load; only 1 \
          is available"
     );

@@ -226,14 +226,14 @@ mod tests {
     #[tokio::test]
     async fn good_answers_count_and_others_are_errors() {
         let good = run("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await;
-        assert!(0 < good.answered && good.errors == 0, "{good:?}");
+        assert!(good.answered > 0 && good.errors == 0, "{good:?}");
         for bad in [
             "HTTP/1.1 500 No\r\ncontent-length: 2\r\n\r\nok",
             "HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n!",
             "HTTP/1.1 200 OK\r\n\r\n",
         ] {
             let tally = run(bad).await;
-            assert!(tally.answered == 0 && 0 < tally.errors, "{bad:?}: {tally:?}");
+            assert!(tally.answered == 0 && tally.errors > 0, "{bad:?}: {tally:?}");
         }
     }
 }

@@ -49,7 +49,7 @@ impl Tally {
     /// What went wrong counts at any time, also while warming up.
     pub(crate) fn fail(&mut self, times: u64, why: impl FnOnce() -> String) {
         self.errors += times;
-        if 0 < times && self.first_error.is_none() {
+        if times > 0 && self.first_error.is_none() {
             self.first_error = Some(why());
         }
     }

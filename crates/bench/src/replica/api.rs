@@ -119,7 +119,7 @@ pub(super) async fn primary(cluster: &Cluster) -> anyhow::Result<usize> {
         if let Some((_, at)) = newest {
             return Ok(at);
         }
-        if deadline <= Instant::now() {
+        if Instant::now() >= deadline {
             bail!("the replica group has no primary after {PRIMARY_TIMEOUT:?}");
         }
         sleep(POLL).await;

@@ -59,7 +59,7 @@ pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::
     let rate = |tally: &Tally, window: Duration| tally.answered as f64 / window.as_secs_f64();
     let most =
         rate(&load::drive(load(args.extent.window(), Duration::ZERO)).await?, args.extent.window());
-    ensure!(0.0 < most, "cannot measure replication lag: the primary acknowledged no writes");
+    ensure!(most > 0.0, "cannot measure replication lag: the primary acknowledged no writes");
     let every = Duration::from_secs_f64(f64::from(args.connections) / (SHARE * most));
     let steady = load(args.lag_window(), every);
     let window = steady.window;

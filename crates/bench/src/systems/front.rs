@@ -32,7 +32,7 @@ pub(super) async fn wait(
     let deadline = Instant::now() + READY_TIMEOUT;
     while let Err(problem) = ask(target, path).await {
         process.check()?;
-        if deadline <= Instant::now() {
+        if Instant::now() >= deadline {
             let (name, seconds) = (system.name(), READY_TIMEOUT.as_secs());
             bail!("{name} is not ready after {seconds} s: {problem:#}");
         }

@@ -237,7 +237,7 @@ impl Launcher {
         let deadline = Instant::now() + CLEAN_UP_TIMEOUT;
         // A process that was just killed may still be writing.
         while let Err(error) = self.remove_all() {
-            if deadline <= Instant::now() {
+            if Instant::now() >= deadline {
                 return Err(error);
             }
             sleep(POLL).await;
@@ -297,7 +297,7 @@ impl Cluster {
                 if let Some(process) = &mut member.process {
                     process.check()?;
                 }
-                if deadline <= Instant::now() {
+                if Instant::now() >= deadline {
                     let seconds = READY_TIMEOUT.as_secs();
                     bail!("{} is not ready after {seconds} s: {problem:#}", member.target);
                 }
@@ -318,7 +318,7 @@ impl Cluster {
                     return Ok(at);
                 }
             }
-            if deadline <= Instant::now() {
+            if Instant::now() >= deadline {
                 let (name, seconds) = (self.system.name(), READY_TIMEOUT.as_secs());
                 bail!("the {name} cluster has no leader after {seconds} s");
             }

@@ -55,7 +55,7 @@ fn configuration(ports: &Cluster, node: Node, all: &[Node]) -> String {
          jetstream {{ store_dir: \"{}\", sync_interval: always }}\n",
         store.display()
     );
-    if 1 < all.len() {
+    if all.len() > 1 {
         let routes: Vec<String> = all
             .iter()
             .map(|&node| format!("\"nats://127.0.0.1:{}\"", ports.peer_port(node)))

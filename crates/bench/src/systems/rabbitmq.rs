@@ -90,7 +90,7 @@ fn configuration(port: u16, nodes: u16) -> String {
         "listeners.tcp.1 = 127.0.0.1:{port}\nlog.console = true\nlog.console.level = warning\n\
          log.file = false\n"
     );
-    if 1 < nodes {
+    if nodes > 1 {
         text += "cluster_formation.peer_discovery_backend = classic_config\n";
         for number in 1..=nodes {
             let name = erlang_name(number);

@@ -78,7 +78,7 @@ impl Keys {
             let wanted = path.rsplit('.').next().unwrap_or(path);
             match leaf.strip_prefix(wanted) {
                 Some("") => 1,
-                Some(_) if 3 < wanted.len() => 2,
+                Some(_) if wanted.len() > 3 => 2,
                 _ => strsim::damerau_levenshtein(key, path),
             }
         };
@@ -89,7 +89,7 @@ impl Keys {
         // Far in letters, but alike from the start: a word was left out.
         let likeness = |key: &str| strsim::jaro_winkler(key, path);
         let alike = candidates.max_by(|a, b| likeness(a).total_cmp(&likeness(b)))?;
-        (ALIKE < likeness(alike)).then_some(alike)
+        (likeness(alike) > ALIKE).then_some(alike)
     }
 }
 

@@ -40,7 +40,7 @@ impl Addresses {
         let address = network(address);
         let mut held = self.held();
         let count = held.entry(address).or_default();
-        if self.max <= *count {
+        if *count >= self.max {
             return None;
         }
         *count += 1;

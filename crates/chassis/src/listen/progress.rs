@@ -118,7 +118,7 @@ impl Progress {
 
     /// Whether an answer is being made.
     pub(super) fn is_busy(&self) -> bool {
-        0 < self.requests.load(Relaxed)
+        self.requests.load(Relaxed) > 0
     }
 
     /// Whether bytes have moved since this was last asked.

@@ -107,7 +107,7 @@ fn finish(is_native: bool, operation: &mut Value) {
         response
             .entry("description")
             .or_insert_with(|| reason.unwrap_or("Any other status").into());
-        let is_error = status.is_some_and(|status| 400 <= status.as_u16());
+        let is_error = status.is_some_and(|status| status.as_u16() >= 400);
         // What generates the document takes a problem for any other JSON.
         let says_so = response.get("content").is_some_and(|content| {
             let schema = &content["application/json"]["schema"]["$ref"];

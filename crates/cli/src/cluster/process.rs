@@ -166,7 +166,7 @@ fn signal(node: Node, pid: Pid, signal: Signal) -> anyhow::Result<()> {
 async fn ended(cluster: &Cluster, node: Node, within: Duration) -> bool {
     let deadline = Instant::now() + within;
     while running(cluster, node).is_some() {
-        if deadline <= Instant::now() {
+        if Instant::now() >= deadline {
             return false;
         }
         sleep(POLL).await;

@@ -41,7 +41,7 @@ pub(crate) async fn wait(
         {
             bail!("{}", why(cluster, node, &format!("exited during startup ({exit})")));
         }
-        if READY_TIMEOUT <= start.elapsed() {
+        if start.elapsed() >= READY_TIMEOUT {
             let problem = format!("is not ready after {} s", READY_TIMEOUT.as_secs());
             bail!("{}", why(cluster, node, &problem));
         }

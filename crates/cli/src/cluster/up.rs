@@ -131,7 +131,7 @@ fn check_members(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
         };
         let planned = plan.nodes.iter().filter(|node| node.service == service).count();
         let with_data = (1..=Node::MAX_PER_SERVICE).filter(|number| has_data(*number)).count();
-        if 0 < planned && 0 < with_data && planned != with_data {
+        if planned > 0 && with_data > 0 && planned != with_data {
             bail!(
                 "{} contains the data of a {with_data}-node {} cluster, which cannot be started \
                  with --nodes {planned}; use another --data directory, or delete the data with \

@@ -143,7 +143,7 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
         }
         ReplicaCommand::Snapshot { file, group, stale } => {
             let groups = several(session, group).await?;
-            if 1 < groups.len() {
+            if groups.len() > 1 {
                 bail!(
                     "the store is sharded over the groups {}; save each one with --group",
                     groups.join(", ")

@@ -41,7 +41,7 @@ impl Flight {
 
     /// The delay, if it is long enough for a job.
     pub(crate) fn late(&self) -> Option<i64> {
-        self.dep_delay.filter(|&minutes| LATE_MINUTES <= minutes)
+        self.dep_delay.filter(|&minutes| minutes >= LATE_MINUTES)
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) async fn persist<T>(request: &Request<T>) -> anyhow::Result<Response<
             }
             Err(error) => error,
         };
-        if deadline <= Instant::now() {
+        if Instant::now() >= deadline {
             return Err(failure).with_context(|| {
                 format!("the request still failed after {} s of retries", GIVE_UP_AFTER.as_secs())
             });

@@ -145,7 +145,7 @@ impl Discovery {
 
     /// Waits for the first answer of the coordinator. Put a bound around it.
     pub async fn ready(&self) {
-        let _ = self.services.clone().wait_for(|services| 0 < services.revision).await;
+        let _ = self.services.clone().wait_for(|services| services.revision > 0).await;
     }
 }
 

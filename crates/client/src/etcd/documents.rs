@@ -51,7 +51,7 @@ impl Documents {
                 return Ok(Some(document.freeze()));
             }
         }
-        if DOCUMENT_BYTES_MAX < self.buffer.len() {
+        if self.buffer.len() > DOCUMENT_BYTES_MAX {
             return Err(Error::bad_answer("a JSON object in the response stream exceeds 64 MiB"));
         }
         Ok(None)

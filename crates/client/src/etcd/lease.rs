@@ -96,7 +96,7 @@ impl KeepaliveReply {
         if let Some(error) = self.error {
             return Err(error.into_error());
         }
-        Ok((0 < self.result.ttl).then(|| seconds(self.result.ttl)))
+        Ok((self.result.ttl > 0).then(|| seconds(self.result.ttl)))
     }
 }
 

@@ -86,7 +86,7 @@ impl Mirror {
     pub async fn ready(&self) {
         let mut snapshot = self.snapshot.clone();
         // An error means that the owner ended: nothing will ever be ready.
-        let _ = snapshot.wait_for(|snapshot| 0 < snapshot.revision).await;
+        let _ = snapshot.wait_for(|snapshot| snapshot.revision > 0).await;
     }
 }
 

@@ -72,7 +72,7 @@ impl EventParser {
         let value = value.strip_prefix(' ').unwrap_or(value);
         match name {
             "data" => {
-                if super::lines::LINE_BYTES_MAX < self.data.len() + value.len() {
+                if self.data.len() + value.len() > super::lines::LINE_BYTES_MAX {
                     return Err(Error::bad_answer("an SSE event exceeds 16 MiB"));
                 }
                 if self.has_data {

@@ -89,7 +89,7 @@ impl LineBuffer {
         let found = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n');
         let Some(found) = found else {
             self.searched = self.buffer.len();
-            if LINE_BYTES_MAX < self.searched {
+            if self.searched > LINE_BYTES_MAX {
                 let detail = format!("a line of the response exceeds {LINE_BYTES_MAX} bytes");
                 return Err(Error::bad_answer(detail));
             }

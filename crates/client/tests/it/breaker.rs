@@ -53,7 +53,7 @@ async fn a_gateway_without_an_upstream_is_itself_well() {
         let error = client.call(Method::POST, "/broker").send().await.unwrap_err();
         assert_eq!(&*error.code, "no-endpoint");
     }
-    assert!(5 <= peer.seen().len(), "its breaker stayed closed");
+    assert!(peer.seen().len() >= 5, "its breaker stayed closed");
 }
 
 #[tokio::test]

@@ -122,7 +122,7 @@ impl Raft {
         if role.transfer.is_some() {
             return Err(ProposeRefused::Transferring);
         }
-        if self.config.max_uncommitted_bytes <= self.log.bytes_after(self.commit()) {
+        if self.log.bytes_after(self.commit()) >= self.config.max_uncommitted_bytes {
             return Err(ProposeRefused::Overloaded);
         }
         let proposed = Proposed { term: self.term(), first: self.log.last().next() };

@@ -102,7 +102,7 @@ impl Raft {
     pub(super) fn expire_transfer(&mut self) {
         let now_ms = self.now_ms;
         if let Role::Leader(role) = &mut self.role
-            && role.transfer.is_some_and(|transfer| transfer.deadline_ms <= now_ms)
+            && role.transfer.is_some_and(|transfer| now_ms >= transfer.deadline_ms)
         {
             role.transfer = None;
         }

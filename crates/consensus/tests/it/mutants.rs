@@ -115,7 +115,7 @@ fn the_reduced_exploration_finds_what_the_whole_one_finds() {
     println!(
         "both explorations | {found} found, {absent} not there, {undecided} too large for one"
     );
-    assert!(0 < found && 0 < absent);
+    assert!(found > 0 && absent > 0);
 }
 
 /// Bugs in what two nodes with a few timeouts do.

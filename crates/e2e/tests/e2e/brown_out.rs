@@ -113,7 +113,7 @@ async fn callers_are_served_again_soon_after_the_capacity_is_back() {
     let callers = Arc::new(Callers::default());
     let began = Instant::now();
     tasks.spawn(callers.clone().run(gateway.client().clone(), gateway.url("/broker/x")));
-    until("everybody is served", || async { 99 <= callers.goodput().await }).await;
+    until("everybody is served", || async { callers.goodput().await >= 99 }).await;
 
     let away = |is_away| {
         endpoints[..FAILING].iter().for_each(|endpoint| endpoint.is_away.store(is_away, Relaxed));
@@ -124,7 +124,7 @@ async fn callers_are_served_again_soon_after_the_capacity_is_back() {
     let served = callers.served.load(Relaxed) - before;
     away(false);
     let back = Instant::now();
-    until("everybody is served again", || async { 99 <= callers.goodput().await }).await;
+    until("everybody is served again", || async { callers.goodput().await >= 99 }).await;
     let recovery = back.elapsed();
 
     let sent = callers.sent.load(Relaxed);

@@ -198,7 +198,7 @@ async fn a_member_that_missed_what_left_the_log_gets_the_snapshot() {
     let acknowledged = load.finish().await;
     agree(&[&one, &two, &late]).await;
     let metrics = ok(late.get("/metrics")).await.text().await.unwrap();
-    assert!(0 < counted(&metrics, "snapshot_received_bytes"), "{metrics}");
+    assert!(counted(&metrics, "snapshot_received_bytes") > 0, "{metrics}");
     for number in acknowledged {
         assert_eq!(read(&late, number).await, number.to_string());
     }

@@ -122,7 +122,7 @@ async fn every_path_wants_a_token_that_is_good_for_it() {
                 _ => assert_eq!(denied, 403, "{what}"),
             }
         }
-        assert!(3 < seen, "{service} describes only {seen} paths that want a token");
+        assert!(seen > 3, "{service} describes only {seen} paths that want a token");
         let key = if service == "gateway" { "/v1/upstreams" } else { "/metrics" };
         assert_eq!(ask(&node, &Method::GET, key, Some(&all)).await, 200, "{service}");
     }

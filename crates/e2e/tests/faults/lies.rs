@@ -82,7 +82,7 @@ pub(crate) fn stale_read(record: &mut Record) -> bool {
 
 fn old_revision(record: &mut Record) -> bool {
     change(&mut record.kv, |operation| {
-        let is_late = operation.at.is_some_and(|at| 100 < at);
+        let is_late = operation.at.is_some_and(|at| at > 100);
         is_late.then(|| Operation { at: Some(1), ..operation.clone() })
     })
 }
@@ -130,7 +130,7 @@ fn half_a_transaction(record: &mut Record) -> bool {
 fn missed_change(record: &mut Record) -> bool {
     let Some(watched) = record.watched.first_mut() else { return false };
     let middle = watched.events.len() / 2;
-    0 < middle && !watched.events.remove(middle).key.is_empty()
+    middle > 0 && !watched.events.remove(middle).key.is_empty()
 }
 
 fn wrong_order(record: &mut Record) -> bool {
@@ -191,7 +191,7 @@ fn forgotten_read(record: &mut Record) -> bool {
 
 fn missed_reign(record: &mut Record) -> bool {
     let mut streams = record.observed.iter_mut().flat_map(|observed| &mut observed.streams);
-    streams.find(|stream| 2 < stream.len()).is_some_and(|stream| {
+    streams.find(|stream| stream.len() > 2).is_some_and(|stream| {
         stream.remove(1);
         true
     })

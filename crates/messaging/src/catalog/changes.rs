@@ -33,7 +33,7 @@ pub(super) struct Changes(Vector<Touched>);
 impl Changes {
     pub(super) fn push(&mut self, touched: Touched) {
         self.0.push_back(touched);
-        if MAX_CHANGES < self.0.len() {
+        if self.0.len() > MAX_CHANGES {
             self.0.pop_front();
         }
     }

@@ -244,7 +244,7 @@ impl Dispatcher {
         self.unreported.remove(&id);
         self.own.remove(&id);
         self.reasons.remove(&id);
-        if 0 < work.spec.expires {
+        if work.spec.expires > 0 {
             self.expiries.remove(&(work.spec.expires, id));
         }
         if let Some(group) = work.spec.group
@@ -426,7 +426,7 @@ impl Dispatcher {
         self.len += 1;
         self.work.insert(id, work);
         self.ready.count(&work, 1);
-        if 0 < work.spec.expires {
+        if work.spec.expires > 0 {
             self.expiries.insert((work.spec.expires, id));
         }
         let Some(group) = work.spec.group else { return self.offer(id) };

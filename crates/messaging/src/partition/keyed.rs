@@ -219,7 +219,7 @@ impl Keyed {
 
     /// When something is to go although nobody publishes.
     pub(super) fn next_due(&self, retention: Retention) -> Option<Millis> {
-        if retention.bytes.is_some_and(|max| max < self.bytes) {
+        if retention.bytes.is_some_and(|max| self.bytes > max) {
             return Some(0);
         }
         let is_there = |(_, offset): &&(Millis, u64)| self.get(Offset(*offset)).is_some();
@@ -248,7 +248,7 @@ impl Keyed {
     fn take_one(&mut self, now: Millis, retention: Retention) -> Option<(u64, Removal)> {
         while let Some(&(since, offset)) = self.superseded.front() {
             // Each message is the newest of its key or waits here.
-            let is_full = MAX_SUPERSEDED < self.len() - self.newest.len();
+            let is_full = self.len() - self.newest.len() > MAX_SUPERSEDED;
             if self.get(Offset(offset)).is_some() && !is_full && now < since + SUPERSEDED_MS {
                 break;
             }
@@ -269,7 +269,7 @@ impl Keyed {
         }
         let &(oldest, kept) = self.messages.there.get_min()?;
         let is_old = retention.age_ms.is_some_and(|age| kept.at_ms < now.saturating_sub(age));
-        let is_much = retention.bytes.is_some_and(|max| max < self.bytes);
+        let is_much = retention.bytes.is_some_and(|max| self.bytes > max);
         let is_newest = self.newest.get(&kept.key) == Some(&oldest);
         let reason = if is_newest { Removal::Retention } else { Removal::Compaction };
         ((is_old || is_much) && self.remove(oldest)).then_some((oldest, reason))

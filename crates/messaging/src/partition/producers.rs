@@ -138,7 +138,7 @@ impl Producers {
         let known = Known { epoch: producer.epoch, seq: producer.seq, results, used: now };
         self.used.insert((now, Arc::clone(&id)));
         self.known.insert(id, known);
-        while MAX_PRODUCERS < self.known.len()
+        while self.known.len() > MAX_PRODUCERS
             && let Some((_, oldest)) = self.used.remove_min()
         {
             self.known.remove(&oldest);

@@ -45,7 +45,7 @@ impl<'a> Chains<'a> {
             plan.brokers().keys().copied().partition(|node| plan.may_lead(*node));
         let uneven = able.iter().map(leads).max() >= able.iter().map(|node| leads(node) + 2).min();
         (is_calm && uneven && !able.is_empty())
-            || unable.iter().any(|node| !plan.stays(*node) && 0 < leads(node))
+            || unable.iter().any(|node| !plan.stays(*node) && leads(node) > 0)
     }
 
     /// Each list is only as long as one plan can use.
@@ -71,7 +71,7 @@ impl<'a> Chains<'a> {
     /// Who should lead less: those that must not lead, then the others, the busiest first.
     fn sources(&self, plan: &Plan<'a>, is_calm: bool) -> impl Iterator<Item = NodeId> + use<> {
         let leading = plan.brokers().keys().copied();
-        let leading = leading.filter(|node| 0 < plan.load.of(*node).preferred);
+        let leading = leading.filter(|node| plan.load.of(*node).preferred > 0);
         let (able, mut unable): (Vec<_>, Vec<_>) = leading.partition(|node| plan.may_lead(*node));
         unable.retain(|node| !plan.stays(*node));
         let mut able = if is_calm { able } else { Vec::new() };

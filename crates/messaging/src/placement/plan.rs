@@ -241,7 +241,7 @@ impl<'a> Plan<'a> {
             let draining = self.brokers().get(&bad.node).is_some_and(|broker| broker.draining);
             // A damaged copy is made anew on the same broker, if need be. A silent one may yet
             // come back, and is no worse there than gone.
-            if add.is_some() || ((draining || bad.damaged) && 1 < placement.replicas.len()) {
+            if add.is_some() || ((draining || bad.damaged) && placement.replicas.len() > 1) {
                 self.begin((group, placement), add, Some(bad.node));
             }
         }

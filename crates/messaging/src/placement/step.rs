@@ -100,7 +100,7 @@ fn rest(placement: &Placement, here: NodeId, view: &GroupView) -> Step {
     }
     let preferred = placement.preferred;
     let may_lead = preferred != here && view.voters.contains(&preferred);
-    if may_lead && CALM_MS <= view.term_age_ms && view.has(preferred, view.commit) {
+    if may_lead && view.term_age_ms >= CALM_MS && view.has(preferred, view.commit) {
         return Step::Transfer(preferred);
     }
     Step::Wait

@@ -191,7 +191,7 @@ impl Queue {
             return Err(Refused::Unconfigured);
         }
         let max = self.state.config.max_priority;
-        if let Some(Outgoing { priority, .. }) = messages.iter().find(|it| max < it.priority) {
+        if let Some(Outgoing { priority, .. }) = messages.iter().find(|it| it.priority > max) {
             return Err(Refused::Priority { priority: *priority, max });
         }
         let new = messages.iter().zip(known).filter(|(_, known)| matches!(known, Known::New));

@@ -166,7 +166,7 @@ impl Queue {
                 group.is_none_or(|group| slot.source().is_some_and(|it| it.matches(group)));
             if wanted && dispatcher.reserve(id, now.saturating_add(RESERVED_MS)) {
                 reserved.push((MessageId(id), dispatcher.attempts(id), slot.stored()));
-                if max <= reserved.len() {
+                if reserved.len() >= max {
                     break;
                 }
             }

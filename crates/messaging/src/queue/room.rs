@@ -106,10 +106,10 @@ impl Queue {
     fn fits_beside(&self, held: (u64, u64), len: u64, bytes: u64) -> Result<(), Refused> {
         let config = &self.state.config;
         let (held, held_bytes) = held;
-        if config.max_messages < held.saturating_add(len) {
+        if held.saturating_add(len) > config.max_messages {
             return Err(Refused::TooMany { len: held, max: config.max_messages });
         }
-        if config.max_bytes < held_bytes.saturating_add(bytes) {
+        if held_bytes.saturating_add(bytes) > config.max_bytes {
             return Err(Refused::TooBig { bytes: held_bytes, max: config.max_bytes });
         }
         Ok(())

@@ -218,7 +218,7 @@ impl Queue {
         let here = state.table.from(next.0).take_while(|(id, _)| *id <= last.0);
         let mut bytes = 0;
         for (looked, (id, slot)) in here.enumerate() {
-            if looked == MAX_LOOK || batch.messages.len() == max || MAX_BYTES <= bytes {
+            if looked == MAX_LOOK || batch.messages.len() == max || bytes >= MAX_BYTES {
                 batch.through = MessageId(id);
                 break;
             }

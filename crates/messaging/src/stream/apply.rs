@@ -175,10 +175,10 @@ impl Streams {
         if let Some(stream) = self.state.streams.get(&path) {
             return exists(stream, &config, closed);
         }
-        if MAX_STREAMS <= self.state.streams.len() {
+        if self.state.streams.len() >= MAX_STREAMS {
             return Err(StreamRefused::Streams);
         }
-        if MAX_PIECES <= self.state.pieces {
+        if self.state.pieces >= MAX_PIECES {
             return Err(StreamRefused::Pieces);
         }
         let lifetime = config.lifetime;
@@ -215,7 +215,7 @@ impl Streams {
             self.due.set(path, due::at(lifetime, now));
             return Ok(done);
         }
-        if MAX_PIECES <= self.state.pieces && append.bytes != 0 {
+        if self.state.pieces >= MAX_PIECES && append.bytes != 0 {
             return Err(StreamRefused::Pieces);
         }
         let stream = Arc::make_mut(stream);

@@ -44,7 +44,7 @@ impl Producers {
         let received = *seq;
         let Some(known) = self.0.get(id.as_str()) else {
             return match received {
-                _ if MAX_PRODUCERS <= self.0.len() => Err(StreamRefused::Producers),
+                _ if self.0.len() >= MAX_PRODUCERS => Err(StreamRefused::Producers),
                 0 => Ok(Judgement::Append),
                 _ => Err(StreamRefused::Gap { expected: 0, received }),
             };

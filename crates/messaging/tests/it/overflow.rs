@@ -49,7 +49,7 @@ fn bytes_are_made_room_for_as_well() {
     }
     let small = host.queue.bytes() / host.queue.len();
     send(&mut host, 0, &[body(19)]).unwrap();
-    assert!(host.queue.bytes() <= 100 && 100 < host.queue.bytes() + small);
+    assert!(host.queue.bytes() <= 100 && host.queue.bytes() + small > 100);
     assert_eq!(left(&mut host).last(), Some(&body(19)));
 }
 

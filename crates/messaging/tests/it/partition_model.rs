@@ -209,7 +209,7 @@ fn every_offset(steps: Vec<Step>, retention: Retention) -> TestCaseResult {
             let held: u64 = rest.iter().map(|(bytes, _)| bytes).sum();
             let (_, newest) = appended[usize::try_from(earliest).unwrap() - 1];
             let is_old = retention.age_ms.is_some_and(|age| newest + age < host.now);
-            let is_much = retention.bytes.is_some_and(|max| max < held);
+            let is_much = retention.bytes.is_some_and(|max| held > max);
             prop_assert!(is_old || is_much, "{last}..{earliest} went for nothing");
         }
     }

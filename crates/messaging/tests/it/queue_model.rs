@@ -203,7 +203,7 @@ fn give_back(message: &mut Naive, now: u64, how: &Release) {
         }
     };
     let expired = message.expires != 0 && message.expires <= now;
-    message.doomed = MAX_DELIVERIES <= message.failed || expired;
+    message.doomed = message.failed >= MAX_DELIVERIES || expired;
     message.due = now + wait;
 }
 

@@ -80,7 +80,7 @@ impl Run {
             19 => self.crash(),
             _ => self.host.depose(self.bug != Bug::NoFollow)?,
         }
-        if CAPACITY < self.host.queue.len() {
+        if self.host.queue.len() > CAPACITY {
             return Err(format!("{} messages are beyond the capacity", self.host.queue.len()));
         }
         Ok(())

@@ -253,7 +253,7 @@ fn a_task_keeps_to_its_rate_and_its_maximum_and_can_be_cancelled() {
     let task = host.queue.tasks().last().unwrap();
     assert_eq!((task.state, task.moved), (MoveState::Done, 60));
     // All but a tenth of a second of what 60 messages take at 50 a second.
-    assert!(1_000 <= host.now - begin);
+    assert!(host.now - begin >= 1_000);
 
     host.propose(&QueueCommand::BeginMove(MoveOrder::default()));
     let NextMove::Batch(batch) = host.queue.next_move(host.now, 100) else {

@@ -26,7 +26,7 @@ impl Ended {
         if self.terms.insert(group, term).is_none() {
             self.order.push_back(group);
         }
-        if ENDED_MAX < self.order.len()
+        if self.order.len() > ENDED_MAX
             && let Some(oldest) = self.order.pop_front()
         {
             self.terms.remove(&oldest);
@@ -128,7 +128,7 @@ impl Driver {
     pub(super) fn let_go(&mut self, group: GroupId) {
         if let Some(raft) = self.multi.remove(group) {
             let term = raft.term();
-            if 1 < raft.membership().members().len() {
+            if raft.membership().members().len() > 1 {
                 self.ended.insert(group, term);
             }
             for (to, message) in raft.end() {

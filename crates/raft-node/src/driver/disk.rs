@@ -181,7 +181,7 @@ impl Disk {
 
     /// Adds a write that is not a persist: nobody waits for it.
     pub(super) fn collect(&mut self, write: Write, bytes: usize) {
-        if self.waiting.back().is_some_and(|chunk| WRITE_BYTES < chunk.bytes + bytes) {
+        if self.waiting.back().is_some_and(|chunk| chunk.bytes + bytes > WRITE_BYTES) {
             self.waiting.push_back(Chunk::default());
         }
         let chunk = self.chunk();

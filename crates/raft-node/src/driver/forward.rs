@@ -37,11 +37,11 @@ impl Forwards {
 impl Driver {
     /// Passes a command on with the next frame.
     pub(super) fn forward(&mut self, leader: NodeId, proposal: Proposal) {
-        if MAX <= self.forwards.open.len() {
+        if self.forwards.open.len() >= MAX {
             // Who asked may have left.
             self.forwards.open.retain(|_, (_, proposal)| !proposal.reply.is_closed());
         }
-        if MAX <= self.forwards.open.len() {
+        if self.forwards.open.len() >= MAX {
             return refuse(vec![proposal], &ProposeError::Overloaded);
         }
         self.forwards.next += 1;

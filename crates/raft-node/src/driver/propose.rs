@@ -104,7 +104,7 @@ impl Driver {
     }
 
     pub(super) fn hold(&mut self, group: GroupId, placing: Placing) {
-        if HELD_MAX <= self.held.count || ROOM_BYTES <= self.held.bytes {
+        if self.held.count >= HELD_MAX || self.held.bytes >= ROOM_BYTES {
             return self.decline(placing, &ProposeError::Overloaded);
         }
         if self.held.count == 0 {

@@ -22,7 +22,7 @@ pub(super) struct Reads {
 
 impl Driver {
     pub(super) fn handle_reads(&mut self, group: GroupId, reads: Vec<PendingRead>) {
-        let is_full = MAX < self.reads.waiting + reads.len() || !self.apply_backlog.is_empty();
+        let is_full = self.reads.waiting + reads.len() > MAX || !self.apply_backlog.is_empty();
         match self.multi.touch(group) {
             None => answer(reads, &Err(QueryError::Stopped)),
             Some(_) if is_full => answer(reads, &Err(QueryError::Overloaded)),

@@ -39,7 +39,7 @@ impl Driver {
         let is_full = self.disk.wal().stats().disk_full;
         let through = if is_alone || is_full { snapshot.index } else { previous };
         raft.handle_snapshotted(snapshot, through);
-        if Index::ZERO < through {
+        if through > Index::ZERO {
             let keep = kept_by(keep, through);
             let bytes = 64 + 20 * keep.len();
             self.disk.collect(Write::Compact { group, through, keep }, bytes);

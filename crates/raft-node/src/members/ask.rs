@@ -135,7 +135,7 @@ impl Members {
                     false => Err(MemberError::NoLeader),
                 };
             }
-            if status.role != RoleName::Leader || deadline <= Instant::now() {
+            if status.role != RoleName::Leader || Instant::now() >= deadline {
                 return Err(MemberError::Indeterminate);
             }
             tokio::time::sleep(LOOK).await;
@@ -152,7 +152,7 @@ impl Members {
                 let list = MemberList::of(*since, membership);
                 return Ok(Changed { node: to, list, term: status.term });
             }
-            let goes_on = status.role == RoleName::Leader && deadline <= Instant::now();
+            let goes_on = status.role == RoleName::Leader && Instant::now() >= deadline;
             if goes_on || deadline + election <= Instant::now() {
                 return Err(MemberError::NotTaken { node: to });
             }

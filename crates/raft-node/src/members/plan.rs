@@ -84,7 +84,7 @@ impl Plan<'_> {
         } else {
             let stays = |node: &&NodeId| !self.info(**node).is_to_vote;
             let max = rules.max_learners;
-            if max <= self.now.learners.iter().filter(stays).count() {
+            if self.now.learners.iter().filter(stays).count() >= max {
                 return Err(MemberError::TooManyLearners { max });
             }
         }

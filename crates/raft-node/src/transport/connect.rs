@@ -102,7 +102,7 @@ impl Link {
             };
             if self.disconnect().await {
                 self.reported = None;
-                if self.shared.config.keepalive < began.elapsed() {
+                if began.elapsed() > self.shared.config.keepalive {
                     self.backoff.reset();
                 }
             }
@@ -262,7 +262,7 @@ struct OpenStream {
 fn encode(peer: &Peer, mut frame: PeerFrame, watermarks: &Watermarks) -> Bytes {
     let mut bytes = BytesMut::new();
     let messages = frame.parts();
-    if frame.heartbeat.is_some() && SPLIT_BYTES < frame.cost() {
+    if frame.heartbeat.is_some() && frame.cost() > SPLIT_BYTES {
         let heartbeat = frame.heartbeat.take();
         wire::encode(&PeerFrame { heartbeat, ..PeerFrame::default() }, &mut bytes);
         peer.metrics.sent_frames.inc();

@@ -214,7 +214,7 @@ fn decode(bytes: &mut BytesMut) -> Result<Option<Entry>, EntriesError> {
     let len = head.get_u32_le() as usize;
     let kind = EntryKind::from_number(head.get_u8()).ok_or(EntriesError::Broken)?;
     let crc = head.get_u32_le();
-    if ENTRY_MAX < len {
+    if len > ENTRY_MAX {
         return Err(EntriesError::Broken);
     }
     if bytes.len() < HEAD + len {

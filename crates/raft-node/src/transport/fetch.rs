@@ -245,7 +245,7 @@ impl Transport {
             StatusCode::OK => {
                 let about = About::parse(&head.headers).ok_or_else(malformed)?;
                 let max = self.shared.config.max_snapshot_bytes;
-                if max < about.len {
+                if about.len > max {
                     return Err(Broken::Final(FetchError::TooLarge { len: about.len, max }));
                 }
                 *partial = Partial { about: Some(about), ..Partial::default() };

@@ -145,10 +145,10 @@ impl Transport {
             return Unsent { forwards, is_unconnected: true };
         };
         let refused = peer.outbox.put(frame);
-        if 0 < refused.dropped {
+        if refused.dropped > 0 {
             peer.metrics.dropped_messages.add(refused.dropped);
         }
-        if 0 < refused.too_long {
+        if refused.too_long > 0 {
             tracing::error!(peer = %to, "dropped a message that exceeds the frame size limit");
         }
         Unsent { forwards: refused.unsent, is_unconnected: refused.is_unconnected }

@@ -89,7 +89,7 @@ impl Outbox {
         }
         for message in frame.messages {
             let cost = frame::cost(&message);
-            if MESSAGE_MAX < cost {
+            if cost > MESSAGE_MAX {
                 refused.too_long += 1;
                 refused.dropped += 1;
             } else if waiting.bytes + cost <= max {
@@ -202,7 +202,7 @@ impl Waiting {
     /// Drops the oldest until the rest is at most `max` bytes. Says how many.
     fn trim(&mut self, max: usize) -> u64 {
         let mut dropped = 0;
-        while max < self.bytes {
+        while self.bytes > max {
             let cost = match self.messages.pop_front() {
                 Some(message) => frame::cost(&message),
                 None if self.replies.pop_front().is_some() => ForwardReply::COST,
@@ -367,7 +367,7 @@ mod tests {
             let frame = take(&outbox, connection).unwrap();
             got = (got.0 + frame.messages.len(), got.1 + frame.forwards.len());
         }
-        assert!(2 <= got.0 && 2 <= got.1, "{got:?}");
+        assert!(got.0 >= 2 && got.1 >= 2, "{got:?}");
     }
 
     #[test]

@@ -386,7 +386,7 @@ pub(crate) async fn killed() {
         drop((third, groups));
         cluster.stop(2).await;
     }
-    assert!(2 < interrupted, "it was whole too soon: {interrupted}");
+    assert!(interrupted > 2, "it was whole too soon: {interrupted}");
     let third = cluster.open(2, short).await;
     expected.check(&third).await;
     drop(groups);

@@ -229,7 +229,7 @@ async fn a_snapshot_that_a_fetched_one_overtakes_cuts_nothing() {
     until("its own snapshot is begun", async || gate.is_waited_for()).await;
     let group = late.group.clone().unwrap();
     until("the leader's is installed", async || {
-        group.local(|journal| 0 < journal.restored).await.unwrap()
+        group.local(|journal| journal.restored > 0).await.unwrap()
     })
     .await;
     drop(group);
@@ -253,7 +253,7 @@ async fn a_fetched_snapshot_that_a_newer_one_overtakes_holds_nobody_up() {
     late.start(Journal::default(), Membership::default()).await;
     let group = late.group.clone().unwrap();
     let restored = async || group.local(|journal| journal.restored).await.unwrap();
-    until("a snapshot is installed", async || 0 < restored().await).await;
+    until("a snapshot is installed", async || restored().await > 0).await;
     let first = restored().await;
     for n in 0..100 {
         nodes[0].write(&format!("last {n}")).await;

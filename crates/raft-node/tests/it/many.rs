@@ -67,7 +67,7 @@ async fn two_thousand_groups_are_led_and_fall_silent() {
     })
     .await;
     let led = |at: usize| started[at].iter().filter(|g| g.leadership().borrow().is_here).count();
-    assert!(GROUPS as usize / 5 < led(1) && GROUPS as usize / 5 < led(2), "{} {}", led(1), led(2));
+    assert!(led(1) > GROUPS as usize / 5 && led(2) > GROUPS as usize / 5, "{} {}", led(1), led(2));
     drop(started);
     for node in nodes {
         node.stop().await;
@@ -90,7 +90,7 @@ async fn a_quiet_group_lets_old_segments_go() {
     quiet.propose(Bytes::from_static(b"once")).await.unwrap();
     until("the quiet one is snapshotted", async || {
         busy.propose(vec![b'.'; 8 << 10].into()).await.unwrap();
-        Index::ZERO < quiet.status().await.unwrap().base
+        quiet.status().await.unwrap().base > Index::ZERO
     })
     .await;
     assert!(host.groups.wal().stats().hot_segments <= 5);

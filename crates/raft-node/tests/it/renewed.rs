@@ -54,7 +54,7 @@ async fn rebuilt(damaged: &str) {
     assert!(said[0].contains(&file), "{file} is not named: {said:?}");
     assert_eq!(late.lines().await, expected);
     let promise = late.host.groups.wal().group(GROUP).unwrap().hard_state;
-    assert!((Term(0), Index::ZERO) < promise.forgotten, "it elects nobody who lacks its renewal");
+    assert!(promise.forgotten > (Term(0), Index::ZERO), "it elects nobody who lacks its renewal");
 
     // It votes again when it has caught up, and then one of the others may go.
     until("it votes", async || {

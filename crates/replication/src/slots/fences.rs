@@ -40,7 +40,7 @@ impl Fences {
         self.expire(fence.epoch, now_ms);
         self.lift(&fence.to);
         let is_taken = |other: &Fence| !other.slots.common(&fence.slots).is_empty();
-        if self.0.iter().any(is_taken) || FENCES_MAX <= self.0.len() {
+        if self.0.iter().any(is_taken) || self.0.len() >= FENCES_MAX {
             return Err(Refused::Busy);
         }
         self.0.push(fence);

@@ -23,7 +23,7 @@ pub fn balance(holdings: &[Holding]) -> Vec<(String, String, SlotSet)> {
     order.sort_by_key(|holding| std::cmp::Reverse(holding.slots.len()));
     let (mut givers, mut takers) = (Vec::new(), Vec::new());
     for holding in order {
-        let due = share + u32::from(0 < over);
+        let due = share + u32::from(over > 0);
         over = over.saturating_sub(1);
         match holding.slots.len().checked_sub(due) {
             Some(excess) => {

@@ -225,7 +225,7 @@ impl Table {
             if !taken.common(&arrival.slots).is_empty() || arrival.slots.is_empty() {
                 return Err(Refused::Mine);
             }
-            if ARRIVALS_MAX <= table.arrivals.len() {
+            if table.arrivals.len() >= ARRIVALS_MAX {
                 return Err(Refused::Busy);
             }
             table.arrivals.push(arrival);

@@ -62,7 +62,7 @@ fn members_choose_a_primary_that_has_what_a_quorum_acknowledged() {
             strong_reads += seen.strong_reads;
         }
     }
-    assert!(0 < won && 0 < strong_reads, "there has to be something for this to say anything");
+    assert!(won > 0 && strong_reads > 0, "there has to be something for this to say anything");
 }
 
 /// The checks above are worth what they catch.

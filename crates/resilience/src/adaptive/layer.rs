@@ -53,7 +53,7 @@ impl<C: Clock> AdaptiveHandle<C> {
             begun => return begun,
         };
         let waiting = Waiting::begin(&self.shared.waiting);
-        if max_waiting < waiting.count {
+        if waiting.count > max_waiting {
             return Err(busy);
         }
         let turn = async {

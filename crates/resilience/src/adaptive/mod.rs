@@ -221,7 +221,7 @@ impl Trend {
         let short = short.max(1.0);
         self.windows = self.windows.saturating_add(1);
         // After an overload the long run is far too long: it is corrected faster than it grew.
-        let is_slower = FIRST_WINDOWS < self.windows && self.long < short;
+        let is_slower = self.windows > FIRST_WINDOWS && self.long < short;
         let windows = if is_slower { LONG_WINDOWS } else { self.windows.min(FIRST_WINDOWS) };
         self.long += (short - self.long) / f64::from(windows);
         // With half of it unused, how long calls take says nothing about the limit.

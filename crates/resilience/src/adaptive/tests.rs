@@ -49,7 +49,7 @@ fn a_service_that_can_do_much_gets_it_within_seconds() {
     let mut now = sim::start();
     let limit = AdaptiveLimit::new(Config::default(), now);
     saturate(&limit, &mut now, 600, 20 * MS, 4);
-    assert!(500 <= limit.limit(), "{}", limit.limit());
+    assert!(limit.limit() >= 500, "{}", limit.limit());
 }
 
 #[test]

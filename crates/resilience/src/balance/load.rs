@@ -121,7 +121,7 @@ impl Load {
             }
             Sample::Refused => {
                 let before = self.refusals.fetch_add(1, Relaxed);
-                (self.config.penalty, REFUSALS <= before.saturating_add(1))
+                (self.config.penalty, before.saturating_add(1) >= REFUSALS)
             }
             Sample::Failed { retry_after } => {
                 let penalty = retry_after.unwrap_or_default().max(self.config.penalty);

@@ -44,7 +44,7 @@ impl Recovery {
     pub(super) fn would_admit(&self, config: &Config, now: Instant) -> bool {
         match self.phase {
             Phase::Closed => true,
-            Phase::Ramping(ramp) => 1000 <= ramp.credit + ramp.permille(config, now),
+            Phase::Ramping(ramp) => ramp.credit + ramp.permille(config, now) >= 1000,
             Phase::Open { until } | Phase::HalfOpen { probe_until: until } => until <= now,
         }
     }
@@ -125,7 +125,7 @@ impl Recovery {
             return Ok(());
         }
         let credit = ramp.credit + ramp.permille(config, now);
-        let admitted = 1000 <= credit;
+        let admitted = credit >= 1000;
         let credit = if admitted { credit - 1000 } else { credit };
         self.phase = Phase::Ramping(Ramp { credit, ..ramp });
         if admitted { Ok(()) } else { Err(Rejected { retry_after: config.ramp / 100 }) }

@@ -95,7 +95,7 @@ impl Latencies {
     /// counted meanwhile may be lost; that changes a percentile by nothing that matters.
     fn begin(&self, current: u64, passed: u64) {
         let [new, old] = [current % 2, (current + 1) % 2].map(|index| &self.counts[index as usize]);
-        if 1 < passed {
+        if passed > 1 {
             // Nobody called for a whole period: what was collected before it is too old.
             old.iter().for_each(|count| count.store(0, Relaxed));
         }

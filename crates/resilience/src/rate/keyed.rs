@@ -144,7 +144,7 @@ mod tests {
         let limit = limit(Quota { permits: 10, per: SECOND, burst: 5 }, 1_000);
         let now = sim::start();
         let full = (0..1_000).filter(|key| taken(&limit, *key, now) == 5).count();
-        assert!(995 <= full, "{full} of 1000");
+        assert!(full >= 995, "{full} of 1000");
         for key in 0..1_000 {
             assert_eq!(taken(&limit, key, now), 0, "{key}");
             assert!(taken(&limit, key, now + SECOND / 10) <= 1, "{key}");

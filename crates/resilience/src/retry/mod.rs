@@ -210,7 +210,7 @@ impl Policy {
         if let Err(stop) = may_repeat(call, failure) {
             return Decision::Stop(stop);
         }
-        if self.retries_max <= call.retries {
+        if call.retries >= self.retries_max {
             return Decision::Stop(Stop::Attempts);
         }
         let backoff = self.backoff.delay(call.retries, random);
@@ -371,7 +371,7 @@ mod tests {
             }
         };
         assert_eq!(wait(0), 2 * SECOND);
-        assert!(2 * SECOND < wait(u64::MAX));
+        assert!(wait(u64::MAX) > 2 * SECOND);
     }
 
     #[test]

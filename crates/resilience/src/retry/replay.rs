@@ -174,7 +174,7 @@ impl<B: Body<Data = Bytes>> Shared<B> {
             } else if let Some(trailers) = frame.trailers_ref() {
                 self.kept.push(Kept::Trailers(trailers.clone()));
             }
-            if REPLAY_BYTES_MAX < self.kept_bytes {
+            if self.kept_bytes > REPLAY_BYTES_MAX {
                 self.drop_copies();
             }
         }

@@ -117,7 +117,7 @@ mod tests {
         let throttle = ClientThrottle::new(Config::default(), now);
         assert_eq!(seconds(&throttle, &mut now, &mut rng, (200, 1000)), 1000);
         // Half is what K = 2 tolerates.
-        assert!(980 < seconds(&throttle, &mut now, &mut rng, (200, 500)));
+        assert!(seconds(&throttle, &mut now, &mut rng, (200, 500)) > 980);
     }
 
     #[test]

@@ -143,7 +143,7 @@ fn endpoints_that_refuse_alike_share_the_calls_and_stay_in_use() {
                 picked.report(if refused { Report::Refused } else { Report::Answered });
             }
         }
-        assert!(calls.values().all(|calls| 2_000 < *calls), "{refused_of_ten}: {calls:?}");
+        assert!(calls.values().all(|calls| *calls > 2_000), "{refused_of_ten}: {calls:?}");
         assert!(set.snapshot().iter().all(|one| one.state() == State::Closed));
     }
 }

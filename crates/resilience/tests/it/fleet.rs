@@ -194,7 +194,7 @@ impl Fleet {
         match trouble {
             Trouble::Gone => return (1, Some(Failure::NotSent)),
             Trouble::Partial if random().is_multiple_of(2) => return (1, Some(unavailable)),
-            _ if QUEUE_MS < waits_ms => return (1, Some(unavailable)),
+            _ if waits_ms > QUEUE_MS => return (1, Some(unavailable)),
             _ => (),
         }
         let took_ms = waits_ms + if trouble == Trouble::Slow { 10 * work_ms } else { work_ms };
@@ -240,7 +240,7 @@ fn callers_are_served_again_within_five_seconds_and_retries_keep_to_their_budget
             let seconds = [0..TROUBLE.start, TROUBLE, JUDGED];
             let [before, meanwhile, after] = seconds.map(|seconds| seen.goodput(seconds));
             let all = format!("{before}, {meanwhile}, {after} % are served, {case:?}, seed {seed}");
-            assert!(99 <= before && case.least <= meanwhile && 99 <= after, "{all}");
+            assert!(before >= 99 && case.least <= meanwhile && after >= 99, "{all}");
             assert_eq!(seen.overdrawn(), 0, "{} retries: {all}", seen.retries);
         }
     }
@@ -250,5 +250,5 @@ fn callers_are_served_again_within_five_seconds_and_retries_keep_to_their_budget
 #[test]
 fn without_a_budget_retries_multiply_what_the_fleet_has_to_bear() {
     let unbounded = budget::Config { permille: 1_000_000, floor_per_second: 0 };
-    assert!(0 < Fleet::run(CASES[0], unbounded, 1).overdrawn());
+    assert!(Fleet::run(CASES[0], unbounded, 1).overdrawn() > 0);
 }

@@ -117,7 +117,7 @@ fn goodput(permille: u32, seed: u64) -> usize {
 fn with_a_budget_it_serves_again_after_the_fault() {
     for seed in sim::seeds(5) {
         let percent = goodput(budget::Config::default().permille, seed);
-        assert!(95 <= percent, "{percent} % are served, seed {seed}");
+        assert!(percent >= 95, "{percent} % are served, seed {seed}");
     }
 }
 

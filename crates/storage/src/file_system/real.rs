@@ -154,7 +154,7 @@ impl File for RealFile {
         for piece in bytes.chunks(UNHURRIED_BYTES) {
             self.write_blocks(piece, at)?;
             at += piece.len() as u64;
-            if UNHURRIED_MIN <= piece.len() {
+            if piece.len() >= UNHURRIED_MIN {
                 self.sync_and_pause()?;
             }
         }

@@ -85,7 +85,7 @@ fn encode_promise(encoder: &mut Encoder, hard_state: &HardState) {
 
 fn decode_promise(decoder: &mut Decoder<'_>) -> Option<(Option<NodeId>, (Term, Index))> {
     let has = decoder.number()?;
-    if HAS_VOTED + HAS_FORGOTTEN < has {
+    if has > HAS_VOTED + HAS_FORGOTTEN {
         return None;
     }
     let node = NodeId(decoder.number()?);
@@ -120,7 +120,7 @@ fn decode_group(decoder: &mut Decoder<'_>) -> Option<Group> {
         ..Group::default()
     };
     let has = decoder.number()?;
-    if HAS_FAULT + IS_FILLING < has {
+    if has > HAS_FAULT + IS_FILLING {
         return None;
     }
     group.filling = has & IS_FILLING != 0;

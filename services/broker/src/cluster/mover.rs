@@ -70,7 +70,7 @@ impl Mover {
         for group in catalog.moving() {
             self.advance(*group, catalog).await;
         }
-        if REST <= self.rested.elapsed() {
+        if self.rested.elapsed() >= REST {
             self.rested = Instant::now();
             for group in self.resting(catalog) {
                 self.advance(group, catalog).await;

@@ -44,7 +44,7 @@ fn orphans(groups: &Groups, held: &[GroupId], catalog: &Catalog) -> usize {
     // One that was left keeps its promises and no entries; one that was deleted meanwhile is gone.
     let has_entries = |id: &&GroupId| {
         let state = groups.wal().group(**id);
-        state.is_some_and(|state| Index(1) < state.first || state.first <= state.last)
+        state.is_some_and(|state| state.first > Index(1) || state.first <= state.last)
     };
     unknown.filter(has_entries).count()
 }

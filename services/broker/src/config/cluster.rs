@@ -41,7 +41,7 @@ impl Cluster {
         if !(10..=31_536_000).contains(&self.replace_after_seconds) {
             return Err("cluster.replace_after_seconds must be 10 to 31536000".to_owned());
         }
-        if 3_600 < self.settle_seconds {
+        if self.settle_seconds > 3_600 {
             return Err("cluster.settle_seconds must be 0 to 3600".to_owned());
         }
         if !(1..=100_000).contains(&self.move_mib_per_second) {

@@ -334,12 +334,12 @@ fn ask(
 }
 
 fn nack(request: &NackRequest) -> Result<Act, Problem> {
-    if request.delay_ms.is_some_and(|delay| MAX_NACK_DELAY_MS < delay) {
+    if request.delay_ms.is_some_and(|delay| delay > MAX_NACK_DELAY_MS) {
         let detail = format!("delay_ms must be at most {MAX_NACK_DELAY_MS} (24 hours)");
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
     let reason = request.reason.clone();
-    if reason.as_ref().is_some_and(|reason| MAX_REASON_BYTES < reason.len()) {
+    if reason.as_ref().is_some_and(|reason| reason.len() > MAX_REASON_BYTES) {
         let detail = format!("reason must be at most {MAX_REASON_BYTES} bytes long");
         return Err(Problem::new(Code::InvalidRequest, detail));
     }

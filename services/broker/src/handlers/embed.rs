@@ -32,7 +32,7 @@ fn is_common(mut text: &[u8]) -> bool {
             b']' | b'}' if !is_quoted => depth -= 1,
             _ => (),
         }
-        if MAX_DEPTH < depth {
+        if depth > MAX_DEPTH {
             return false;
         }
     }

@@ -83,7 +83,7 @@ pub(super) fn batch(
     max: usize,
 ) -> Result<Vec<NewMessage>, Problem> {
     let events: Vec<BTreeMap<String, Box<RawValue>>> = decode_json(document)?;
-    if max < events.len() {
+    if events.len() > max {
         let detail = format!("the batch exceeds the limit of {max} messages; split it");
         return Err(Problem::new(Code::TooLarge, detail).with("max_messages", max));
     }

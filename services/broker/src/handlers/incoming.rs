@@ -158,7 +158,7 @@ pub(super) fn producer(request: &HeaderMap) -> Result<Option<Producer>, Problem>
             return Err(invalid(format!("send all of {id}, {epoch} and {seq}, or none of them")));
         }
     };
-    if MAX_PRODUCER_NUMBER < epoch.max(seq) {
+    if epoch.max(seq) > MAX_PRODUCER_NUMBER {
         return Err(invalid(format!(
             "the producer epoch and sequence must be at most {MAX_PRODUCER_NUMBER}"
         )));
@@ -258,7 +258,7 @@ fn lines<L: DeserializeOwned, T>(
         if line.trim_ascii().is_empty() {
             continue;
         }
-        if limits.max_batch_messages <= taken.len() {
+        if taken.len() >= limits.max_batch_messages {
             let max = limits.max_batch_messages;
             let detail = format!("the batch exceeds the limit of {max} messages; split it");
             return Err(Problem::new(Code::TooLarge, detail).with("max_messages", max));
@@ -296,7 +296,7 @@ fn at_line(problem: &Problem, number: u64) -> Problem {
 
 fn checked(message: NewMessage, limits: &Limits) -> Result<NewMessage, Problem> {
     let (len, max) = (message.body.len() as u64, limits.max_message_bytes);
-    if max < len {
+    if len > max {
         let detail = format!(
             "the message is {len} bytes, but the limit is {max} (broker.max_message_bytes); split \
              it"
@@ -306,14 +306,14 @@ fn checked(message: NewMessage, limits: &Limits) -> Result<NewMessage, Problem> 
     short("the key or group", message.key.as_deref())?;
     short("the content type", Some(&message.content_type))?;
     let count = message.attributes.len();
-    if MAX_ATTRIBUTES < count {
+    if count > MAX_ATTRIBUTES {
         return Err(invalid(format!(
             "the message has {count} attributes, but the limit is {MAX_ATTRIBUTES}"
         )));
     }
     let bytes: usize =
         message.attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
-    if MAX_ATTRIBUTE_BYTES < bytes {
+    if bytes > MAX_ATTRIBUTE_BYTES {
         let detail =
             format!("the attributes total {bytes} bytes, but the limit is {MAX_ATTRIBUTE_BYTES}");
         return Err(invalid(detail));
@@ -335,7 +335,7 @@ fn checked_job(job: NewJob, limits: &Limits) -> Result<NewJob, Problem> {
         return Err(invalid("the deduplication id is empty; set a value or omit it"));
     }
     for (name, ms) in [("delay_ms", job.delay_ms), ("ttl_ms", job.ttl_ms)] {
-        if ms.is_some_and(|ms| MAX_AHEAD_MS < ms) {
+        if ms.is_some_and(|ms| ms > MAX_AHEAD_MS) {
             return Err(invalid(format!("{name} must be at most {MAX_AHEAD_MS} (365 days)")));
         }
     }
@@ -354,7 +354,7 @@ fn check_body(body: &Bytes) -> Result<(), Problem> {
 
 fn short(what: impl std::fmt::Display, text: Option<&str>) -> Result<(), Problem> {
     match text.map(str::len) {
-        Some(len) if MAX_TEXT_BYTES < len => {
+        Some(len) if len > MAX_TEXT_BYTES => {
             Err(invalid(format!("{what} is {len} bytes, but the limit is {MAX_TEXT_BYTES}")))
         }
         _ => Ok(()),

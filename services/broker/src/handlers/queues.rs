@@ -297,7 +297,7 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueView
             in_flight: depth.in_flight,
             delayed: depth.delayed,
         });
-    let full = |depth: &PriorityDepth| 0 < depth.ready + depth.in_flight + depth.delayed;
+    let full = |depth: &PriorityDepth| depth.ready + depth.in_flight + depth.delayed > 0;
     let by_priority: Vec<_> = by_priority.filter(full).collect();
     let sum = |of: fn(&PriorityDepth) -> u64| by_priority.iter().map(of).sum();
     Ok(QueueView {

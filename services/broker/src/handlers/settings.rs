@@ -118,7 +118,7 @@ pub(super) fn subscription(spec: SubscriptionSpec) -> Result<SubscriptionConfig,
         spec.retry,
         dead_letter.is_some(),
     )?;
-    if MAX_CONDITIONS < spec.filter.len() {
+    if spec.filter.len() > MAX_CONDITIONS {
         return Err(invalid(format!("filter must have at most {MAX_CONDITIONS} conditions")));
     }
     let condition = |condition| match condition {
@@ -158,7 +158,7 @@ pub(super) fn shown_subscription(entry: &SubscriptionEntry) -> SubscriptionSpec 
 pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
     let defaults = QueueConfig::default();
     let max_priority = spec.max_priority.unwrap_or(DEFAULT_MAX_PRIORITY);
-    if MAX_PRIORITY < max_priority {
+    if max_priority > MAX_PRIORITY {
         return Err(invalid(format!("max_priority must be 0 to {MAX_PRIORITY}")));
     }
     let Capacity { messages, bytes } = spec.capacity;
@@ -178,7 +178,7 @@ pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
     if spec.max_in_flight == Some(0) {
         return Err(invalid("max_in_flight must be at least 1; use null for no limit"));
     }
-    if spec.delay_ms.is_some_and(|delay| MAX_AHEAD_MS < delay) {
+    if spec.delay_ms.is_some_and(|delay| delay > MAX_AHEAD_MS) {
         return Err(invalid(format!("delay_ms must be at most {MAX_AHEAD_MS} (365 days)")));
     }
     let config = QueueConfig {
@@ -253,12 +253,12 @@ fn backoff(retry: Retry) -> Result<Backoff, Problem> {
         return listed(&delays_ms, initial_ms == 0 && max_ms == 0);
     }
     let max_ms = if max_ms == 0 { Backoff::DEFAULT_MAX_MS.max(initial_ms) } else { max_ms };
-    if MAX_BACKOFF_MS < max_ms {
+    if max_ms > MAX_BACKOFF_MS {
         return Err(invalid(format!(
             "retry.initial_ms and retry.max_ms must be at most {MAX_BACKOFF_MS} (24 hours)"
         )));
     }
-    if max_ms < initial_ms {
+    if initial_ms > max_ms {
         return Err(invalid("retry.initial_ms must not exceed retry.max_ms"));
     }
     Ok(Backoff::Doubling { initial_ms, max_ms })
@@ -270,7 +270,7 @@ fn listed(delays_ms: &[u64], alone: bool) -> Result<Backoff, Problem> {
             "retry.delays_ms cannot be combined with retry.initial_ms or retry.max_ms",
         ));
     }
-    if delays_ms.iter().any(|delay| MAX_BACKOFF_MS < *delay) {
+    if delays_ms.iter().any(|delay| *delay > MAX_BACKOFF_MS) {
         return Err(invalid(format!(
             "each entry of retry.delays_ms must be at most {MAX_BACKOFF_MS} (24 hours)"
         )));

@@ -78,6 +78,6 @@ impl Hub {
     }
 
     fn is_full(&self) -> bool {
-        MAX_BYTES < self.bytes.load(Ordering::Relaxed)
+        self.bytes.load(Ordering::Relaxed) > MAX_BYTES
     }
 }

@@ -125,8 +125,8 @@ impl Ring {
         self.bytes += run.bytes();
         self.runs.push_back(Arc::new(run));
         let is_full =
-            |ring: &Self| is_tight || MAX_MESSAGES < ring.messages || MAX_BYTES < ring.bytes;
-        while 1 < self.runs.len() && is_full(self) {
+            |ring: &Self| is_tight || ring.messages > MAX_MESSAGES || ring.bytes > MAX_BYTES;
+        while self.runs.len() > 1 && is_full(self) {
             let Some(run) = self.runs.pop_front() else { break };
             self.start = run.end;
             self.messages -= run.offsets.len();

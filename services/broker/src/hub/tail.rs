@@ -57,7 +57,7 @@ impl Tail {
     }
 
     pub(super) fn is_heard(&self) -> bool {
-        0 < self.changes.receiver_count()
+        self.changes.receiver_count() > 0
     }
 
     /// What there is from an offset on.

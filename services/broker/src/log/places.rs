@@ -236,9 +236,9 @@ mod tests {
 
         // 40 MB were published. What is left are segments in use, spares, and what stays.
         let wal = life.groups.wal().clone();
-        assert!(40_000_000 < wal.stats().appended_bytes);
+        assert!(wal.stats().appended_bytes > 40_000_000);
         let freed = async {
-            while 12 << 20 < wal.stats().disk_bytes {
+            while wal.stats().disk_bytes > 12 << 20 {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };

@@ -98,7 +98,7 @@ impl Endpoints {
     pub(super) fn webhook(&self, id: SubscriptionId, url: &Url) -> Arc<Webhook> {
         let host = self.host(url);
         let mut webhooks = self.webhooks.lock().unwrap_or_else(PoisonError::into_inner);
-        webhooks.retain(|_, webhook| 0 < webhook.strong_count());
+        webhooks.retain(|_, webhook| webhook.strong_count() > 0);
         let known = webhooks.get(&id).and_then(Weak::upgrade);
         if let Some(known) = known.filter(|known| known.url == *url) {
             return known;
@@ -140,7 +140,7 @@ impl Endpoints {
 
 fn shared<K: Ord, T>(map: &Mutex<BTreeMap<K, Weak<T>>>, key: K, new: impl FnOnce() -> T) -> Arc<T> {
     let mut map = map.lock().unwrap_or_else(PoisonError::into_inner);
-    map.retain(|_, value| 0 < value.strong_count());
+    map.retain(|_, value| value.strong_count() > 0);
     if let Some(known) = map.get(&key).and_then(Weak::upgrade) {
         return known;
     }

@@ -74,7 +74,7 @@ impl Health {
         let reason = reason[..reason.floor_char_boundary(MAX_REASON)].to_owned();
         let since_ms = seen.as_ref().map_or(now, |seen| seen.failing.since_ms);
         let was_long = seen.as_ref().is_some_and(|seen| seen.is_long);
-        let is_long = LONG_MS <= now.saturating_sub(since_ms);
+        let is_long = now.saturating_sub(since_ms) >= LONG_MS;
         let failing = Failing { since_ms, last_ms: now, reason, next_ms: None };
         *seen = Some(Seen { failing, is_long });
         (since_ms, (is_long && !was_long).then_some(News::Fails(since_ms)))
@@ -119,7 +119,7 @@ impl Op for PushLook {
             let mut leading = machine.0.subscription_mut(id)?;
             leading.advance(now);
             // What is held is being sent.
-            let is_held = 0 < leading.get().dispatcher().depth().in_flight;
+            let is_held = leading.get().dispatcher().depth().in_flight > 0;
             if is_held { Some(now) } else { leading.next_turn() }
         };
         let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);

@@ -226,7 +226,7 @@ impl<M: StateMachine> Port<M> {
             Here::Member { group, .. } => group.clone(),
             Here::Elsewhere => return Ok(Route::Elsewhere),
             // The others may have what this one has not.
-            Here::Unserved(_) if 1 < self.placement.borrow().replicas.len() => {
+            Here::Unserved(_) if self.placement.borrow().replicas.len() > 1 => {
                 return Ok(Route::Elsewhere);
             }
             Here::Unserved(unserved) => return Err(unserved.error()),
@@ -244,7 +244,7 @@ impl<M: StateMachine> Port<M> {
     fn is_coming(&self, group: &Group<M>) -> bool {
         let placement = self.placement.borrow();
         placement.move_.is_some_and(|moving| moving.add == Some(self.me))
-            || 1 < placement.replicas.len() && group.is_filling()
+            || placement.replicas.len() > 1 && group.is_filling()
     }
 
     /// The copy here is about to go. What it passed on might be stored after that, and nobody here

@@ -93,7 +93,7 @@ impl Pulse {
 
     /// Somebody has to know soon whether it lives, or what time it is there.
     fn is_watched(&self) -> bool {
-        0 < self.silent.receiver_count() || self.is_silent() || self.start_ms().is_none()
+        self.silent.receiver_count() > 0 || self.is_silent() || self.start_ms().is_none()
     }
 
     async fn ask(&self, time: &Time, patience: Duration) {
@@ -131,7 +131,7 @@ pub(crate) async fn listen(broker: Broker) {
     let stop = broker.shared.stop.clone();
     let listening = async {
         loop {
-            let is_everybody = REST <= rested.elapsed();
+            let is_everybody = rested.elapsed() >= REST;
             if is_everybody {
                 rested = tokio::time::Instant::now();
             }
@@ -170,7 +170,7 @@ impl Broker {
         let pulses = self.shared.peers.pulses(self.node()).into_iter();
         let mut apart = pulses.filter_map(|(name, pulse)| Some((name, pulse.start_ms()? - own)));
         let (name, ahead_ms) =
-            apart.find(|(_, ahead)| MAX_APART.as_millis() < ahead.unsigned_abs().into())?;
+            apart.find(|(_, ahead)| ahead.unsigned_abs().into() > MAX_APART.as_millis())?;
         let how = seconds(ahead_ms);
         Some(format!(
             "the clock of broker `{name}` is {how} this broker's clock; synchronize the clocks \

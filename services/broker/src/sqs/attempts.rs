@@ -51,7 +51,7 @@ impl Attempts {
         self.known.insert(key.clone(), (self.next, remembered));
         self.order.insert(self.next, (now.saturating_add(WINDOW_MS), key));
         self.next += 1;
-        while MAX_ATTEMPTS < self.known.len() || MAX_BYTES < self.bytes {
+        while self.known.len() > MAX_ATTEMPTS || self.bytes > MAX_BYTES {
             let Some((_, (_, key))) = self.order.pop_first() else { return };
             self.remove(&key);
         }

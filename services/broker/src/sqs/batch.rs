@@ -16,7 +16,7 @@ pub(crate) fn check_batch<'a>(ids: impl ExactSizeIterator<Item = &'a str>) -> Re
         let message = "There should be at least one entry in the request.";
         return Err(Fault::new(Code::EmptyBatchRequest, message));
     }
-    if MAX_BATCH < count {
+    if count > MAX_BATCH {
         let message = format!(
             "Maximum number of entries per request are {MAX_BATCH}. You have sent {count}."
         );

@@ -68,7 +68,7 @@ impl Handle {
     /// Whether holding it this long from now on is too long in all.
     pub(crate) fn is_beyond(&self, now: Millis, timeout_ms: u64) -> bool {
         let since = now.saturating_sub(self.received_ms);
-        MAX_HELD_MS < since.saturating_add(timeout_ms)
+        since.saturating_add(timeout_ms) > MAX_HELD_MS
     }
 }
 

@@ -147,7 +147,7 @@ pub(crate) fn base64_encoding() -> (String, MessageAttribute) {
 pub(super) fn read_all(
     wire: BTreeMap<String, Wire>,
 ) -> Result<BTreeMap<String, MessageAttribute>, Fault> {
-    if MAX_ATTRIBUTES < wire.len() {
+    if wire.len() > MAX_ATTRIBUTES {
         let message = format!(
             "Number of message attributes [{}] exceeds the allowed maximum [{MAX_ATTRIBUTES}].",
             wire.len()

@@ -77,7 +77,7 @@ pub(crate) fn new_name(name: &str, is_fifo: bool) -> Result<Name, Fault> {
     let stem = name.strip_suffix(FIFO);
     let fits = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
     let rest = stem.unwrap_or(name);
-    if rest.is_empty() || MAX_NAME < name.len() || !rest.bytes().all(fits) {
+    if rest.is_empty() || name.len() > MAX_NAME || !rest.bytes().all(fits) {
         let reason = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 \
                       in length";
         return Err(Fault::value("QueueName", name, reason));

@@ -52,7 +52,7 @@ impl Notes {
             }
         }
         self.tags.extend(tags);
-        if MAX_TAGS < self.tags.len() {
+        if self.tags.len() > MAX_TAGS {
             return invalid("Too many tags: a queue can have at most 50.");
         }
         Ok(())

@@ -62,7 +62,7 @@ pub(crate) fn prepare(entry: Entry, queue: &Settings) -> Result<Prepared, Fault>
         attributes.iter().map(|(name, attribute)| name.len() + attribute.len()).sum();
     let size = (body.len() + of_attributes) as u64;
     let max = queue.max_message_bytes();
-    if max < size {
+    if size > max {
         let message = format!(
             "One or more parameters are invalid. Reason: Message must be shorter than {max} bytes."
         );

@@ -27,7 +27,7 @@ pub(crate) fn grant(
             "Must be 1 to 80 letters, digits, hyphens or underscores.",
         ));
     }
-    if MAX_ACTIONS < actions.len() {
+    if actions.len() > MAX_ACTIONS {
         let message = format!("{} Actions were found, maximum allowed is 7.", actions.len());
         return Err(Fault::new(Code::OverLimit, message));
     }
@@ -45,7 +45,7 @@ pub(crate) fn grant(
     if statements.iter().any(|statement| statement["Sid"] == label) {
         return Err(Fault::value("Label", label, "Already exists."));
     }
-    if MAX_STATEMENTS <= statements.len() {
+    if statements.len() >= MAX_STATEMENTS {
         let message = "20 Statements were found, maximum allowed is 20.";
         return Err(Fault::new(Code::OverLimit, message));
     }

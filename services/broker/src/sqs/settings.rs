@@ -171,7 +171,7 @@ impl Settings {
             "MaxBytes" => config.max_bytes = number(name, value, (1, u64::MAX))?,
             "MaxInFlight" => {
                 let max = number(name, value, (0, u64::MAX))?;
-                config.max_in_flight = (0 < max).then_some(max);
+                config.max_in_flight = (max > 0).then_some(max);
             }
             "OverflowPolicy" => {
                 config.overflow = match value {

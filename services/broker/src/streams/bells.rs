@@ -20,7 +20,7 @@ impl Bells {
     /// Resolves at every change from now on. The receiver ends with the copy of the group.
     pub(super) fn hear(&mut self, path: &StreamPath) -> watch::Receiver<u64> {
         if MIN_SWEEP.max(2 * self.heard) <= self.bells.len() {
-            self.bells.retain(|_, bell| 0 < bell.receiver_count());
+            self.bells.retain(|_, bell| bell.receiver_count() > 0);
             self.heard = self.bells.len();
         }
         self.bells.entry(path.clone()).or_default().subscribe()

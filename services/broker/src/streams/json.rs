@@ -26,7 +26,7 @@ pub(crate) fn array(appends: &[bytes::Bytes]) -> Vec<u8> {
     let mut text = Vec::with_capacity(appends.iter().map(|part| part.len() + 1).sum::<usize>() + 2);
     text.push(b'[');
     for (number, part) in appends.iter().enumerate() {
-        if 0 < number {
+        if number > 0 {
             text.push(b',');
         }
         text.extend_from_slice(part);

@@ -189,7 +189,7 @@ async fn bodies(
         while index <= last {
             let (back, from) = (group.read(Index(index), READ_BYTES).await?, index);
             for entry in back.entries {
-                if last < index || MAX_ANSWER_BYTES <= end.bytes - start.bytes {
+                if last < index || end.bytes - start.bytes >= MAX_ANSWER_BYTES {
                     break;
                 }
                 if entry.index.0 != index {
@@ -210,7 +210,7 @@ async fn bodies(
                 }
                 (at, index) = (after, index + 1);
             }
-            if MAX_ANSWER_BYTES <= end.bytes - start.bytes {
+            if end.bytes - start.bytes >= MAX_ANSWER_BYTES {
                 return Ok(Some((appends, end)));
             }
             if index == from {

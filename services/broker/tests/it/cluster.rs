@@ -339,7 +339,7 @@ async fn a_move_keeps_its_pace_and_everybody_serves_meanwhile() {
     assert_eq!(trio.get(3, "/v1/cluster").await["moving"], 1, "it takes longer than that");
     trio.until(3, "/v1/cluster", |cluster| cluster["moving"] == 0).await;
     // Some of it is still in memory and goes at once.
-    assert!(Duration::from_secs(MESSAGES / 2) < begun.elapsed(), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() > Duration::from_secs(MESSAGES / 2), "{:?}", begun.elapsed());
     assert!(trio.get(3, "/v1/cluster").await.get("move_mib_per_second").is_none());
     let read = trio.get(3, &format!("{path}?from=0&limit=1")).await;
     assert_eq!(read["messages"][0]["data"], body.as_str());
@@ -361,7 +361,7 @@ async fn every_broker_tells_where_a_topic_and_a_queue_live() {
         let queue = trio.get(node, "/v1/queues/q").await;
         let place = &queue["placement"];
         assert_eq!(names(place), ["b1", "b2", "b3"]);
-        assert!(0 < place["term"].as_u64().unwrap(), "{place}");
+        assert!(place["term"].as_u64().unwrap() > 0, "{place}");
         assert!(place.get("moving").is_none(), "{place}");
         let leader = trio.leader_of(node, "q").await.map(|leader| trio.nodes[leader].name.clone());
         assert_eq!(place["leader"].as_str(), leader.as_deref());

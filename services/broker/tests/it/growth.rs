@@ -179,7 +179,7 @@ async fn partitions_that_are_added_are_heard_from_every_broker() {
     let page = trio.get(0, &format!("{MESSAGES}?from=earliest")).await;
     let mut stored: Vec<_> = page["messages"].as_array().unwrap().iter().map(place).collect();
     stored.sort_unstable();
-    assert!(stored.iter().any(|place| 0 < place.0), "{stored:?}");
+    assert!(stored.iter().any(|place| place.0 > 0), "{stored:?}");
     for stream in &mut streams {
         assert_eq!(places(stream, 8).await, stored);
     }

@@ -130,7 +130,7 @@ async fn who_refuses_everything_is_asked_ever_less_and_what_waits_is_shown() {
         calls = endpoint.calls(calls.len() + 1).await;
     }
     // Half of a second, and half of two.
-    assert!(1_500 <= begun.elapsed().as_millis(), "{:?}", begun.elapsed());
+    assert!(begun.elapsed().as_millis() >= 1_500, "{:?}", begun.elapsed());
     let seen = broker.get(BASE).await;
     let (stats, failing) = (&seen["stats"], &seen["push_failing"]);
     assert_eq!((&stats["lag"], &stats["dead_lettered"]), (&json!(20), &json!(0)), "{seen}");

@@ -441,7 +441,7 @@ async fn a_redrive_can_be_slow_is_alone_goes_on_after_a_restart_and_ends_when_to
     let refused = problem(second, 409).await;
     assert_eq!((&refused["code"], &refused["task"]), (&json!("conflict"), &json!(1)));
     let moved = |task: &Value| task["moved"].as_u64().unwrap();
-    broker.until("/v1/queues/q/redrives/1", |task| 0 < moved(task)).await;
+    broker.until("/v1/queues/q/redrives/1", |task| moved(task) > 0).await;
 
     let broker = broker.restart().await;
     let before = moved(&broker.get("/v1/queues/q/redrives/1").await);

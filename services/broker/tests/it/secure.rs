@@ -63,7 +63,7 @@ async fn refused(trusted: Option<&Certificate>, endpoint: &Endpoint, why: &str) 
     let tested = broker.post(&path, json!({})).await;
     assert_eq!((&tested["delivered"], &tested["status"]), (&json!(false), &Value::Null));
     // More often than it may be delivered.
-    broker.until(BASE, |seen| 3 < seen["stats"]["redelivered"].as_u64().unwrap()).await;
+    broker.until(BASE, |seen| seen["stats"]["redelivered"].as_u64().unwrap() > 3).await;
     let stats = broker.get(BASE).await["stats"].clone();
     assert_eq!((&stats["lag"], &stats["dead_lettered"]), (&json!(1), &json!(0)), "{stats}");
     assert_eq!(endpoint.count(), 0);

@@ -72,7 +72,7 @@ fn tag(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tag>, Problem> {
     }
     let unquoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
     match unquoted.parse() {
-        Ok(revision) if 0 < revision => Ok(Some(Tag::Revision(Revision(revision)))),
+        Ok(revision) if revision > 0 => Ok(Some(Tag::Revision(Revision(revision)))),
         _ => Err(invalid(format!("{name} must be a single mod revision such as \"7\", or *"))),
     }
 }

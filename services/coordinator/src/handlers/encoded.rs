@@ -31,7 +31,7 @@ impl<T> Default for Encoded<T> {
 impl<T: Clone> Encoded<T> {
     /// What `encode` makes of this record, made by this call or by an earlier one.
     pub(super) fn get(&self, record: &Arc<Record>, encode: impl FnOnce() -> T) -> T {
-        if RECORD_BYTES_MAX < record.key.len() + record.value.len() {
+        if record.key.len() + record.value.len() > RECORD_BYTES_MAX {
             return encode();
         }
         let place = record.mod_revision.0.wrapping_mul(31).wrapping_add(u64::from(record.order));

@@ -58,7 +58,7 @@ pub(super) async fn acquire(
     let LockRequest { ttl_seconds, wait_seconds, owner, lease } =
         request.map(|Json(request)| request).unwrap_or_default();
     let owner = owner.unwrap_or_default();
-    if MAX_OWNER_BYTES < owner.len() {
+    if owner.len() > MAX_OWNER_BYTES {
         return Err(invalid(format!("owner must be at most {MAX_OWNER_BYTES} bytes long")));
     }
     let (lease, ttl_seconds) = line::lease(lease, ttl_seconds)?;

@@ -182,7 +182,7 @@ impl Command {
     /// The version that whoever applies this has to know; 0 if all do.
     #[must_use]
     pub fn needed(bytes: &[u8]) -> u32 {
-        bytes.first().copied().filter(|version| FIRST < *version).map_or(0, u32::from)
+        bytes.first().copied().filter(|version| *version > FIRST).map_or(0, u32::from)
     }
 
     /// The same command at another time. What is no command stays as it is.

@@ -120,7 +120,7 @@ impl Leases {
     #[must_use]
     pub fn expired(&self, now_ms: u64, max: usize) -> Vec<LeaseSeen> {
         self.by_deadline()
-            .take_while(|lease| lease.deadline_ms <= now_ms)
+            .take_while(|lease| now_ms >= lease.deadline_ms)
             .take(max)
             .map(|lease| LeaseSeen { id: lease.id, renewals: lease.renewals })
             .collect()
@@ -145,7 +145,7 @@ impl Leases {
         ttl_seconds: u64,
         now_ms: u64,
     ) -> Result<Lease, GrantError> {
-        if MAX_TTL_SECONDS < ttl_seconds {
+        if ttl_seconds > MAX_TTL_SECONDS {
             return Err(GrantError::TtlTooLarge);
         }
         if self.by_id.contains_key(&id) {

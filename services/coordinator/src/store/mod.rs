@@ -304,7 +304,7 @@ impl Store {
     /// A lease whose time is over is not brought back: somebody may have seen its remaining time.
     fn keep_alive(&mut self, id: LeaseId) -> Result<Lease, LeaseNotFound> {
         let lease = self.leases.get(id).ok_or(LeaseNotFound(id))?;
-        if lease.deadline_ms <= self.now_ms {
+        if self.now_ms >= lease.deadline_ms {
             self.revoke(id);
             return Err(LeaseNotFound(id));
         }
@@ -317,7 +317,7 @@ impl Store {
             store
                 .leases
                 .get(seen.id)
-                .is_some_and(|lease| lease.renewals == seen.renewals && lease.deadline_ms <= now_ms)
+                .is_some_and(|lease| lease.renewals == seen.renewals && now_ms >= lease.deadline_ms)
         };
         seen.iter()
             .filter(|seen| over(self, seen) && self.revoke(seen.id).is_some())

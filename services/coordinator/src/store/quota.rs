@@ -31,7 +31,7 @@ impl Store {
 
     pub(super) fn check_space(&self, more: u64, quota: u64) -> Result<(), NoSpace> {
         let used = self.used_bytes();
-        if self.has_alarm(AlarmKind::NoSpace) || quota < used.saturating_add(more) {
+        if self.has_alarm(AlarmKind::NoSpace) || used.saturating_add(more) > quota {
             return Err(NoSpace { used, quota, wanted: more });
         }
         Ok(())

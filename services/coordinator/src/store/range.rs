@@ -141,7 +141,7 @@ impl Mvcc {
             .cloned()
             .collect();
         sort(&mut result.records, query.order, query.target);
-        if limit > 0 && limit < result.records.len() {
+        if limit > 0 && result.records.len() > limit {
             result.records.truncate(limit);
             result.more = true;
         }

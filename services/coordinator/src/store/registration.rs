@@ -79,7 +79,7 @@ impl Store {
     /// A repeated registration goes on with its lease, so that repeating costs no new ones.
     fn renewed(&mut self, own: LeaseId, ttl_seconds: u64) -> Option<LeaseId> {
         let lease = self.leases.get(own)?;
-        if lease.ttl_seconds != ttl_seconds || lease.deadline_ms <= self.now_ms {
+        if lease.ttl_seconds != ttl_seconds || self.now_ms >= lease.deadline_ms {
             return None;
         }
         self.leases.keep_alive(own, self.now_ms).map(|lease| lease.id)

@@ -118,7 +118,7 @@ impl Requests {
     pub(super) fn remember(&mut self, request: Request, reply: &Reply, now: Now) {
         let Some(answer) = Answer::of(reply, now.revision) else { return };
         self.push(Remembered { request, until_ms: now.ms + REQUEST_WINDOW_MS, answer });
-        while MAX_REQUESTS < self.len() || MAX_REQUEST_BYTES < self.bytes {
+        while self.len() > MAX_REQUESTS || self.bytes > MAX_REQUEST_BYTES {
             self.forget_oldest();
         }
     }

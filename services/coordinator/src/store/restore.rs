@@ -55,7 +55,7 @@ impl Store {
         self.mvcc.log.gaps.bump(self.mvcc.revision, bump_revision);
         self.mvcc.revision = Revision(self.mvcc.revision.0.saturating_add(bump_revision));
         // A jump leaves no history that could be read through.
-        if mark_compacted || 0 < bump_revision {
+        if mark_compacted || bump_revision > 0 {
             let now = self.mvcc.revision;
             // It may be there already; nothing is to do then.
             let _compacted = self.mvcc.compact(now);

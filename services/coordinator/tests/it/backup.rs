@@ -50,7 +50,7 @@ async fn a_backup_under_load_is_the_store_at_one_revision() {
         }
     };
     let (written, backup) = tokio::join!(writer, backups);
-    assert!(0 < written, "there was a load");
+    assert!(written > 0, "there was a load");
     assert_eq!(backup.status, 200);
     let revision: u64 = backup.header("x-revision").parse().unwrap();
     let sum = backup.body[backup.body.len() - 32..].iter().map(|byte| format!("{byte:02x}"));

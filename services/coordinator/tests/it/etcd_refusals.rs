@@ -102,7 +102,7 @@ async fn a_stream_of_requests_may_be_as_long_as_it_likes() {
     });
     let last = json!({ "create_request": { "key": "YQ==", "watch_id": 7 } }).to_string();
     let pieces: Vec<String> = documents.chain([last]).collect();
-    assert!(4096 * 2 < pieces.iter().map(String::len).sum::<usize>());
+    assert!(pieces.iter().map(String::len).sum::<usize>() > 4096 * 2);
     let request = server.request("POST", "/v3/watch").body(endless(pieces));
     let mut lines = Lines::open(request).await;
     for id in (1..=200).map(|id| id.to_string()) {

@@ -152,7 +152,7 @@ impl Model {
             Step::KeepAlive { lease } => {
                 let now_ms = self.now_ms;
                 match self.leases.get_mut(&i64::from(lease)) {
-                    Some((deadline, _)) if *deadline <= now_ms => self.end_lease(lease.into()),
+                    Some((deadline, _)) if now_ms >= *deadline => self.end_lease(lease.into()),
                     Some((deadline, ttl)) => *deadline = now_ms + *ttl * 1000,
                     None => {}
                 }
@@ -161,7 +161,7 @@ impl Model {
             Step::Expire => {
                 let mut over: Vec<(u64, i64)> =
                     self.leases.iter().map(|(id, (deadline, _))| (*deadline, *id)).collect();
-                over.retain(|(deadline, _)| *deadline <= self.now_ms);
+                over.retain(|(deadline, _)| self.now_ms >= *deadline);
                 over.sort_unstable();
                 over.into_iter().for_each(|(_, id)| self.end_lease(id));
             }

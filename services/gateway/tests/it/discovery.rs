@@ -252,7 +252,7 @@ async fn what_is_not_known_yet_is_not_said_to_be_missing() {
         let (_, list) = get(&gateway, "/v1/availability").await;
         let list: api::gateway::AvailabilityList = serde_json::from_str(&list).unwrap();
         let [broker, _coordinator, fixed] = list.services.try_into().ok()?;
-        (0.0 < fixed.observed_seconds).then_some(broker)
+        (fixed.observed_seconds > 0.0).then_some(broker)
     })
     .await;
     assert_eq!((broker.available, broker.outages), (true, 0), "{broker:?}");

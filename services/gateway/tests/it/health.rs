@@ -99,7 +99,7 @@ async fn requests_are_written_down_and_failures_always() {
         let text = std::fs::read_to_string(&file).unwrap();
         let lines: Vec<serde_json::Value> =
             text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        (2 <= lines.len()).then_some(lines)
+        (lines.len() >= 2).then_some(lines)
     })
     .await;
     let said = |line: usize, name: &str| lines[line][name].as_str().map(str::to_owned);

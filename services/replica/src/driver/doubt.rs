@@ -47,7 +47,7 @@ impl Driver {
             return Ok(true);
         }
         let is_alone = self.config.replication.others(&self.node).is_empty();
-        if is_alone && Index(1) < self.upkeep.first {
+        if is_alone && self.upkeep.first > Index(1) {
             return Ok(false);
         }
         self.begin_to_doubt(Doubt::Wrong(self.applied));

@@ -238,7 +238,7 @@ impl Driver {
         if self.is_stuck {
             return Err(WriteError::Damaged);
         }
-        if max <= bytes {
+        if bytes >= max {
             return Err(WriteError::TailFull { bytes });
         }
         Ok(())

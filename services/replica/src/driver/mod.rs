@@ -256,7 +256,7 @@ impl Driver {
             let now_ms = self.time.now_ms();
             for next in placing.drain(..) {
                 self.place(next, now_ms)?;
-                if BURST_BYTES <= self.leading.unlogged_bytes {
+                if self.leading.unlogged_bytes >= BURST_BYTES {
                     self.carry_out(&stop).await?;
                 }
             }
@@ -438,7 +438,7 @@ impl Driver {
             return;
         }
         let now = Instant::now();
-        let is_full = BATCH_MAX as u64 <= through.0 - self.sent.0;
+        let is_full = through.0 - self.sent.0 >= BATCH_MAX as u64;
         self.feeds_later = !is_full && now < self.fed + FEED_PAUSE;
         if self.feeds_later {
             return;

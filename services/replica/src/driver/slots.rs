@@ -102,7 +102,7 @@ impl Slots {
 
     /// Everything after `last` never happened.
     pub(super) fn truncate(&mut self, last: Index) {
-        while 1 < self.tables.len() && self.tables.back().is_some_and(|(index, _)| last < *index) {
+        while self.tables.len() > 1 && self.tables.back().is_some_and(|(index, _)| last < *index) {
             self.tables.pop_back();
         }
     }

@@ -96,7 +96,7 @@ impl Upkeep {
 
     fn drop_replaced(&mut self, generations: &Generations) {
         self.replaced.retain_mut(|(name, engine)| {
-            if 1 < Arc::strong_count(engine) {
+            if Arc::strong_count(engine) > 1 {
                 return true;
             }
             if let Err(error) = generations.remove(name) {
@@ -189,7 +189,7 @@ impl Driver {
         let Some((head, root)) = self.digests.at(self.applied) else { return };
         let since = head.index().0.saturating_sub(self.upkeep.digest_at.0);
         // Its own entry is one of them: alone it is no reason for another.
-        let enough = DIGEST_ENTRIES <= since || (due && 1 < since);
+        let enough = since >= DIGEST_ENTRIES || (due && since > 1);
         if enough && self.may_lead() {
             let digest = Command::Digest { at: head.index(), root };
             if let Ok(position) = self.append_command(digest) {

@@ -93,7 +93,7 @@ impl Traces {
             self.keys.insert((*key).clone(), trace);
             self.bytes += key.len() + size_of::<(Bytes, Option<Trace>)>();
         }
-        if TRACES_BYTES < self.bytes {
+        if self.bytes > TRACES_BYTES {
             *self = Self::default();
         }
     }
@@ -335,7 +335,7 @@ impl Engine for Store {
 
     fn reopen(&self) -> Result<bool, EngineError> {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        if state.opened.as_ref().is_some_and(|opened| 1 < Arc::strong_count(opened)) {
+        if state.opened.as_ref().is_some_and(|opened| Arc::strong_count(opened) > 1) {
             return Ok(false);
         }
         // The library locks the directory: the old one has to go first.
@@ -529,7 +529,7 @@ mod tests {
         drop(busy);
         assert!(bytes < memtables::BYTES, "the memtable has {bytes} bytes");
         fill_memtables(&store, 2);
-        assert!(0 < keyspace.table_count());
+        assert!(keyspace.table_count() > 0);
     }
 
     #[test]

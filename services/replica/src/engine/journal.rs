@@ -150,6 +150,6 @@ mod tests {
             assert!(crate::digest::is_whole(&store).unwrap(), "hole at {hole}");
             last = applied;
         }
-        assert!(BATCHES - 2 <= last);
+        assert!(last >= BATCHES - 2);
     }
 }

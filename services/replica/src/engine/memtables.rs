@@ -25,7 +25,7 @@ const POLL: Duration = Duration::from_millis(2);
 ///
 /// If the worker has failed, so that there will be none.
 pub(super) fn make_room(database: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
-    while BYTES <= keyspace.tree.active_memtable().size() {
+    while keyspace.tree.active_memtable().size() >= BYTES {
         if keyspace.sealed_memtable_count() < SEALED_MAX {
             keyspace.rotate_memtable()?;
         } else {

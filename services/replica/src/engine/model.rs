@@ -208,5 +208,5 @@ fn a_crash_anywhere_leaves_position_digest_and_records_of_one_moment() {
         assert_eq!(all(&store).iter().fold(Sum::default(), sum), roots[at], "at {at}");
         reached.insert(at);
     }
-    assert!(20 < reached.len(), "{reached:?}");
+    assert!(reached.len() > 20, "{reached:?}");
 }

@@ -160,13 +160,13 @@ fn compare(compare: &Compare) -> Result<(Bytes, Condition), Problem> {
 }
 
 fn changes(operations: &[Operation], now_ms: u64) -> Result<Vec<Change>, Problem> {
-    if operations.is_empty() || MAX_BATCH_OPERATIONS < operations.len() {
+    if operations.is_empty() || operations.len() > MAX_BATCH_OPERATIONS {
         let detail = format!("`operations` must have 1 to {MAX_BATCH_OPERATIONS} entries");
         return Err(input::invalid(&detail));
     }
     let changes: Vec<_> =
         operations.iter().map(|it| change(it, now_ms)).collect::<Result<_, _>>()?;
-    if MAX_BATCH_BYTES < changes.iter().map(Change::size).sum() {
+    if changes.iter().map(Change::size).sum() > MAX_BATCH_BYTES {
         let detail = format!(
             "the keys and values of the batch exceed {MAX_BATCH_BYTES} bytes; split the batch"
         );

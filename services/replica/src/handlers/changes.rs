@@ -199,8 +199,8 @@ impl Follow {
                 commit = committed => self.read(next, commit?).await?,
                 () = sleep_until(self.told_at + SILENT_FOR), if is_silent => (),
             }
-            let is_long = SILENT_ENTRIES <= self.read.index.0 - self.told.0
-                || SILENT_BYTES <= self.silent_bytes
+            let is_long = self.read.index.0 - self.told.0 >= SILENT_ENTRIES
+                || self.silent_bytes >= SILENT_BYTES
                 || self.told_at + SILENT_FOR <= Instant::now();
             if self.ready.is_empty() && is_long {
                 self.ready.push_back(place(self.read));

@@ -210,7 +210,7 @@ fn merge(parts: Vec<Part>, limit: usize) -> Option<Page> {
             }
         }
     }
-    let cut = items.keys().take(limit).next_back().filter(|_| limit < items.len());
+    let cut = items.keys().take(limit).next_back().filter(|_| items.len() > limit);
     let next = cut.or(end.as_ref()).map(|key| input::cursor(key));
     let items = items.into_values().take(limit).collect();
     Some(Page { items, next, ..Page::default() })

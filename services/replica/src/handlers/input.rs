@@ -40,7 +40,7 @@ impl Key {
         if key.is_empty() {
             return Err(invalid("the key is empty; put it in the path, as in /v1/kv/my-key"));
         }
-        if MAX_KEY_BYTES < key.len() {
+        if key.len() > MAX_KEY_BYTES {
             let detail =
                 format!("the key is {} bytes long; the limit is {MAX_KEY_BYTES}", key.len());
             return Err(invalid(&detail).with("max_bytes", MAX_KEY_BYTES));
@@ -111,7 +111,7 @@ pub(super) fn from_cursor(cursor: &[u8]) -> Result<Vec<u8>, Problem> {
             "a `~` in `start` must be followed by two hex digits; write ~7E for a literal tilde",
         )
     })?;
-    if MAX_KEY_BYTES < key.len() {
+    if key.len() > MAX_KEY_BYTES {
         return Err(invalid("`start` exceeds the key limit of 1024 bytes"));
     }
     Ok(key)
@@ -214,7 +214,7 @@ pub(super) fn session(
 ) -> Result<Option<Position>, Problem> {
     let tokens = tokens(headers)?;
     match mark {
-        None if 1 < tokens.len() => Err(not_a_session()),
+        None if tokens.len() > 1 => Err(not_a_session()),
         None => Ok(tokens.first().copied()),
         Some(_) if tokens.is_empty() => Ok(None),
         Some(mark) => {
@@ -287,7 +287,7 @@ fn not_a_tag(name: &header::HeaderName) -> Problem {
 pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, Problem> {
     let Some(value) = field(headers, headers::IDEMPOTENCY_KEY) else { return Ok(None) };
     let key = value.as_bytes();
-    if key.is_empty() || MAX_NAME_BYTES < key.len() {
+    if key.is_empty() || key.len() > MAX_NAME_BYTES {
         let detail = format!("Idempotency-Key must be 1 to {MAX_NAME_BYTES} bytes long");
         return Err(invalid(&detail));
     }

@@ -560,7 +560,7 @@ fn range(query: &ListQuery, raw: &str) -> Result<Range, Problem> {
 /// A parameter that is a key, or its beginning.
 pub(super) fn parameter(raw: &str, name: &str) -> Result<Option<Vec<u8>>, Problem> {
     let value = raw_parameter(raw, name)?;
-    if value.as_ref().is_some_and(|value| api::replica::MAX_KEY_BYTES < value.len()) {
+    if value.as_ref().is_some_and(|value| value.len() > api::replica::MAX_KEY_BYTES) {
         return Err(input::invalid(&format!("`{name}` exceeds the key limit of 1024 bytes")));
     }
     Ok(value)

@@ -177,7 +177,7 @@ fn write(
         records = records.plus(of_record(&key, &record));
         chunk.extend(line(&item(&key, &record, mark)));
         count += 1;
-        if CHUNK_BYTES <= chunk.len()
+        if chunk.len() >= CHUNK_BYTES
             && chunks.blocking_send(std::mem::take(&mut chunk).into()).is_err()
         {
             // The caller has gone.

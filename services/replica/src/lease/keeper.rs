@@ -310,7 +310,7 @@ impl Keeper {
     /// coordinator, it is asked to.
     async fn yield_to(&mut self, member: &str) {
         self.behind += 1;
-        if ROUNDS_LEFT < self.behind {
+        if self.behind > ROUNDS_LEFT {
             self.behind = 0;
             let asked = self.promotion.step_aside(Some(member), self.clock.now() + ATTEMPT).await;
             if let Err(error) = asked {

@@ -220,7 +220,7 @@ impl Mover<'_> {
                 self.course.settled(table, &ours, at);
             }
             Next::Copy { through } => {
-                if through.is_none() && 0 < self.fences {
+                if through.is_none() && self.fences > 0 {
                     // Whoever writes must not pay for each attempt of a group that cannot keep up.
                     let pause = PAUSE * 2_u32.saturating_pow(self.fences);
                     tokio::time::sleep(pause.min(FENCE_PAUSE_MAX)).await;
@@ -428,7 +428,7 @@ fn find(
         if slot.is_some_and(|slot| slots.contains(slot)) {
             keys.push(key);
         }
-        if SWEEP_KEYS <= keys.len() && found.blocking_send(std::mem::take(&mut keys)).is_err() {
+        if keys.len() >= SWEEP_KEYS && found.blocking_send(std::mem::take(&mut keys)).is_err() {
             return Ok(());
         }
     }

@@ -112,7 +112,7 @@ async fn changes(
             bytes += if found.is_empty() { 0 } else { entry.command.len() };
             records.extend(found);
             (at, next) = (entry.position, entry.position.index.next());
-            if FRAME_BYTES <= bytes {
+            if bytes >= FRAME_BYTES {
                 break;
             }
         }
@@ -194,7 +194,7 @@ fn read(
         }
         bytes += key.len() + record.value.len();
         chunk.push(exported((key, Some(record)), origin));
-        if FRAME_BYTES <= bytes {
+        if bytes >= FRAME_BYTES {
             let frame = wire::encode(&Exported::Records(std::mem::take(&mut chunk)));
             bytes = 0;
             if frames.blocking_send(frame).is_err() {

@@ -210,7 +210,7 @@ impl Groups {
 
 /// Who says so with the highest epoch is right.
 fn newest<'a>(holders: impl Iterator<Item = (&'a str, u64)>) -> Option<(String, u64)> {
-    let newest = holders.filter(|(_, epoch)| 0 < *epoch).max_by_key(|(_, epoch)| *epoch);
+    let newest = holders.filter(|(_, epoch)| *epoch > 0).max_by_key(|(_, epoch)| *epoch);
     newest.map(|(holder, epoch)| (holder.to_owned(), epoch))
 }
 

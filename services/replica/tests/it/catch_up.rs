@@ -21,7 +21,7 @@ async fn a_slow_replica_holds_up_no_writer_and_needs_one_snapshot() {
     std::fs::remove_dir_all(cluster.dir(2)).unwrap();
     until("compacted", async || {
         put(&cluster, "more".into()).await;
-        1 < cluster.status(0).await["first_index"].as_u64().unwrap()
+        cluster.status(0).await["first_index"].as_u64().unwrap() > 1
     })
     .await;
     // Six megabytes take twelve seconds, of which most are spent in buffers on the way.

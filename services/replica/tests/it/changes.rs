@@ -62,7 +62,7 @@ async fn a_prefix_without_changes_still_tells_where_to_resume() {
     }
     assert_eq!(text.matches("data:").count(), 1, "{text}");
     let resume: Position = ids(&text)[2].parse().unwrap();
-    assert!(1000 < resume.index, "{text}");
+    assert!(resume.index > 1000, "{text}");
     put("quiet/%FF/2".into()).await;
     let url = format!("{}/v1/changes?prefix=quiet/", node.url);
     let rest = events(&url, Some(&resume.to_string()), 1).await;
@@ -153,7 +153,7 @@ async fn who_comes_too_late_loads_a_snapshot_and_misses_nothing() {
     let changes = format!("{}/v1/changes", node.url);
     until("compacted", async || {
         put("a", "x".repeat(500_000)).await;
-        1 < first().await
+        first().await > 1
     })
     .await;
     let gone = send(http().get(format!("{changes}?from=0:0"))).await;

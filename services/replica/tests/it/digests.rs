@@ -337,7 +337,7 @@ async fn until_compacted(url: &str) {
         let put = http().put(format!("{url}/v1/kv/b")).body("x".repeat(500_000));
         assert_eq!(send(put).await.status, StatusCode::OK);
         let status = send(http().get(format!("{url}/v1/replication"))).await.json();
-        1 < status["first_index"].as_u64().expect("an index")
+        status["first_index"].as_u64().expect("an index") > 1
     })
     .await;
 }

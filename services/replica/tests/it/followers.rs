@@ -61,7 +61,7 @@ async fn a_follower_goes_on_when_the_node_it_follows_was_away() {
     assert_eq!(cluster.get(follower, "a").await.text(), "1", "it serves what it has");
     until("behind", async || {
         let lag = cluster.get(follower, "a").await.header("x-lag-ms").parse::<u64>().unwrap();
-        300 < lag
+        lag > 300
     })
     .await;
     // All that its source had is gone; it comes back with the state of the primary.

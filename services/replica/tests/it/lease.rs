@@ -148,7 +148,7 @@ async fn a_group_outlives_its_coordinator() {
         let put = send(put).await;
         assert_eq!(put.status, StatusCode::OK, "{ack}: {put:?}");
         let acked_by: u32 = put.header("x-acked-by").parse().unwrap();
-        assert!(2 <= acked_by, "{ack}: a quorum has it, {acked_by}");
+        assert!(acked_by >= 2, "{ack}: a quorum has it, {acked_by}");
     }
     let ready = send(http().get(cluster.url(old, "/readyz?verbose"))).await;
     assert_eq!(ready.status, StatusCode::OK, "somebody should know, but it serves: {ready:?}");

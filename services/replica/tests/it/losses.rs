@@ -150,7 +150,7 @@ async fn a_disk_that_is_being_filled_makes_nobody_the_primary() {
     cluster.peer[old].set(Link::Slow(1000));
     cluster.run(filled).await;
     let has = async || cluster.status(filled).await["durable_index"].as_u64().unwrap();
-    until("it has some", async || 1 < has().await).await;
+    until("it has some", async || has().await > 1).await;
     cluster.kill(old).await;
     cluster.set_detours(away, Link::Open);
     for node in [filled, away] {
@@ -272,7 +272,7 @@ async fn a_copy_that_is_interrupted_is_begun_again_by_itself() {
     std::fs::remove_dir_all(cluster.dir(1)).unwrap();
     until("compacted", async || {
         put(&cluster, "more").await;
-        1 < cluster.status(0).await["first_index"].as_u64().unwrap()
+        cluster.status(0).await["first_index"].as_u64().unwrap() > 1
     })
     .await;
     // Six megabytes would take six seconds.

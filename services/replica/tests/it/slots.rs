@@ -111,7 +111,7 @@ async fn any_node_answers_for_every_group_and_lists_are_whole() {
             assert_eq!(get.text(), i.to_string(), "{get:?}");
         }
     }
-    assert!(0 < held[0] && 0 < held[1], "{held:?}");
+    assert!(held[0] > 0 && held[1] > 0, "{held:?}");
     for cluster in [&a, &b] {
         let (mut keys, mut start) = (Vec::new(), String::new());
         loop {
@@ -352,7 +352,7 @@ async fn slots_move_under_load_while_primaries_change() {
     stop.store(true, Ordering::Relaxed);
     for counter in counters {
         let mut counter = counter.await.expect("no write was lost and no read was wrong");
-        assert!(0 < counter.value);
+        assert!(counter.value > 0);
         counter.check("?consistency=strong").await;
     }
     for cluster in &clusters {

@@ -65,7 +65,7 @@ async fn fill(
     let mut messages = step;
     loop {
         let rate = trial(messages).await?;
-        ensure!(0.0 < rate, "the trial run published no messages");
+        ensure!(rate > 0.0, "the trial run published no messages");
         if window / TRIAL_SHARE < Duration::from_secs_f64(messages as f64 / rate) {
             let wanted = rate * window.as_secs_f64();
             return Ok((wanted as u64).div_ceil(step).max(1) * step);

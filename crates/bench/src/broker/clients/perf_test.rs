@@ -54,7 +54,7 @@ pub(super) async fn cycle(
         .args(["--producers", &WORKERS.to_string(), "--consumers", &WORKERS.to_string()])
         .args(["--confirm", "1", "--size", &case.size.to_string()])
         .args(["--qos", &case.at_once.to_string()]);
-    if 1 < case.at_once {
+    if case.at_once > 1 {
         command.args(["--multi-ack-every", &case.at_once.to_string()]);
     }
     run(command, cluster, Fields { rate: "received: ", latency: "consumer latency: " }).await

@@ -21,7 +21,7 @@ pub(super) struct Left {
 
 impl Left {
     pub(super) fn of(budget: &Budget) -> Self {
-        Self { campaigns: 0 < budget.timeouts, crashes: 0 < budget.crashes }
+        Self { campaigns: budget.timeouts > 0, crashes: budget.crashes > 0 }
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) fn explore(
         if !seen.insert(state.fingerprint()) {
             continue;
         }
-        if max_states < seen.len() {
+        if seen.len() > max_states {
             return None;
         }
         visited.insert(state.shown());

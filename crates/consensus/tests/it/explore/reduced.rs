@@ -154,7 +154,7 @@ fn search(first: &State, max_states: usize, order: Order) -> (Explored, Explorer
         if !explorer.is_kept(&state) {
             continue;
         }
-        if max_states <= explored.states {
+        if explored.states >= max_states {
             explored.is_complete = false;
             break;
         }
@@ -437,7 +437,7 @@ impl Explorer {
         if !whole.step(action).map_err(|text| (event, at, text))? {
             return Ok(Outcome::Nothing);
         }
-        if MAX_PENDING < whole.nodes[at].store.disk.pending.len() {
+        if whole.nodes[at].store.disk.pending.len() > MAX_PENDING {
             self.is_bounded = true;
             return Ok(Outcome::Nothing);
         }

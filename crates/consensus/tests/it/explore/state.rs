@@ -210,7 +210,7 @@ impl State {
             let may_campaign = !self.history.is_first || at == 0;
             node.actions(self.nodes.len(), &self.budget, may_campaign, &mut actions);
         }
-        if 0 < self.budget.repeats && self.network == Network::Once {
+        if self.budget.repeats > 0 && self.network == Network::Once {
             actions.extend((0..self.letters.len()).map(Action::Repeat));
         }
         actions
@@ -456,21 +456,21 @@ impl Node {
                 actions.push(action);
             }
         };
-        add(0 < pending, Action::Sync(at));
+        add(pending > 0, Action::Sync(at));
         // Nodes are equal until somebody campaigns: let it be the first.
-        let may = 0 < budget.timeouts && !is_leader && may_campaign;
+        let may = budget.timeouts > 0 && !is_leader && may_campaign;
         add(may && raft.role() != RoleName::Learner, Action::Timeout(at));
         let waits = is_leader && raft.deadline_ms().is_some();
-        add(waits && 0 < budget.retries, Action::Retry(at));
-        add(is_leader && 0 < budget.proposals, Action::Propose(at));
-        add(is_leader && 0 < budget.reads, Action::Read(at));
-        add(0 < budget.crashes, Action::Crash(at, 0));
-        add(0 < budget.crashes && 0 < pending, Action::Crash(at, pending));
+        add(waits && budget.retries > 0, Action::Retry(at));
+        add(is_leader && budget.proposals > 0, Action::Propose(at));
+        add(is_leader && budget.reads > 0, Action::Read(at));
+        add(budget.crashes > 0, Action::Crash(at, 0));
+        add(budget.crashes > 0 && pending > 0, Action::Crash(at, pending));
         add(is_leader && !budget.changes.is_empty(), Action::Change(at));
-        add(0 < budget.compactions, Action::Compact(at));
+        add(budget.compactions > 0, Action::Compact(at));
         add(fetch.is_some(), Action::Fetched(at));
         for other in (0..count).filter(|other| *other != at) {
-            add(is_leader && 0 < budget.transfers, Action::Transfer(at, other));
+            add(is_leader && budget.transfers > 0, Action::Transfer(at, other));
         }
     }
 }

@@ -50,7 +50,7 @@ fn band(seeds: std::ops::Range<u64>) -> Result<Counts, String> {
 #[test]
 fn the_invariants_hold_and_the_cluster_heals() {
     let seeds = sim::seeds(60);
-    let is_band = seeds.start == 0 && 60 <= seeds.end;
+    let is_band = seeds.start == 0 && seeds.end >= 60;
     let sum = band(seeds).unwrap_or_else(|violation| panic!("{violation}"));
     println!("{sum:?}");
     if is_band {
@@ -71,7 +71,7 @@ fn members_with_damaged_disks_begin_anew() {
         sum.add(&counts);
     }
     println!("{sum:?}");
-    assert!(10 < sum.renewals, "only {} times: {sum:?}", sum.renewals);
+    assert!(sum.renewals > 10, "only {} times: {sum:?}", sum.renewals);
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub(super) fn is_there(watched: &Watched, goal: &watch::Receiver<Option<u64>>) -
 async fn read(door: &Door, watched: &mut Watched, goal: &mut watch::Receiver<Option<u64>>) {
     let path = format!("/v1/watch?prefix={}&from_revision={}", watched.prefix, watched.from);
     let mut request = door.request(Method::GET, &path).timeout(NEVER);
-    if 0 < watched.through {
+    if watched.through > 0 {
         request = request.header("last-event-id", watched.through);
     }
     let Some(mut stream) = open(request).await else { return };

@@ -75,7 +75,7 @@ fn settings_with(failover: &str, places: &[Place], number: usize) -> String {
         name(own),
         groups[own],
     );
-    if 1 < groups.len() {
+    if groups.len() > 1 {
         for (number, members) in groups.iter().enumerate() {
             let name = name(number);
             text += &format!("[[replication.groups]]\nname = \"{name}\"\nmembers = [{members}]\n");
@@ -241,7 +241,7 @@ impl Run {
         self.cluster.ready().await;
         self.load.progress(20).await;
         self.load.stop().await;
-        if 1 < self.groups {
+        if self.groups > 1 {
             self.settle_slots().await;
         }
         let mut told = vec![Some(Vec::new()); MEMBERS];
@@ -265,7 +265,7 @@ impl Run {
         }
         self.evidence.0.record().told = told.into_iter().flatten().collect();
         let mut record = self.evidence.0.record().clone();
-        record.is_split = 1 < self.groups;
+        record.is_split = self.groups > 1;
         for member in &self.cluster.members {
             let log = member.log();
             let panic = log.lines().find(|line| line.contains("panicked"));

@@ -109,7 +109,7 @@ impl Told {
     pub(super) fn judge(&self, truth: &[Event]) -> Result<Checked, String> {
         let discarded = self.check_writes(truth)?;
         for ((group, epoch), nodes) in &self.primaries {
-            if 1 < nodes.len() {
+            if nodes.len() > 1 {
                 return Err(format!("epoch {epoch} of group {group} had the primaries {nodes:?}"));
             }
         }
@@ -217,7 +217,7 @@ impl Told {
         for write in &self.written {
             groups.entry(&write.key).or_default().extend(write.at.map(group));
         }
-        groups.values().any(|groups| 1 < groups.len())
+        groups.values().any(|groups| groups.len() > 1)
     }
 
     fn times(&self) -> Times<'_> {

@@ -12,7 +12,7 @@ impl Catalog {
         let known = self.state.brokers.get(&node);
         self.check_announced(node, &announced)?;
         let changed = match known {
-            None if MAX_BROKERS <= self.state.brokers.len() => {
+            None if self.state.brokers.len() >= MAX_BROKERS => {
                 return Err(CatalogRefused::Limit { what: "brokers", max: MAX_BROKERS });
             }
             None => Changed::Created,
@@ -36,7 +36,7 @@ impl Catalog {
     fn check_announced(&self, node: NodeId, announced: &Announced) -> Result<(), CatalogRefused> {
         let Announced { name, client_url, peer_url, zone, version } = announced;
         let fits = |text: &String| (1..=MAX_BROKER_TEXT).contains(&text.len());
-        if ![name, client_url, peer_url].into_iter().all(fits) || MAX_BROKER_TEXT < zone.len() {
+        if ![name, client_url, peer_url].into_iter().all(fits) || zone.len() > MAX_BROKER_TEXT {
             return Err(CatalogRefused::BrokerText);
         }
         if self.state.forgotten.contains(&node) {
@@ -99,13 +99,13 @@ impl Catalog {
         // A cancelled arrival is in no count, a departure in none any more.
         let moving = u32::try_from(moving.count()).unwrap_or(u32::MAX);
         let copies = self.load.of(node).replicas.max(moving);
-        if 0 < copies {
+        if copies > 0 {
             return Err(CatalogRefused::StillNeeded { node, copies });
         }
         self.leave_behind(node);
         self.state.brokers.remove(&node);
         self.state.forgotten.push_back(node);
-        if MAX_FORGOTTEN < self.state.forgotten.len() {
+        if self.state.forgotten.len() > MAX_FORGOTTEN {
             self.state.forgotten.pop_front();
         }
         self.raise_version();

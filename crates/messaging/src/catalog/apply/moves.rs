@@ -135,7 +135,7 @@ impl Catalog {
     }
 
     pub(super) fn set_preferred(&mut self, moves: &[(GroupId, NodeId)]) -> CatalogReply {
-        if MAX_PREFERRED < moves.len() {
+        if moves.len() > MAX_PREFERRED {
             return Err(CatalogRefused::TooManyPreferred);
         }
         let mut changed = Changed::Unchanged;
@@ -168,7 +168,7 @@ mod tests {
     }
 
     fn begin(group: GroupId, expect: u64, add: u64, remove: u64) -> CatalogCommand {
-        let [add, remove] = [add, remove].map(|node| (0 < node).then_some(NodeId(node)));
+        let [add, remove] = [add, remove].map(|node| (node > 0).then_some(NodeId(node)));
         CatalogCommand::BeginMove { group, expect, add, remove }
     }
 

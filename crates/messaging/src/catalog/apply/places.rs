@@ -28,11 +28,11 @@ impl Catalog {
 
     /// Whether there is room for more groups, and a broker to put them on.
     pub(super) fn check_groups(&self, more: usize) -> Result<(), CatalogRefused> {
-        if MAX_GROUPS < self.state.groups.len() + more {
+        if self.state.groups.len() + more > MAX_GROUPS {
             let what = "partitions and queues in total";
             return Err(CatalogRefused::Limit { what, max: MAX_GROUPS });
         }
-        if 0 < more && self.state.brokers.values().all(|broker| !broker.up || broker.draining) {
+        if more > 0 && self.state.brokers.values().all(|broker| !broker.up || broker.draining) {
             return Err(CatalogRefused::NoBrokers);
         }
         Ok(())

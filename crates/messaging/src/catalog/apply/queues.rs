@@ -31,7 +31,7 @@ impl Catalog {
         if known != seen {
             return Err(CatalogRefused::QueueChanged(name));
         }
-        if MAX_NOTES < notes.len() {
+        if notes.len() > MAX_NOTES {
             return Err(CatalogRefused::Notes);
         }
         self.write_queue(name, (config, notes.into()), copies)
@@ -50,7 +50,7 @@ impl Catalog {
         let known = self.state.queues.get(&name).map(Arc::clone);
         let replicas = self.wanted(copies, known.as_ref().map(|queue| queue.replicas))?;
         let Some(known) = known else {
-            if MAX_QUEUES <= self.state.queues.len() {
+            if self.state.queues.len() >= MAX_QUEUES {
                 return Err(CatalogRefused::Limit { what: "queues", max: MAX_QUEUES });
             }
             self.check_groups(1)?;

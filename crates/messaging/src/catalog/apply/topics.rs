@@ -33,7 +33,7 @@ impl Catalog {
         if is_compacted == Some(true) && has < wanted {
             return Err(CatalogRefused::KeysWouldMove { name, has });
         }
-        if known.is_none() && MAX_TOPICS <= self.state.topics.len() {
+        if known.is_none() && self.state.topics.len() >= MAX_TOPICS {
             return Err(CatalogRefused::Limit { what: "topics", max: MAX_TOPICS });
         }
         let replicas = self.wanted(copies, known.as_ref().map(|topic| topic.replicas))?;
@@ -104,7 +104,7 @@ impl Catalog {
             return Ok(changed);
         }
         if known.is_none() {
-            if MAX_SUBSCRIPTIONS <= topic.subscriptions.len() {
+            if topic.subscriptions.len() >= MAX_SUBSCRIPTIONS {
                 let what = "subscriptions per topic";
                 return Err(CatalogRefused::Limit { what, max: MAX_SUBSCRIPTIONS });
             }

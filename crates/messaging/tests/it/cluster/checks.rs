@@ -130,7 +130,7 @@ impl Log {
                 }
                 let line = self.lines.entry((group, 0)).or_default();
                 let len = self.groups[&group].stored.len() - line.settled.len();
-                let is_full = self.small == Some(group) && CAPACITY < len as u64;
+                let is_full = self.small == Some(group) && len as u64 > CAPACITY;
                 ensure!(!is_full, "{group} holds {len}, beyond its capacity");
             }
             (QueueCommand::Delivered { progress }, _) => {
@@ -261,7 +261,7 @@ impl Log {
             let given_up = self.given_up.entry(body.unwrap_or_default()).or_default();
             *given_up += 1;
             ensure!(*given_up <= copies, "{line:?}/{id} is given up, and is in no other queue");
-            ensure!(MAX_DELIVERIES <= tries, "{line:?}/{id} is given up after {tries} tries");
+            ensure!(tries >= MAX_DELIVERIES, "{line:?}/{id} is given up after {tries} tries");
         }
         let line_log = self.lines.entry(line).or_default();
         ensure!(line_log.settled.insert(id), "{line:?}/{id} is settled twice");

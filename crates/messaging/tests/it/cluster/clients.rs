@@ -415,7 +415,7 @@ impl World {
         };
         for (at, one) in handed.iter().enumerate() {
             self.clients.done.deliveries += 1;
-            self.clients.done.again += u64::from(1 < one.taken.delivery);
+            self.clients.done.again += u64::from(one.taken.delivery > 1);
             self.log.delivered(begun, one, &handed[..at], &self.clients)?;
         }
         self.clients.held.extend(handed);

@@ -161,7 +161,7 @@ impl Disk {
         for index in from.0..=through.0 {
             let Some(entry) = self.log.get(&Index(index)) else { break };
             bytes += entry.cost();
-            if max_bytes < bytes && !entries.is_empty() {
+            if bytes > max_bytes && !entries.is_empty() {
                 break;
             }
             entries.push(entry.clone());

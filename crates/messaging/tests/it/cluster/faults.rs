@@ -171,7 +171,7 @@ impl World {
             .filter(|(_, broker)| broker.draining)
             .map(|(node, _)| CatalogCommand::SetDraining { node: *node, on: false })
             .collect();
-        if self.rng.chance(2, 3) && 3 < self.nodes.len() {
+        if self.rng.chance(2, 3) && self.nodes.len() > 3 {
             let node = self.nodes[node].id;
             commands.push(CatalogCommand::SetDraining { node, on: true });
         }

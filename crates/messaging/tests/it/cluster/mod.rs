@@ -69,7 +69,7 @@ fn run(seed: u64, bug: Bug) -> Result<(Counts, Done), String> {
 #[test]
 fn nothing_is_lost_and_nothing_promised_is_broken() {
     let seeds = sim::seeds(12);
-    let is_band = seeds.start == 0 && 12 <= seeds.end;
+    let is_band = seeds.start == 0 && seeds.end >= 12;
     let (mut sum, mut done) = (Counts::default(), Done::default());
     for seed in seeds {
         let (counts, told) = run(seed, Bug::None).unwrap_or_else(|violation| panic!("{violation}"));
@@ -176,7 +176,7 @@ impl Counts {
             ("answer of a deposed leader held back", self.deposed_answers),
             ("seek", self.seeks),
         ] {
-            assert!(0 < count, "never a {what}: {self:?}");
+            assert!(count > 0, "never a {what}: {self:?}");
         }
     }
 }

@@ -126,7 +126,7 @@ pub(crate) fn every_group_ends_where_it_should_and_nothing_is_lost_on_the_way() 
     for seed in sim::seeds(60) {
         moved += run(seed, Bug::None).unwrap_or_else(|violation| panic!("{violation}"));
     }
-    assert!(0 < moved, "nothing ever moved");
+    assert!(moved > 0, "nothing ever moved");
 }
 
 #[test]

@@ -20,7 +20,7 @@ async fn a_full_outbox_drops_messages_and_heartbeats_pass() {
         tokio::task::yield_now().await;
     }
     let figures = one.figures(two.id);
-    eventually(|| 0 < figures.dropped_messages.get()).await;
+    eventually(|| figures.dropped_messages.get() > 0).await;
     let mut long = forward(9);
     long.forwards[0].command = Bytes::from(vec![7; 3 << 20]);
     assert_eq!(one.transport.send(two.id, long).forwards, [9], "no room");

@@ -84,7 +84,7 @@ async fn copy(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &State, is
         passed += len as u64;
         let cut_after = state.cut_after.load(Ordering::Relaxed);
         if to.write_all(&buffer[..len]).await.is_err()
-            || (is_answer && 0 < cut_after && cut_after <= passed)
+            || (is_answer && cut_after > 0 && cut_after <= passed)
         {
             return;
         }

@@ -51,7 +51,7 @@ async fn a_broken_transfer_goes_on_where_it_broke() {
     assert!(store.load(GROUP).unwrap() == Some(saved));
     let transferred = one.figures(two.id).snapshot_received_bytes.get();
     assert_eq!(transferred, 5 << 20, "nothing came twice");
-    assert!(7 < proxy.connections(), "{} connections", proxy.connections());
+    assert!(proxy.connections() > 7, "{} connections", proxy.connections());
 }
 
 #[tokio::test]

@@ -163,11 +163,11 @@ impl Decoder {
         let Some(header) = self.buffer.first_chunk::<HEADER>() else { return Ok(None) };
         let [l0, l1, l2, l3, c0, c1, c2, c3] = *header;
         let len = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
-        if self.max < len {
+        if len > self.max {
             return Err(DecodeError::TooLong { len, max: self.max });
         }
         let missing = (HEADER + len).saturating_sub(self.buffer.len());
-        if 0 < missing {
+        if missing > 0 {
             // At once: growing step by step would copy a long frame several times.
             self.buffer.reserve(missing);
             return Ok(None);

@@ -396,5 +396,5 @@ fn a_slot_has_one_owner_at_most_who_has_every_acknowledged_write() {
     for seed in sim::seeds(150) {
         moved += run(seed).unwrap_or_else(|violation| panic!("seed {seed}, {violation}"));
     }
-    assert!(0 < moved, "something has to move for this to say anything");
+    assert!(moved > 0, "something has to move for this to say anything");
 }

@@ -194,7 +194,7 @@ pub(super) async fn delete(call: &Call, request: ByUrl) -> Result<Value, Fault> 
 pub(super) async fn purge(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let pause_ms = call.broker.limits().sqs.purge_pause_seconds.saturating_mul(1_000);
-    if 0 < pause_ms {
+    if pause_ms > 0 {
         let now = call.broker.now_ms();
         let check = |settings: &mut Settings| {
             let last = settings.notes.purged_ms.replace(now);

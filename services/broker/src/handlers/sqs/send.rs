@@ -58,7 +58,7 @@ pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, F
             Err(fault) => bad.push(failed(&id, &fault)),
         }
     }
-    if MAX_BATCH_BYTES < bytes {
+    if bytes > MAX_BATCH_BYTES {
         let message = format!(
             "Batch requests cannot be longer than {MAX_BATCH_BYTES} bytes. You have sent {bytes} bytes."
         );

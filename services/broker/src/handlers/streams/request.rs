@@ -47,7 +47,7 @@ pub(super) fn value<'a>(
         return Err(invalid(format!("the {name} header occurs more than once")));
     }
     let value = value.to_str().map_err(|_| invalid(format!("{name} must be printable ASCII")))?;
-    if MAX_TEXT < value.len() {
+    if value.len() > MAX_TEXT {
         return Err(invalid(format!("{name} must be at most {MAX_TEXT} bytes long")));
     }
     Ok(Some(value))

@@ -92,7 +92,7 @@ async fn new_password(
     if none {
         return Ok(None);
     }
-    if MAX_PASSWORD_BYTES < password.len() {
+    if password.len() > MAX_PASSWORD_BYTES {
         return Err(EtcdError::malformed(format_args!(
             "password must be at most {MAX_PASSWORD_BYTES} bytes long"
         )));

@@ -121,7 +121,7 @@ impl Documents {
                     Err(EtcdError::malformed("unexpected EOF"))
                 };
             }
-            if self.max_bytes < self.buffer.len() {
+            if self.buffer.len() > self.max_bytes {
                 return Err(error::TOO_LARGE);
             }
             let is_large = self.buffer.len() as u64 > SMALL_BYTES;

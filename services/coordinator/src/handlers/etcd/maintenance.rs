@@ -112,7 +112,7 @@ pub(super) async fn hash_kv(
 ) -> Result<Reply<HashKvResponse>, EtcdError> {
     let store = administered(&app).await?;
     let header = app.header(store.revision());
-    let revision = u64::try_from(request.revision.0).ok().filter(|revision| 0 < *revision);
+    let revision = u64::try_from(request.revision.0).ok().filter(|revision| *revision > 0);
     let hashed = tokio::task::spawn_blocking(move || store.mvcc.keys_hash(revision.map(Revision)))
         .await
         .map_err(|error| EtcdError::internal(&error))??;

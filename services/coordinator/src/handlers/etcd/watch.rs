@@ -258,7 +258,7 @@ impl Watches {
     }
 
     fn try_create(&mut self, request: WatchCreateRequest, now: &Store) -> Result<i64, EtcdError> {
-        if MAX_WATCHES <= self.watchers.len() {
+        if self.watchers.len() >= MAX_WATCHES {
             return Err(error::TOO_MANY_REQUESTS);
         }
         let id = match request.watch_id.0 {

@@ -51,7 +51,7 @@ impl Watcher {
             deletes: !without(FilterType::NoDelete),
             previous: request.prev_kv,
         };
-        let start = u64::try_from(request.start_revision.0).ok().filter(|start| 0 < *start);
+        let start = u64::try_from(request.start_revision.0).ok().filter(|start| *start > 0);
         Ok(Self {
             id,
             form: Arc::new(Form { filter, encoding: Encoding::Message { watch_id: id } }),
@@ -167,7 +167,7 @@ fn split(events: &[Event], limit: usize) -> Vec<&[Event]> {
     for (at, event) in events.iter().enumerate() {
         let previous = event.previous.as_ref().map_or(0, |previous| previous.value.len());
         let size = event.record.key.len() + event.record.value.len() + previous;
-        if from < at && limit < bytes + size {
+        if from < at && bytes + size > limit {
             parts.push(&events[from..at]);
             (from, bytes) = (at, 0);
         }

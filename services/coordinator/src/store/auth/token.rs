@@ -51,7 +51,7 @@ impl Tokens {
 
     pub(super) fn issue(&mut self, digest: TokenDigest, user: String, ttl_ms: u64, now_ms: u64) {
         self.drop_expired(&user, now_ms);
-        while TOKENS_PER_USER_MAX <= self.by_user.get(&user).map_or(0, OrdSet::len) {
+        while self.by_user.get(&user).map_or(0, OrdSet::len) >= TOKENS_PER_USER_MAX {
             let first = self.by_user.get(&user).and_then(|tokens| tokens.get_min().copied());
             let Some((_, oldest)) = first else { break };
             self.remove(oldest);
@@ -94,7 +94,7 @@ impl Tokens {
     fn drop_expired(&mut self, user: &str, now_ms: u64) {
         let Some(tokens) = self.by_user.get(user) else { return };
         let expired: Vec<_> =
-            tokens.iter().take_while(|(deadline_ms, _)| *deadline_ms <= now_ms).copied().collect();
+            tokens.iter().take_while(|(deadline_ms, _)| now_ms >= *deadline_ms).copied().collect();
         for (_, digest) in expired {
             self.remove(digest);
         }

@@ -15,7 +15,7 @@ pub(super) type Line<'a> = (&'a str, Vec<(f64, f64)>);
 
 /// Lines over the last minutes, with their names. Nothing while there is no line to draw.
 pub(super) fn over_time(title: &str, lines: &[Line<'_>]) -> Markup {
-    let drawn = lines.iter().any(|(_, points)| 1 < points.len());
+    let drawn = lines.iter().any(|(_, points)| points.len() > 1);
     maud::html! {
         figure {
             figcaption {

@@ -33,13 +33,13 @@ impl History {
     pub(super) fn note(&self, thing: &str, now: Instant, counts: &[f64]) -> Course {
         // A panic cannot leave a half-changed list behind.
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if THINGS <= things.len() && !things.contains_key(thing) {
+        if things.len() >= THINGS && !things.contains_key(thing) {
             things.clear();
         }
         let seen = things.entry(thing.to_owned()).or_default();
         let age = |seen: &Seen| now.saturating_duration_since(seen.at);
         seen.retain(|seen| age(seen) < KEPT && seen.counts.len() == counts.len());
-        if seen.back().is_none_or(|last| APART <= age(last)) {
+        if seen.back().is_none_or(|last| age(last) >= APART) {
             seen.push_back(Seen { at: now, counts: counts.to_vec() });
         }
         let point = |seen: &Seen| (-age(seen).as_secs_f64(), seen.counts.clone());

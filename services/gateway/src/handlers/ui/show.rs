@@ -16,7 +16,7 @@ pub(super) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut grouped = String::with_capacity(digits.len() + digits.len() / 3);
     for (at, digit) in digits.chars().enumerate() {
-        if 0 < at && (digits.len() - at).is_multiple_of(3) {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
             // Narrow, and no line breaks there.
             grouped.push('\u{202f}');
         }
@@ -42,7 +42,7 @@ pub(super) fn bytes(number: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let at = (0..units.len() - 1).find(|at| number >> (10 * at) < 1024).unwrap_or(units.len() - 1);
     let scaled = number as f64 / (1_u64 << (10 * at)) as f64;
-    let places = usize::from(0 < at && scaled < 10.0);
+    let places = usize::from(at > 0 && scaled < 10.0);
     format!("{scaled:.places$} {}", units[at])
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn reopen<E: Engine>(dir: &Path, keys: u64) {
     let begin = Instant::now();
     let engine = E::open(dir);
     let found = (0..100).filter(|i| engine.get(&key(i * 7919 % keys)).is_some()).count();
-    assert!(50 < found, "only {found} of 100 keys are there");
+    assert!(found > 50, "only {found} of 100 keys are there");
     say("open and read 100 keys", format!("{} ms", begin.elapsed().as_millis()));
 }
 
@@ -94,7 +94,7 @@ impl<E: Engine> Writer<'_, E> {
         batch.insert(vec![b'm'], Some(vec![self.version as u8; META_BYTES]));
         self.unsynced += batch.len() * RECORD_BYTES;
         self.engine.write(&batch);
-        if SYNC_BYTES <= self.unsynced {
+        if self.unsynced >= SYNC_BYTES {
             self.engine.persist();
             self.unsynced = 0;
         }
@@ -186,7 +186,7 @@ fn expire<E: Engine>(writer: &mut Writer<'_, E>) {
         let before = Instant::now();
         let mut batch = Batch::new();
         writer.engine.scan(&[EXPIRY], &mut |expiry, _| {
-            if expiry[0] != EXPIRY || 2 * EXPIRED <= batch.len() {
+            if expiry[0] != EXPIRY || batch.len() >= 2 * EXPIRED {
                 return ControlFlow::Break(());
             }
             batch.insert(expiry.to_vec(), None);

@@ -97,7 +97,7 @@ impl RangeRequest {
 
 /// Zero and below is "not given".
 pub(super) fn positive(revision: Int) -> Option<Revision> {
-    u64::try_from(revision.0).ok().filter(|revision| 0 < *revision).map(Revision)
+    u64::try_from(revision.0).ok().filter(|revision| *revision > 0).map(Revision)
 }
 
 /// A range end of one zero byte is "from the key on", none is the key itself.
