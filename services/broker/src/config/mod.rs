@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn the_deployed_file_says_what_the_defaults_are() {
-        let file = include_str!("../../../deploy/config/broker.toml");
+        let file = include_str!("../../../../deploy/config/broker.toml");
         chassis::testing::assert_default_file::<Config>(file);
     }
 
