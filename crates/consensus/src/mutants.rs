@@ -74,9 +74,4 @@ pub enum Mutant {
     ForgottenIgnored,
 }
 
-#[path = "../../sim/planted.rs"]
-mod planted;
-
-pub(crate) use planted::is;
-#[cfg(feature = "mutants")]
-pub use planted::plant;
+::mutants::switch!(Mutant);

@@ -57,9 +57,4 @@ pub enum Mutant {
     AnyMoveEnds,
 }
 
-#[path = "../../sim/planted.rs"]
-mod planted;
-
-pub(crate) use planted::is;
-#[cfg(feature = "mutants")]
-pub use planted::plant;
+::mutants::switch!(Mutant);

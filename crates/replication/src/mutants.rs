@@ -69,25 +69,4 @@ pub enum Mutant {
     GivesBeforeTheEnd,
 }
 
-#[path = "../../sim/planted.rs"]
-mod planted;
-
-#[cfg(not(feature = "mutants"))]
-pub(crate) use planted::is;
-#[cfg(feature = "mutants")]
-pub use planted::plant;
-
-/// What is planted in every thread.
-#[cfg(feature = "mutants")]
-static EVERYWHERE: std::sync::OnceLock<Mutant> = std::sync::OnceLock::new();
-
-/// Plants a bug in all that this process does, for good: for a service that has one.
-#[cfg(feature = "mutants")]
-pub fn plant_everywhere(mutant: Mutant) {
-    EVERYWHERE.get_or_init(|| mutant);
-}
-
-#[cfg(feature = "mutants")]
-pub(crate) fn is(mutant: Mutant) -> bool {
-    planted::is(mutant) || EVERYWHERE.get() == Some(&mutant)
-}
+::mutants::switch!(Mutant);

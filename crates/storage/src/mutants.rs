@@ -40,9 +40,4 @@ pub enum Mutant {
     NoReserve,
 }
 
-#[path = "../../sim/planted.rs"]
-mod planted;
-
-pub(crate) use planted::is;
-#[cfg(feature = "mutants")]
-pub use planted::plant;
+::mutants::switch!(Mutant);
