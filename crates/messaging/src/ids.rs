@@ -24,11 +24,6 @@ impl Name {
     /// Longest name, in bytes.
     pub const MAX_BYTES: usize = 80;
 
-    /// The name as text.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
     /// Whether a topic or subscription may be called so: at most 64 bytes and no capitals. Only
     /// queues are reached by clients that bring their own names.
     #[must_use]
@@ -37,46 +32,7 @@ impl Name {
     }
 }
 
-impl TryFrom<String> for Name {
-    type Error = InvalidName;
-
-    fn try_from(name: String) -> Result<Self, Self::Error> {
-        let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-');
-        let fits = (1..=Self::MAX_BYTES).contains(&name.len());
-        // HTTP clients resolve dot segments away before they send a path.
-        if fits && name.bytes().all(allowed) && name != "." && name != ".." {
-            Ok(Self(name))
-        } else {
-            Err(InvalidName { shown: name.chars().take(40).collect() })
-        }
-    }
-}
-
-impl std::str::FromStr for Name {
-    type Err = InvalidName;
-
-    fn from_str(name: &str) -> Result<Self, Self::Err> {
-        Self::try_from(name.to_owned())
-    }
-}
-
-impl From<Name> for String {
-    fn from(name: Name) -> Self {
-        name.0
-    }
-}
-
-impl std::borrow::Borrow<str> for Name {
-    fn borrow(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
+names::impl_name!(Name, InvalidName, Name::MAX_BYTES);
 
 /// The position of a message in its partition. The first is 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -21,53 +21,7 @@ pub struct InvalidName {
     shown: String,
 }
 
-impl Name {
-    /// The name as text.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl TryFrom<String> for Name {
-    type Error = InvalidName;
-
-    fn try_from(name: String) -> Result<Self, Self::Error> {
-        let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-');
-        let fits = (1..=MAX_NAME_BYTES).contains(&name.len());
-        // A dot segment would be resolved away by every HTTP client.
-        if fits && name.bytes().all(allowed) && name != "." && name != ".." {
-            Ok(Self(name))
-        } else {
-            Err(InvalidName { shown: name.chars().take(40).collect() })
-        }
-    }
-}
-
-impl std::str::FromStr for Name {
-    type Err = InvalidName;
-
-    fn from_str(name: &str) -> Result<Self, Self::Err> {
-        Self::try_from(name.to_owned())
-    }
-}
-
-impl From<Name> for String {
-    fn from(name: Name) -> Self {
-        name.0
-    }
-}
-
-impl std::borrow::Borrow<str> for Name {
-    fn borrow(&self) -> &str {
-        &self.0
-    }
-}
-
-impl std::fmt::Display for Name {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
+names::impl_name!(Name, InvalidName, MAX_NAME_BYTES);
 
 #[cfg(test)]
 mod tests {
