@@ -25,6 +25,7 @@ mod transport;
 mod trust;
 
 pub mod http;
+pub mod peer;
 pub mod webhook;
 
 pub mod etcd;

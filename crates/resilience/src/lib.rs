@@ -19,6 +19,7 @@ mod window;
 pub mod deadline;
 
 pub mod adaptive;
+pub mod bandwidth;
 pub mod limit;
 pub mod rate;
 pub mod share;

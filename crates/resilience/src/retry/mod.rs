@@ -51,12 +51,16 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// U(0, min(cap, base * 2^n)) before the retry number `n`, counted from zero.
+    /// Returns `min(cap, base * 2^n)`, the longest delay before retry `n`. Retries count from zero.
+    #[must_use]
+    pub fn ceiling(&self, n: u32) -> Duration {
+        self.base.saturating_mul(1_u32.checked_shl(n).unwrap_or(u32::MAX)).min(self.cap)
+    }
+
+    /// Returns the delay before retry `n` with full jitter: uniform between zero and the ceiling.
     #[must_use]
     pub fn delay(&self, n: u32, random: u64) -> Duration {
-        let factor = 1_u32.checked_shl(n).unwrap_or(u32::MAX);
-        let limit = self.base.saturating_mul(factor).min(self.cap);
-        limit.mul_f64(crate::unit(random))
+        self.ceiling(n).mul_f64(crate::unit(random))
     }
 }
 
