@@ -1,0 +1,1 @@
+//! Shared support code for integration tests and benchmarks.
