@@ -1,7 +1,5 @@
 //! Names, positions and identities.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 /// Milliseconds since the Unix epoch. It comes from whoever proposes, never from a clock here.
