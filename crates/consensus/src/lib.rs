@@ -31,7 +31,7 @@
 //! **Absent:** forwarding of commands (there is a hint who leads), reads by lease, witnesses.
 
 mod ids;
-mod sorted;
+mod node_set;
 
 mod entry;
 mod membership;
@@ -61,9 +61,9 @@ pub use message::{
     SnapshotOffer, StepDown, TimeoutNow, Vote, VoteReply,
 };
 pub use multi::{GroupEffect, Heartbeat, Multi, MultiConfig, Output, PeerState};
+pub use node_set::{NodeMap, NodeSet};
 pub use quorum::{VoteResult, majority, reached_by_majority, tally};
 pub use raft::{
     ChangeRefused, Config, PeerStatus, ProposeRefused, Proposed, Raft, Restored, RoleName, Status,
     TransferRefused,
 };
-pub use sorted::{NodeMap, NodeSet};

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 use crate::mutants::{self, Mutant};
+use crate::node_set::{NodeMap, NodeSet};
 use crate::quorum::{VoteResult, reached_by_majority, tally};
-use crate::sorted::{NodeMap, NodeSet};
 
 /// First byte of an encoded membership.
 const VERSION: u8 = 1;

@@ -5,7 +5,7 @@
 
 use crate::ids::NodeId;
 use crate::mutants::{self, Mutant};
-use crate::sorted::NodeSet;
+use crate::node_set::NodeSet;
 
 /// How an election stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,8 +19,8 @@ use crate::effect::Effect;
 use crate::ids::{GroupId, NodeId};
 use crate::message::Message;
 use crate::mutants::{self, Mutant};
+use crate::node_set::NodeSet;
 use crate::raft::Raft;
-use crate::sorted::NodeSet;
 
 /// Settings of a process. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -5,8 +5,8 @@ use super::{Raft, Role};
 use crate::ids::{Index, NodeId, Term};
 use crate::message::{Message, Vote, VoteReply};
 use crate::mutants::{self, Mutant};
+use crate::node_set::NodeMap;
 use crate::quorum::VoteResult;
-use crate::sorted::NodeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Candidate {

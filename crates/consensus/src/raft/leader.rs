@@ -11,9 +11,9 @@ use crate::ids::{Index, NodeId, Term};
 use crate::membership::Membership;
 use crate::message::{AppendOutcome, AppendReply, Message, StepDown};
 use crate::mutants::{self, Mutant};
+use crate::node_set::NodeMap;
 use crate::progress::{Mode, Progress};
 use crate::quorum::VoteResult;
-use crate::sorted::NodeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leader {

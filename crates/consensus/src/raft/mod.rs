@@ -3,11 +3,11 @@
 //! `mod` holds the state, the inputs of the host, and the flush that turns what has changed into
 //! effects; `term` sorts incoming messages by their term, then each concern has its file.
 
+mod bootstrap;
 mod election;
 mod explore;
 mod follower;
 mod force;
-mod founding;
 mod leader;
 mod members;
 mod persist;
@@ -29,7 +29,7 @@ use crate::ids::{HardState, Index, NodeId, Term};
 use crate::log::{Log, TermRun};
 use crate::membership::Membership;
 use crate::message::{Message, SnapshotMeta};
-use crate::sorted::NodeSet;
+use crate::node_set::NodeSet;
 use election::Candidate;
 use follower::Ack;
 use leader::Leader;
