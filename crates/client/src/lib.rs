@@ -21,8 +21,8 @@
 mod error;
 mod span;
 mod ssrf;
+mod tls;
 mod transport;
-mod trust;
 
 pub mod http;
 pub mod peer;
@@ -37,8 +37,8 @@ pub mod replica;
 pub mod request;
 
 pub use error::{Error, Outcome};
+pub use tls::{Mutual, Trust};
 pub use tokio_rustls::client::TlsStream;
-pub use trust::{Mutual, Trust};
 
 /// A new random name for a request, for the header `Idempotency-Key`: 32 hex digits.
 #[must_use]

@@ -16,7 +16,7 @@ use tower::timeout::TimeoutLayer;
 use url::Url;
 
 use crate::ssrf::{Reach, Resolver};
-use crate::trust::{self, Trust};
+use crate::tls::{self, Trust};
 
 /// Connection settings of a [`Transport`].
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl Transport {
         body: Bytes,
     ) -> reqwest::Result<Response> {
         let client = if url.scheme() != "https" {
-            self.http.get_or_init(|| self.build(trust::without_roots()))
+            self.http.get_or_init(|| self.build(tls::without_roots()))
         } else if let Some(client) = self.https.get() {
             client
         } else {

@@ -10,13 +10,13 @@ mod backup;
 mod cluster;
 mod dry_run;
 mod messages;
-mod push;
 mod queues;
 mod redrives;
-mod requests;
+mod request_reply;
 mod settle;
 mod subscriptions;
 mod topics;
+mod webhooks;
 
 pub use backup::{
     BACKUP_MAGIC, BACKUP_MISSING, BACKUP_STALE, BackupSummary, MAX_BACKUP_SUMMARY_BYTES,
@@ -29,15 +29,12 @@ pub use dry_run::{WouldDeliver, WouldPublish, WouldSend};
 pub use messages::{
     Appended, DeadLetter, Deliveries, Delivery, Message, Messages, PublishLine, SendLine, Sent,
 };
-pub use push::{
-    PushFailing, PushFormat, PushPaused, PushSpec, PushTested, RotateSecretRequest, RotatedSecret,
-};
 pub use queues::{
     Capacity, DEFAULT_MAX_PRIORITY, MAX_PRIORITY, Overflow, Peeked, PeekedMessage, PriorityDepth,
     Purged, QueueList, QueueSpec, QueueStats, QueueView, RedriveRequest, Redriven,
 };
 pub use redrives::{BeginRedrive, MAX_REDRIVE_RATE, RedriveList, RedriveState, RedriveView};
-pub use requests::{
+pub use request_reply::{
     CORRELATION_ID, DEFAULT_REPLY_SECONDS, REPLY_QUEUE, REPLY_SECONDS, REPLY_TO, Replied,
     ReplyRequest, Requested,
 };
@@ -49,6 +46,9 @@ pub use subscriptions::{
     SubscriptionStats, SubscriptionView,
 };
 pub use topics::{PartitionView, Retention, TopicList, TopicSpec, TopicView};
+pub use webhooks::{
+    PushFailing, PushFormat, PushPaused, PushSpec, PushTested, RotateSecretRequest, RotatedSecret,
+};
 
 /// A backup of the whole cluster.
 pub const SNAPSHOT: &str = "/v1/snapshot";

@@ -11,11 +11,11 @@
 //! **Invariant:** requests refuse unknown fields; replies may gain fields.
 
 mod cluster;
+mod json_bytes;
 mod kv;
 mod lease;
 mod lock;
 mod service;
-mod text;
 mod txn;
 mod watch;
 
@@ -23,6 +23,7 @@ pub use cluster::{
     Cluster, CompactReply, CompactRequest, Member, MemberAddRequest, MemberAdded,
     MemberMoveRequest, MemberRemoved, MemberRole, MemberStart, TransferRequest, Transferred,
 };
+pub use json_bytes::Text;
 pub use kv::{DeleteReply, KeyPage, KeyValue, PutReply};
 pub use lease::{Lease, LeaseGrantRequest, LeaseId, LeaseList, LeaseRevoked};
 pub use lock::{
@@ -33,7 +34,6 @@ pub use service::{
     Check, Instance, InstanceStatus, InstanceValue, RegisterRequest, Registered, ServiceInstances,
     ServiceList, ServiceSummary, TargetGroup,
 };
-pub use text::Text;
 pub use txn::{
     Compare, CompareOp, DeleteResult, GetOp, GetResult, Op, OpResult, PutOp, PutResult, RangeOp,
     TxnReply, TxnRequest,

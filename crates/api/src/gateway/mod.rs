@@ -3,15 +3,14 @@
 //! Paths are axum patterns. A name that fails its check is a 400 before anything else is looked
 //! at.
 
-mod calls;
 mod methods;
 mod name;
 mod policy;
 mod routes;
+mod rpc;
 mod services;
 mod upstreams;
 
-pub use calls::{MAX_CALLS, RpcId, RpcPending, RpcRequest, RpcResponse, RpcStatus};
 pub use methods::{HttpMethod, MethodList, MethodSpec, MethodView, default_timeout_ms};
 pub use name::{InvalidName, Name};
 pub use policy::{Balance, BreakerSpec, RateKey, RateLimitSpec, RoutePolicy};
@@ -19,6 +18,7 @@ pub use routes::{
     Cors, HeaderChanges, Mirror, Protocol, Redirect, Rewrite, RouteList, RouteMatch, RouteSource,
     RouteSpec, RouteView, Share,
 };
+pub use rpc::{MAX_CALLS, RpcId, RpcPending, RpcRequest, RpcResponse, RpcStatus};
 pub use services::{InstanceView, ServiceList, ServiceView};
 pub use upstreams::{
     AvailabilityList, AvailabilityView, BreakerState, EndpointHealth, EndpointSource, EndpointView,

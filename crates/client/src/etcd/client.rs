@@ -9,13 +9,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use url::Url;
 
+use super::auth::{self, Credentials, Session};
 use super::failover::{Exchange, Failover, Request, Resend, Served};
 use super::kv::{
     DeleteRequest, DeleteResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     TxnRequest, TxnResponse,
 };
 use super::lease::{GrantReply, KeepaliveReply, Lease, LeaseId, LeaseRequest};
-use super::session::{self, Credentials, Session};
 use super::watch::{WatchRequest, WatchStream};
 use super::watchdog::{Baseline, Watchdog};
 use super::{Header, kv};
@@ -226,7 +226,7 @@ impl Etcd {
         let token = session.token(None).await?;
         token.put_on(&mut request);
         match self.failover.send(&request, exchange).await {
-            Err(error) if session::is_refused(&error) => {
+            Err(error) if auth::is_refused(&error) => {
                 session.token(Some(&token)).await?.put_on(&mut request);
                 self.failover.send(&request, exchange).await
             }

@@ -16,12 +16,12 @@
 //! **Invariant:** a mirror shows the last state it knew for as long as nobody can tell it a newer
 //! one.
 
+mod auth;
 mod client;
-mod documents;
 mod failover;
+mod json_stream;
 mod kv;
 mod lease;
-mod session;
 mod watch;
 mod watchdog;
 mod wire;
@@ -29,24 +29,24 @@ mod wire;
 mod admission;
 mod discovery;
 mod identity;
-mod mirror;
+mod prefix_cache;
 mod registrar;
 mod registration;
 
+pub use auth::Credentials;
 pub use client::Etcd;
 pub use discovery::{Discovery, Endpoints, Instance, Services};
-pub use documents::Documents;
 pub use identity::{
     CLUSTER_PREFIX, ClusterIdentity, ClusterKeys, ClusterRecord, Rejection, RejectionKind,
 };
+pub use json_stream::Documents;
 pub use kv::{
     Compare, DeleteRequest, DeleteResponse, KeyValue, Operand, PutRequest, RangeRequest,
     RangeResponse, Relation, TxnOp, TxnRequest, TxnResponse, TxnResult, prefix_end,
 };
 pub use lease::{Lease, LeaseId};
-pub use mirror::{Mirror, Snapshot};
+pub use prefix_cache::{Mirror, Snapshot};
 pub use registration::{Registration, RegistrationConfig, RegistrationState};
-pub use session::Credentials;
 pub use watch::{EventKind, WatchEvent, WatchMessage, WatchRequest, WatchStream};
 pub use wire::Header;
 

@@ -13,7 +13,7 @@ use telemetry::trace::WithContext as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::documents::Documents;
+use super::json_stream::Documents;
 use super::kv::{KeyValue, RangeRequest, prefix_end};
 use super::watchdog::{Progress, Watchdog};
 use super::wire::{Header, Status, signed};

@@ -10,18 +10,18 @@
 //! with reqwest. The circuit breakers are part of the load balancer instead of a layer, because it
 //! must skip an endpoint whose breaker is open.
 
-#[cfg(test)]
-mod any;
 mod attempt;
 mod call;
 mod config;
-mod events;
 mod failure;
-mod lines;
+#[cfg(test)]
+mod fuzz;
+mod ndjson;
 mod node_state;
 mod path;
 mod reply;
 mod span;
+mod sse;
 
 use std::sync::Arc;
 
@@ -43,10 +43,10 @@ pub use node_state::{NODE_STATE, is_from_running_node};
 
 pub use call::Call;
 pub use config::Config;
-pub use events::{Event, EventParser, Events};
-pub use lines::Lines;
+pub use ndjson::Lines;
 pub use path::{Path, Query, encode_key};
 pub use reply::{Reply, Streaming};
+pub use sse::{Event, EventParser, Events};
 
 /// Which error documents the other side speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

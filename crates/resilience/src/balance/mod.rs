@@ -14,15 +14,15 @@
 
 mod affinity;
 mod endpoint;
-mod load;
 mod outlier;
+mod peak_ewma;
+mod round_robin;
 mod set;
-mod turns;
 
 pub use affinity::hash_of;
 pub use endpoint::{Endpoint, Member, Picked, Report, Tried};
-pub use load::{InFlight, Load, LoadConfig, Sample};
 pub use outlier::Config as OutlierConfig;
+pub use peak_ewma::{InFlight, Load, LoadConfig, Sample};
 pub use set::{Config, EndpointSet, Endpoints, PickError, Strategy};
 
 /// The cheaper of two that are drawn from the eligible ones among `count`.

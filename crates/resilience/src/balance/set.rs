@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use super::affinity::{self, Candidate};
 use super::endpoint::{Endpoint, Member, Picked, Places, Tried};
 use super::outlier::{self, Outliers};
-use super::turns::Turns;
+use super::round_robin::Turns;
 use super::{Load, LoadConfig, least_latency};
 use crate::breaker::{self, BreakerHandle, State};
 use crate::{Clock, Random, SystemClock, system_random};

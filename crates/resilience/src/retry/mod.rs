@@ -246,7 +246,7 @@ fn may_repeat(call: Call, failure: Failure) -> Result<(), Stop> {
 }
 
 #[cfg(test)]
-mod any;
+mod fuzz;
 
 #[cfg(test)]
 mod tests {

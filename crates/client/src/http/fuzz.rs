@@ -2,8 +2,8 @@
 
 use sim::given_anything;
 
-use super::events::EventParser;
-use super::lines::LineBuffer;
+use super::ndjson::LineBuffer;
+use super::sse::EventParser;
 use crate::Error;
 use crate::etcd::Documents;
 

@@ -11,7 +11,7 @@ use http::header::ACCEPT;
 use resilience::retry::Backoff;
 use resilience::system_random;
 
-use super::lines::LineBuffer;
+use super::ndjson::LineBuffer;
 use super::{Call, Streaming};
 use crate::Error;
 
@@ -72,7 +72,7 @@ impl EventParser {
         let value = value.strip_prefix(' ').unwrap_or(value);
         match name {
             "data" => {
-                if self.data.len() + value.len() > super::lines::LINE_BYTES_MAX {
+                if self.data.len() + value.len() > super::ndjson::LINE_BYTES_MAX {
                     return Err(Error::bad_answer("an SSE event exceeds 16 MiB"));
                 }
                 if self.has_data {
