@@ -11,6 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -59,7 +60,10 @@ async fn endpoints(tasks: &mut JoinSet<()>) -> (Vec<Arc<Endpoint>>, Vec<String>)
         let endpoint = Arc::new(Endpoint { place, is_away, seen });
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         endpoints.1.push(format!("\"http://{}\"", listener.local_addr().expect("its address")));
-        let router = Router::new().fallback(work).with_state(Arc::clone(&endpoint));
+        // The gateway probes every endpoint once a second. Probes are not retries, so they must
+        // neither be counted nor use capacity.
+        let router = Router::new().route("/x", get(work)).fallback(|| async { StatusCode::OK });
+        let router = router.with_state(Arc::clone(&endpoint));
         tasks.spawn(async move { axum::serve(listener, router).await.expect("it serves") });
         endpoints.0.push(endpoint);
     }
@@ -127,8 +131,10 @@ async fn callers_are_served_again_soon_after_the_capacity_is_back() {
     until("everybody is served again", || async { callers.goodput().await >= 99 }).await;
     let recovery = back.elapsed();
 
-    let sent = callers.sent.load(Relaxed);
+    // The load is still running. In this order, every request in `seen` is also in `sent`.
     let seen: u64 = endpoints.iter().map(|endpoint| endpoint.seen.load(Relaxed)).sum();
+    let sent = callers.sent.load(Relaxed);
+    assert!(seen > served, "the endpoints counted only {seen} requests");
     let extra = seen.saturating_sub(sent);
     let allowed = sent * BUDGET.0 / 100 + (began.elapsed().as_secs() + 1) * BUDGET.1;
     println!(
