@@ -7,7 +7,7 @@ use client::http::{Client, Config};
 use http::Method;
 use tokio::sync::watch;
 
-use crate::peer::{Peer, Step, client, nowhere, ok, problem};
+use crate::scripted_server::{Peer, Step, client, nowhere, ok, problem};
 
 #[tokio::test]
 async fn dead_endpoint_opens_breaker_after_five_calls() {

@@ -1,9 +1,9 @@
 //! The client against scripted servers, a real etcd and our own services.
 
 #[cfg(test)]
-mod peer;
-#[cfg(test)]
 mod process;
+#[cfg(test)]
+mod scripted_server;
 
 #[cfg(test)]
 mod base_url;

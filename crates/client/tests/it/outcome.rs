@@ -6,7 +6,7 @@ use client::Outcome;
 use client::http::{Client, Config};
 use http::Method;
 
-use crate::peer::{Peer, Step, answer_with, client, nowhere, ok, problem};
+use crate::scripted_server::{Peer, Step, answer_with, client, nowhere, ok, problem};
 
 #[tokio::test]
 async fn a_refusal_is_final_and_carries_everything_the_service_said() {

@@ -13,7 +13,7 @@ use client::request::Request;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::peer::{Peer, Seen, Step, client, ok};
+use crate::scripted_server::{Peer, Seen, Step, client, ok};
 
 /// Sends a request, checks its method and target, and returns what the server received.
 async fn check<T>(peer: &Peer, request: Request<T>, expected: &str) -> Seen {

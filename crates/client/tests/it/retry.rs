@@ -7,7 +7,7 @@ use telemetry::metrics::{Format, Registry};
 use telemetry::testing::record;
 use telemetry::trace::{InSpan as _, Span};
 
-use crate::peer::{Peer, Step, answer_with, client, nowhere, ok, problem};
+use crate::scripted_server::{Peer, Step, answer_with, client, nowhere, ok, problem};
 
 #[tokio::test]
 async fn a_read_goes_to_another_endpoint_when_one_is_busy() {

@@ -8,7 +8,7 @@ use http::Method;
 use telemetry::testing::{RecordedSpan, record};
 use telemetry::trace::{InSpan as _, Span};
 
-use crate::peer::{Peer, Step, answer_with, client, ok, problem, webhook_request};
+use crate::scripted_server::{Peer, Step, answer_with, client, ok, problem, webhook_request};
 
 /// Runs `call` in a new trace and returns its first client span.
 async fn client_span(call: impl Future) -> RecordedSpan {

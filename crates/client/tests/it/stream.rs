@@ -4,7 +4,7 @@ use client::http::{Event, Events};
 use http::Method;
 use serde_json::Value;
 
-use crate::peer::{Peer, Step, client, problem};
+use crate::scripted_server::{Peer, Step, client, problem};
 
 fn stream(body: &str) -> Step {
     Step::Send(format!("HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\n{body}"))

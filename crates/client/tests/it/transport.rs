@@ -10,7 +10,7 @@ use http::Method;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-use crate::peer::{Peer, Step, answer_with, client, ok, webhook_request};
+use crate::scripted_server::{Peer, Step, answer_with, client, ok, webhook_request};
 
 #[tokio::test]
 async fn redirect_is_returned_and_not_followed() {

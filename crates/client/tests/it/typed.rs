@@ -8,7 +8,7 @@ use client::gateway::{Gateway, RpcOptions};
 use client::replica::{Condition, ReadOptions, Replica, WriteOptions};
 use serde_json::json;
 
-use crate::peer::{Peer, answer_with, client, ok};
+use crate::scripted_server::{Peer, answer_with, client, ok};
 
 #[tokio::test]
 async fn a_message_travels_with_its_key_and_attributes() {

@@ -34,7 +34,7 @@ mod gateway_spans;
 #[cfg(test)]
 mod members;
 #[cfg(test)]
-mod rebuilt;
+mod rebuild;
 #[cfg(test)]
 mod security;
 #[cfg(test)]

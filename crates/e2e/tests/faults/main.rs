@@ -28,9 +28,9 @@ mod membership;
 mod network;
 
 #[cfg(test)]
-mod record;
+mod checker;
 #[cfg(test)]
-mod verdict;
+mod record;
 
 #[cfg(test)]
 mod load;
@@ -41,6 +41,8 @@ mod nemesis;
 mod run;
 
 #[cfg(test)]
+mod bad_histories;
+#[cfg(test)]
 mod broker;
 #[cfg(test)]
 mod chaos;
@@ -50,8 +52,6 @@ mod clocks;
 mod crashes;
 #[cfg(test)]
 mod disks;
-#[cfg(test)]
-mod lies;
 #[cfg(test)]
 mod links;
 #[cfg(test)]

@@ -9,12 +9,12 @@ use sim::watch::Event;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::checker::judge;
 use crate::cluster::{Cluster, Door, until};
 use crate::load::{Intensity, Load, leases, watchers};
 use crate::member::PATIENCE;
 use crate::network::Kind;
 use crate::record::{Evidence, Record, Recorder};
-use crate::verdict::judge;
 
 /// Below what every watcher watches.
 const END: &str = "r/end";

@@ -8,8 +8,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::cluster_fixture::{Trio, all_up};
 use crate::server::{data, read};
-use crate::trio::{Trio, all_up};
 
 /// Takes and acknowledges through any node, until nothing comes any more.
 async fn drain(trio: &Trio, nodes: &[usize], base: &str, take: &str) -> Vec<String> {

@@ -6,8 +6,8 @@ use chassis::clock::Clock;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::cluster_fixture::Trio;
 use crate::server::Broker;
-use crate::trio::Trio;
 
 fn copy(dir: &Path) -> TempDir {
     let copy = tempfile::tempdir().unwrap();

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::push::{BASE, publish};
 use crate::server::{Broker, data};
+use crate::webhooks::{BASE, publish};
 
 #[tokio::test]
 async fn filter_matches_attribute_however_it_was_published() {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use reqwest::{Method, RequestBuilder};
 use serde_json::json;
 
+use crate::cluster_fixture::Trio;
 use crate::server::Broker;
-use crate::trio::Trio;
 
 const SUBSCRIPTION: &str = "/v1/topics/news/subscriptions/mail";
 

@@ -4,9 +4,9 @@ use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 
+use crate::cluster_fixture::Trio;
 use crate::server::{Broker, problem, read};
-use crate::trio::Trio;
-use crate::webhook::{Endpoint, OK};
+use crate::webhook_receiver::{Endpoint, OK};
 
 const TOPIC: &str = "/v1/topics/orders";
 const SUBSCRIPTION: &str = "/v1/topics/orders/subscriptions/billing";

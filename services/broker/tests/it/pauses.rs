@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::push::{BASE, publish, pushing};
+use crate::cluster_fixture::Trio;
 use crate::server::Broker;
-use crate::trio::Trio;
-use crate::webhook::{Act, Endpoint};
+use crate::webhook_receiver::{Act, Endpoint};
+use crate::webhooks::{BASE, publish, pushing};
 
 const NDJSON: [(&str, &str); 1] = [("content-type", "application/x-ndjson")];
 

@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::server::{Broker, data, read};
-use crate::webhook::{Act, Endpoint, OK};
+use crate::webhook_receiver::{Act, Endpoint, OK};
 
 const DEAD: &str = "/v1/queues/dead";
 const REDRIVE: &str = "/v1/queues/dead/redrive";

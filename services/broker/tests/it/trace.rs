@@ -8,9 +8,9 @@ use serde_json::json;
 use telemetry::testing::{RecordedSpan, Recorder, record};
 use telemetry::trace::{TraceContext, TraceId};
 
+use crate::cluster_fixture::Trio;
 use crate::server::{Broker, read};
-use crate::trio::Trio;
-use crate::webhook::{Endpoint, OK};
+use crate::webhook_receiver::{Endpoint, OK};
 
 pub(crate) fn trace_of(response: &reqwest::Response) -> TraceId {
     let text = response.headers()["x-trace-id"].to_str().unwrap();
@@ -203,7 +203,8 @@ async fn a_hop_to_another_broker_is_in_the_same_trace() {
     tokio::time::timeout(Duration::from_secs(20), ended).await.expect("it ends");
     let spans = recorder.trace(trace_of(&sent));
     let members = &named(&spans, "append").attributes["quartet.replication.acknowledged"];
-    let is_member = |node: &&crate::trio::Node| members.split(',').any(|name| name == node.name);
+    let is_member =
+        |node: &&crate::cluster_fixture::Node| members.split(',').any(|name| name == node.name);
     assert!(trio.nodes.iter().filter(is_member).count() >= 2, "{members}");
     trio.stop().await;
 }

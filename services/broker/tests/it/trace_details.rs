@@ -7,7 +7,7 @@ use telemetry::testing::record;
 
 use crate::server::{Broker, read};
 use crate::trace::{named, trace_of};
-use crate::webhook::{Act, Endpoint};
+use crate::webhook_receiver::{Act, Endpoint};
 
 #[tokio::test]
 async fn send_has_two_spans_without_user_data_and_reports_failure() {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use crate::process::{self, Process};
+use crate::etcd_flags::{self, Process};
 use crate::server::Server;
 
 async fn everything(url: &str, revision: u64) -> Value {
@@ -95,15 +95,15 @@ async fn a_backup_under_load_is_the_store_at_one_revision() {
 
 #[track_caller]
 fn restore(dir: &std::path::Path, arguments: &[&str]) {
-    let mut command = process::command(dir);
+    let mut command = etcd_flags::command(dir);
     let output = command.args(["restore", "--from", "backup"]).args(arguments).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{said}");
 }
 
 fn start(dir: &std::path::Path, data_dir: &str) -> (Process, String) {
-    let (port, peer) = (process::free_port(), process::free_port());
-    let mut command = process::command(dir);
+    let (port, peer) = (etcd_flags::free_port(), etcd_flags::free_port());
+    let mut command = etcd_flags::command(dir);
     command.args(["--data-dir", data_dir, "--listen", &format!("127.0.0.1:{port}")]);
     command.args(["--peer-listen", &format!("127.0.0.1:{peer}")]);
     (Process::start(command).0, format!("http://127.0.0.1:{port}"))
@@ -122,7 +122,7 @@ async fn what_is_there_is_not_overwritten_and_what_is_damaged_not_restored() {
     let dir = tempfile::tempdir().unwrap();
     let refused = |file: &[u8], data_dir: &str, text: &str| {
         std::fs::write(dir.path().join("backup"), file).unwrap();
-        let mut command = process::command(dir.path());
+        let mut command = etcd_flags::command(dir.path());
         command.args(["restore", "--from", "backup", "--data-dir", data_dir]);
         let output = command.output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();

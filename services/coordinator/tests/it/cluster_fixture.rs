@@ -11,7 +11,7 @@ use reqwest::{Client, RequestBuilder};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::free_port;
+use crate::etcd_flags::free_port;
 
 pub(crate) struct Node {
     pub(crate) config: Config,

@@ -9,7 +9,7 @@ use coordinator::Config;
 use futures_util::future::join_all;
 use tempfile::TempDir;
 
-use crate::process::free_port;
+use crate::etcd_flags::free_port;
 
 const RECORDS: [&str; 2] = ["manifest.json", "membership.json"];
 

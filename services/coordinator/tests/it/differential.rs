@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sim::Rng;
 
-use crate::process::free_port;
+use crate::etcd_flags::free_port;
 use crate::server::Server;
 
 struct Etcd {

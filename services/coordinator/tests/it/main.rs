@@ -1,7 +1,6 @@
 //! The service over real HTTP, each test on a server of its own.
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
-mod access;
 mod auth;
 mod backup;
 mod bad_input;
@@ -11,10 +10,14 @@ mod data_dir;
 mod differential;
 mod durability;
 mod elections;
-mod etcd_refusals;
-mod force;
+mod error_messages;
+mod etcd_flags;
+mod etcd_limits;
+mod etcd_rejections;
+mod force_new_cluster;
 mod health_checks;
 mod idempotency;
+mod idempotency_model;
 mod kv;
 mod large_responses;
 mod lease_expiry;
@@ -22,13 +25,10 @@ mod leases;
 mod locks;
 mod maintenance;
 mod members;
-mod messages;
 mod model;
 mod patch;
-mod process;
 mod quorum_loss;
 mod ready;
-mod requests_model;
 mod restore;
 mod server;
 mod services;

@@ -7,7 +7,7 @@ use raft_node::InitialState;
 use serde_json::{Value, json};
 
 use crate::cluster_fixture::{Node, peers, send, start_all, until};
-use crate::process;
+use crate::etcd_flags;
 use crate::server::Server;
 use crate::stream::Lines;
 
@@ -21,7 +21,7 @@ async fn save_backup(dir: &Path) -> Server {
 
 /// Returns whether `restore` succeeded, and what it printed.
 fn restore(dir: &Path, data_dir: &Path, arguments: &[&str]) -> (bool, String) {
-    let mut command = process::command(dir);
+    let mut command = etcd_flags::command(dir);
     command.args(["restore", "--from", "backup", "--data-dir"]).arg(data_dir).args(arguments);
     let output = command.output().unwrap();
     (output.status.success(), String::from_utf8(output.stderr).unwrap())

@@ -7,7 +7,7 @@ use gateway::Config;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::later::Queues;
+use crate::async_calls::Queues;
 use crate::support::{Backend, Reply, eventually, gateway_with, http};
 
 /// A gateway with a service token, and a replica that returns the credentials of each request.

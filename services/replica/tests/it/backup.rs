@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reqwest::StatusCode;
 
-use crate::cluster::{Cluster, Link};
+use crate::cluster_fixture::{Cluster, Link};
 use crate::sessions::elected;
 use crate::support::{Answer, http, send};
 

@@ -7,7 +7,7 @@ use api::replica::Position;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::cluster::until;
+use crate::cluster_fixture::until;
 use crate::sessions::{elected, promote};
 use crate::streams::events;
 use crate::support::{alone, config, http, send};

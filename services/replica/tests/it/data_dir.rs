@@ -4,7 +4,7 @@ use chassis::clock::Clock;
 use replica::{Config, Role};
 use reqwest::StatusCode;
 
-use crate::cluster::{Cluster, until};
+use crate::cluster_fixture::{Cluster, until};
 use crate::sessions::{elected, promote};
 use crate::support::{alone, config, copy_dir, http, replace_dir, send};
 

@@ -11,7 +11,7 @@ use reqwest::{RequestBuilder, StatusCode};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::cluster::{Cluster, until};
+use crate::cluster_fixture::{Cluster, until};
 use crate::support::{Answer, alone, config, http, send};
 
 /// Entries after which a primary has certainly logged a digest.

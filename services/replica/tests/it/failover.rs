@@ -8,7 +8,7 @@ use reqwest::StatusCode;
 use serde_json::json;
 use tokio_util::task::TaskTracker;
 
-use crate::cluster::{Cluster, Link, until};
+use crate::cluster_fixture::{Cluster, Link, until};
 use crate::support::{Answer, http, send};
 
 async fn start(count: usize) -> Cluster {

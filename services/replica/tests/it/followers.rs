@@ -2,7 +2,7 @@
 
 use reqwest::StatusCode;
 
-use crate::cluster::{Cluster, until};
+use crate::cluster_fixture::{Cluster, until};
 use crate::sessions::{elected, promote};
 use crate::support::{http, send};
 

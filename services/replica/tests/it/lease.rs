@@ -9,8 +9,8 @@ use reqwest::StatusCode;
 use serde_json::json;
 use tokio_util::task::TaskTracker;
 
-use crate::cluster::{Cluster, Link, until};
-use crate::lease_api::LeaseApi;
+use crate::cluster_fixture::{Cluster, Link, until};
+use crate::fake_etcd::LeaseApi;
 use crate::support::{http, send};
 
 async fn start() -> (Cluster, LeaseApi) {

@@ -3,7 +3,7 @@
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::cluster_fixture::Cluster;
 use crate::support::{http, send};
 
 /// All keys, as a strong listing on `node` returns them.

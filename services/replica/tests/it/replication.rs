@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reqwest::StatusCode;
 
-use crate::cluster::{Cluster, Link, until};
+use crate::cluster_fixture::{Cluster, Link, until};
 use crate::support::{http, send};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

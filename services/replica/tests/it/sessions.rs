@@ -5,7 +5,7 @@ use reqwest::StatusCode;
 use serde_json::{Value, json};
 use tokio_util::task::TaskTracker;
 
-use crate::cluster::{Cluster, Link, until};
+use crate::cluster_fixture::{Cluster, Link, until};
 use crate::support::{Answer, http, send};
 
 /// Members that choose their primary, and which they chose.

@@ -8,7 +8,7 @@ use reqwest::{Client, StatusCode};
 use serde_json::{Value, json};
 use tokio_util::task::TaskTracker;
 
-use crate::cluster::{Cluster, until};
+use crate::cluster_fixture::{Cluster, until};
 use crate::kv::check_pages;
 use crate::support::{Answer, alone, http, send};
 

@@ -3,7 +3,7 @@
 use replica::{Config, Role};
 use reqwest::StatusCode;
 
-use crate::cluster::{Cluster, until};
+use crate::cluster_fixture::{Cluster, until};
 use crate::support::{copy_dir, replace_dir};
 
 fn role(role: Role) -> impl Fn(&mut Config) {

@@ -5,7 +5,7 @@ use serde_json::json;
 use telemetry::testing::{RecordedSpan, record};
 use telemetry::trace::TraceContext;
 
-use crate::cluster::{Cluster, until};
+use crate::cluster_fixture::{Cluster, until};
 use crate::support::{http, send};
 
 /// Sends a request in a new trace, and returns its status and spans. No span may contain user data.

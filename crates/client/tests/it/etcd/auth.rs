@@ -12,9 +12,9 @@ use futures_util::future::join_all;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::mirror::{Process, config, until};
+use super::background_tasks::{Process, config, until};
 use super::{Server, put};
-use crate::peer::{Peer, Step, answer_with, ok};
+use crate::scripted_server::{Peer, Step, answer_with, ok};
 
 const PASSWORD: &str = "hunter2";
 

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::Server;
-use super::mirror::{Process, config, until};
+use super::background_tasks::{Process, config, until};
 
 struct Member {
     process: Process,

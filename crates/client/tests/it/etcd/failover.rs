@@ -8,9 +8,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::mirror::{Process, until};
+use super::background_tasks::{Process, until};
 use super::{Server, put};
-use crate::peer::{Peer, ok};
+use crate::scripted_server::{Peer, ok};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {

@@ -1,9 +1,9 @@
 //! The same questions to a real etcd and to our coordinator. Who is not installed is not asked.
 
 mod auth;
+mod background_tasks;
 mod conflicts;
 mod failover;
-mod mirror;
 mod server;
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ use client::etcd::{
 use resilience::deadline::{Deadline, for_caller};
 use resilience::{Clock as _, SystemClock};
 
-use crate::peer::{Peer, Step, answer_with, ok};
+use crate::scripted_server::{Peer, Step, answer_with, ok};
 use server::{Kind, Server};
 
 /// Runs `question` against each server that can be started here.
@@ -65,7 +65,7 @@ use auth::{
     a_registration_outlives_its_token, a_user_is_let_in_again_whenever_its_token_is_refused,
 };
 
-use mirror::{
+use background_tasks::{
     a_lost_registration_comes_back, mirror_survives_a_restart, registrations_come_and_go,
 };
 
@@ -167,7 +167,7 @@ async fn a_watch_misses_nothing(server: Server) {
 #[tokio::test]
 async fn a_node_that_is_away_is_passed_over() {
     let Some(server) = Server::start(Kind::Etcd).await else { return };
-    let nodes = [crate::peer::nowhere().await, server.url()];
+    let nodes = [crate::scripted_server::nowhere().await, server.url()];
     let etcd = Etcd::new(nodes).unwrap();
     for number in 0..10 {
         etcd.put(&put("k", &number.to_string())).await.unwrap();

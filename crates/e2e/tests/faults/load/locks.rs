@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::Shared;
 use super::http::send;
-use super::lines::{LINES, Line, TTL_SECONDS, Turn};
+use super::wait_queues::{LINES, Line, TTL_SECONDS, Turn};
 use crate::cluster::{Door, until};
 use crate::member;
 

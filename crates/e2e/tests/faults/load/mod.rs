@@ -3,13 +3,13 @@
 mod etcd;
 mod http;
 pub(crate) mod leases;
-mod lines;
 pub(crate) mod locks;
 mod native;
 mod observers;
 mod readers;
 mod registers;
 mod streams;
+mod wait_queues;
 pub(crate) mod watchers;
 
 use std::sync::Arc;
@@ -107,8 +107,8 @@ impl Load {
         for process in FIRST_TENANT..FIRST_TENANT + TENANTS {
             workers.spawn(leases::Tenant::new(process, Arc::clone(&shared), rng.fork()).run());
         }
-        let is_election = |line: &&lines::Line| line.kind != lines::Kind::Lock;
-        for line in lines::LINES.iter().filter(is_election) {
+        let is_election = |line: &&wait_queues::Line| line.kind != wait_queues::Kind::Lock;
+        for line in wait_queues::LINES.iter().filter(is_election) {
             let observer = observers::Observer::new(line.name, Arc::clone(&shared), rng.fork());
             workers.spawn(observer.run());
         }

@@ -5,7 +5,7 @@
 
 use sim::seeds;
 
-use super::{Run, lies, settings_with};
+use super::{Run, bad_histories, settings_with};
 use crate::cluster::Cluster;
 use crate::member::Place;
 use crate::nemesis::Fault;
@@ -78,7 +78,7 @@ async fn what_was_promised_holds_when_a_lease_ends() {
             let primary = run.primary(0).await;
             run.outlive(fault(primary)).await;
         }
-        lies::all_are_found(&run.finish().await);
+        bad_histories::all_are_found(&run.finish().await);
     }
 }
 

@@ -4,10 +4,10 @@
 //! With several groups ([`slots`]) each has its own primary and history, and keys move between them.
 //! With a coordinator ([`lease`]) nobody has to ask for another primary.
 
+mod bad_histories;
 mod broken;
 mod call;
 mod lease;
-mod lies;
 mod load;
 mod mistakes;
 mod record;
@@ -25,13 +25,13 @@ use sim::watch::Event;
 use sim::{Rng, seeds};
 use tokio::time::{sleep, timeout};
 
+use crate::checker::judge;
 use crate::cluster::{Cluster, Door, until};
 use crate::load::Intensity;
 use crate::member::{PATIENCE, Place};
 use crate::nemesis::Fault;
 use crate::network::{Kind, MEMBERS, around};
 use crate::record::{Evidence, Record, Recorder};
-use crate::verdict::judge;
 use call::{position, send};
 use load::{Load, status};
 use record::{At, Told};
@@ -380,7 +380,7 @@ async fn what_was_promised_holds_when_primaries_change() {
             let primary = run.primary(0).await;
             run.strike(fault(primary), 0).await;
         }
-        lies::all_are_found(&run.finish().await);
+        bad_histories::all_are_found(&run.finish().await);
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::call::send;
 use super::load::{LEVELS, Shared};
-use super::{Run, lies, members, name};
+use super::{Run, bad_histories, members, name};
 use crate::cluster::Door;
 use crate::member::{PATIENCE, POLL};
 use crate::nemesis::Fault;
@@ -141,7 +141,7 @@ async fn run(scenario: &str, seed: u64, faults: usize) -> super::Passed {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_promised_holds_when_keys_move_between_groups() {
     for seed in seeds(1) {
-        lies::all_are_found(&run("slots", seed, 3).await);
+        bad_histories::all_are_found(&run("slots", seed, 3).await);
     }
 }
 

@@ -4,8 +4,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{SNAPSHOT, payloads, restore, restore_into};
+use crate::cluster_fixture::Trio;
 use crate::server::{Broker, problem};
-use crate::trio::Trio;
 
 /// Queues with one replica each, so that every broker hosts one of them.
 const UNREPLICATED: [&str; 3] = ["a", "b", "c"];

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{download, payloads, start_restored};
 use crate::server::{Broker, data, read};
-use crate::webhook::{Endpoint, OK};
+use crate::webhook_receiver::{Endpoint, OK};
 
 const SUBSCRIPTION: &str = "/v1/topics/events/subscriptions/billing";
 /// A backup in format version 1 of the state that [`populate`] creates.

@@ -4,9 +4,9 @@ use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
 use super::{download, payloads, start_restored};
-use crate::live::listen;
 use crate::server::{Broker, data, read};
-use crate::webhook::{Endpoint, OK};
+use crate::sse::listen;
+use crate::webhook_receiver::{Endpoint, OK};
 
 const MESSAGES: &str = "/v1/topics/t/messages";
 const STREAM: &str = "/streams/s";

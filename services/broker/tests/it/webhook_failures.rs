@@ -6,9 +6,9 @@ use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::push::{BASE, publish, pushing};
 use crate::server::data;
-use crate::webhook::{Act, Endpoint, OK};
+use crate::webhook_receiver::{Act, Endpoint, OK};
+use crate::webhooks::{BASE, publish, pushing};
 
 const BAD_GATEWAY: Act = Act::Answer("502 Bad Gateway\r\n");
 

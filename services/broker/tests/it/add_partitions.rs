@@ -5,9 +5,9 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::live::Stream;
+use crate::cluster_fixture::Trio;
 use crate::server::{Broker, read};
-use crate::trio::Trio;
+use crate::sse::Stream;
 
 const MESSAGES: &str = "/v1/topics/t/messages";
 

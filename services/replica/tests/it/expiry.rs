@@ -8,7 +8,7 @@ use replica::Config;
 use reqwest::StatusCode;
 use serde_json::json;
 
-use crate::cluster::until;
+use crate::cluster_fixture::until;
 use crate::sessions::{elected, promote};
 use crate::support::{Answer, config, http, send};
 

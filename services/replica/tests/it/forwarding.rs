@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::cluster::{Cluster, Link, until};
+use crate::cluster_fixture::{Cluster, Link, until};
 use crate::sessions::elected;
 use crate::support::{Answer, http, send};
 

@@ -5,8 +5,8 @@ use reqwest::{Method, Response};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::cluster_fixture::Trio;
 use crate::server::{Broker, problem, read};
-use crate::trio::Trio;
 
 const ASK: &str = "/v1/queues/q/requests";
 const NDJSON: (&str, &str) = ("content-type", "application/x-ndjson");

@@ -12,7 +12,7 @@ use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::door::Door;
+use crate::peer_gate::Door;
 use crate::server::read;
 
 pub(crate) struct Trio {

@@ -6,7 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::server::{Broker, problem};
-use crate::webhook::{Act, Certificate, Endpoint, OK};
+use crate::webhook_receiver::{Act, Certificate, Endpoint, OK};
 
 const BASE: &str = "/v1/topics/t/subscriptions/s";
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";

@@ -3,9 +3,9 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use crate::cluster_fixture::Trio;
 use crate::server::{Broker, data, problem};
-use crate::trio::Trio;
-use crate::webhook::{Act, Endpoint, OK};
+use crate::webhook_receiver::{Act, Endpoint, OK};
 
 pub(crate) const BASE: &str = "/v1/topics/t/subscriptions/s";
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
@@ -277,7 +277,7 @@ async fn a_message_whose_leader_dies_in_its_call_comes_again_under_its_id() {
     let groups = trio.get(0, "/v1/cluster/groups").await;
     let groups = groups["groups"].as_array().unwrap().clone();
     let group = groups.into_iter().find(|group| group["topic"] == "t").unwrap();
-    let leads = |node: &crate::trio::Node| group["leader"] == node.name.as_str();
+    let leads = |node: &crate::cluster_fixture::Node| group["leader"] == node.name.as_str();
     let leader = trio.nodes.iter().position(leads).unwrap();
     trio.nodes[leader].kill().await;
     let calls = endpoint.calls(2).await;

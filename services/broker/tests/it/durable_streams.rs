@@ -5,8 +5,8 @@ use std::time::Duration;
 use reqwest::{Client, Method, Response};
 use serde_json::Value;
 
+use crate::cluster_fixture::Trio;
 use crate::server::Broker;
-use crate::trio::Trio;
 
 const OFFSET: &str = "stream-next-offset";
 const TEXT: [(&str, &str); 1] = [("content-type", "text/plain")];

@@ -6,9 +6,9 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::live::listen;
+use crate::cluster_fixture::{Trio, all_up};
 use crate::server::{Broker, data, problem, read};
-use crate::trio::{Trio, all_up};
+use crate::sse::listen;
 
 const NDJSON: (&str, &str) = ("content-type", "application/x-ndjson");
 const MESSAGES: &str = "/v1/topics/t/messages";

@@ -11,7 +11,7 @@ use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::process::{command, free_port};
+use crate::etcd_flags::{command, free_port};
 
 const FORCE: &str = "--force-new-cluster";
 

@@ -6,8 +6,8 @@ use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 
+use crate::cluster_fixture::Trio;
 use crate::server::Broker;
-use crate::trio::Trio;
 
 /// A stream that is read message by message.
 pub(crate) struct Stream {

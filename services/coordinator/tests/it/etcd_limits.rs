@@ -3,7 +3,7 @@
 use coordinator::Config;
 use serde_json::{Value, json};
 
-use crate::process::{Process, command, free_port};
+use crate::etcd_flags::{Process, command, free_port};
 use crate::server::{Answer, Server};
 
 const ORIGIN: &str = "https://console.example";

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::cluster::{Cluster, Link, until};
+use crate::cluster_fixture::{Cluster, Link, until};
 use crate::sessions::{elected, promote};
 use crate::support::{http, send};
 

@@ -3,8 +3,8 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use crate::cluster_fixture::{Trio, all_up};
 use crate::server::data;
-use crate::trio::{Trio, all_up};
 
 const STREAM: &str = "/streams/s";
 

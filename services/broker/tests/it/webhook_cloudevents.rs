@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::push::{publish, pushing};
-use crate::webhook::{Endpoint, OK};
+use crate::webhook_receiver::{Endpoint, OK};
+use crate::webhooks::{publish, pushing};
 
 const STRUCTURED: [(&str, &str); 1] = [("content-type", "application/cloudevents+json")];
 

@@ -2,7 +2,7 @@
 
 use super::record::{Asked, Fate, Seen, Step, Told, Written};
 use super::{Passed, judge_all};
-use crate::lies::{lost_write, other_history, refused_write, stale_read};
+use crate::bad_histories::{lost_write, other_history, refused_write, stale_read};
 use crate::record::Record;
 
 /// Tells each lie about a run that was true.

@@ -5,9 +5,9 @@ use sim::linearizability::kv::{Op, Ret};
 use sim::linearizability::lock;
 use sim::seeds;
 
+use crate::checker::judge;
 use crate::record::Record;
 use crate::run::Run;
-use crate::verdict::judge;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_planted_lie_is_found() {

@@ -3,7 +3,7 @@
 use replica::Config;
 use reqwest::StatusCode;
 
-use crate::cluster::{Cluster, until};
+use crate::cluster_fixture::{Cluster, until};
 use crate::sessions::elected;
 use crate::support::{http, send};
 
