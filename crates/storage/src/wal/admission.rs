@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use consensus::{Entry, GroupId, Index};
 
 use super::format::{BATCH_OVERHEAD, RECORD};
-use super::state::{Group, State};
+use super::index::state::{Group, State};
 use crate::error::{Fault, SubmitError};
 use crate::types::Write;
 

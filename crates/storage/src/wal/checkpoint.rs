@@ -6,8 +6,8 @@ use consensus::{GroupId, HardState, Index, NodeId, Term};
 
 use super::codec::{Decoder, Encoder};
 use super::format::{Kind, RecordHeader};
-use super::ranges::Ranges;
-use super::state::{Group, Install, Op, Segment, State};
+use super::index::ranges::Ranges;
+use super::index::state::{Group, Install, Op, Segment, State};
 use crate::error::Fault;
 
 /// Everything that a reader has to know before the first batch of a segment.
@@ -201,8 +201,8 @@ pub(crate) fn decode_op(header: &RecordHeader, payload: &[u8]) -> Option<Op> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ranges::Span;
-    use super::super::runs::Run;
+    use super::super::index::ranges::Span;
+    use super::super::index::runs::Run;
     use super::*;
 
     #[test]

@@ -1,7 +1,7 @@
 //! Numbers, ranges and runs as bytes. Decoding trusts nothing, although checksums come first.
 
-use super::ranges::{Ranges, Span};
-use super::runs::{Point, Run};
+use super::index::ranges::{Ranges, Span};
+use super::index::runs::{Point, Run};
 
 /// Appends to a payload. Numbers take 7 bits per byte, the lowest first.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use consensus::GroupId;
 
 use super::codec::{Decoder, Encoder};
 use super::format::{HEADERS, Kind, RECORD, RecordHeader, SegmentHeader, TRAILER, Trailer, seal};
-use super::runs::Run;
+use super::index::runs::Run;
 use super::source::Source;
 use crate::file_system::File;
 use consensus::Entry;

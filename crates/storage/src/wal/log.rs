@@ -20,13 +20,13 @@ use consensus::GroupId;
 
 use super::admission::{Admission, Purpose, encoded_len};
 use super::batch::{BatchBuffer, Position};
-use super::blocks::Blocks;
 use super::checkpoint::encode_op;
+use super::direct_io::Blocks;
 use super::format::{Kind, RecordHeader};
-use super::jobs::Housekeeping;
-use super::ranges::Ranges;
+use super::housekeeping::Housekeeping;
+use super::index::ranges::Ranges;
+use super::index::state::{Op, Placed};
 use super::segments::Active;
-use super::state::{Op, Placed};
 use super::stats::Stats;
 use super::view::LogView;
 use crate::config::Config;

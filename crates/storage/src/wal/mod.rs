@@ -8,32 +8,25 @@ mod log;
 mod admission;
 mod segments;
 
-mod jobs;
+mod housekeeping;
 mod rewrite;
 
 mod recovery;
 
-mod files;
-mod locate;
-mod newest;
-mod scan;
+mod newest_marker;
 
-mod fill;
 mod read;
-mod state;
 mod view;
 
-mod ranges;
-mod runs;
 mod stats;
-mod tail;
 
 mod batch;
-mod blocks;
 mod checkpoint;
 mod codec;
 mod cold;
+mod direct_io;
 mod format;
+pub(crate) mod index;
 mod source;
 
 use std::io;
@@ -45,9 +38,9 @@ use std::thread::{self, JoinHandle};
 use consensus::{GroupId, Index, Term};
 use tokio::sync::watch;
 
-pub use jobs::{Job, JobDone, Told};
+pub use housekeeping::{Job, JobDone, Told};
 pub use log::Log;
-pub use newest::WalFiles;
+pub use newest_marker::WalFiles;
 pub use recovery::Recovery;
 pub use stats::Stats;
 pub use view::LogView;
@@ -242,7 +235,7 @@ impl Wal {
     /// Deletes, in the background, recycled segments that the log does not need to accept writes.
     /// Call it when other files on the same disk need the space.
     pub fn shrink(&self) {
-        self.threads.shared.shrink_to(jobs::SPARES);
+        self.threads.shared.shrink_to(housekeeping::SPARES);
     }
 
     /// Like [`shrink`](Self::shrink), but keeps only the spare that space-reclaiming writes need.

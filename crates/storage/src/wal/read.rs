@@ -9,8 +9,8 @@ use bytes::Bytes;
 use consensus::{GroupId, Index, Term};
 
 use super::format::{Kind, RECORD, RecordHeader};
-use super::ranges::Span;
-use super::state::OpenFile;
+use super::index::ranges::Span;
+use super::index::state::OpenFile;
 use crate::mutants::{self, Mutant};
 use consensus::Entry;
 

@@ -12,10 +12,10 @@ use consensus::GroupId;
 
 use super::cold::{ColdWriter, Contents};
 use super::format::{HEADERS, file_name};
+use super::index::ranges::Span;
+use super::index::state::{Install, Op, OpenFile, Segment, State};
 use super::log::Log;
-use super::ranges::Span;
 use super::read::{Collected, Fail, Plan};
-use super::state::{Install, Op, OpenFile, Segment, State};
 use crate::config::Config;
 use crate::error::{Fault, WriteError};
 use crate::file_system::FileSystem;

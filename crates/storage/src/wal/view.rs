@@ -7,9 +7,9 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use consensus::{GroupId, Index, Term};
 
 use super::format::file_name;
-use super::ranges::{Ranges, Span};
+use super::index::ranges::{Ranges, Span};
+use super::index::state::{Group, State};
 use super::read::{Collected, Fail, Plan};
-use super::state::{Group, State};
 use crate::error::{Fault, ReadError};
 use crate::types::GroupState;
 use consensus::Entry;

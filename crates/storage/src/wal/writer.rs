@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::admission::{Admission, Purpose, encoded_len};
-use super::jobs::{Job, JobDone, Told};
+use super::housekeeping::{Job, JobDone, Told};
 use super::log::Log;
-use super::newest::NewestMarker;
+use super::newest_marker::NewestMarker;
 use super::stats::Stats;
 use super::view::LogView;
 use crate::config::Config;

@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use consensus::GroupId;
 
-use super::batch::Position;
-use super::cold::{Contents, read_entries, read_footer};
+use super::Opening;
 use super::files::{Opened, io_error};
-use super::format::{Kind, file_name};
-use super::ranges::{Ranges, Span};
-use super::recovery::Opening;
-use super::runs::Run;
 use super::scan::{Found, scan};
-use super::source::FileSource;
-use super::state::OpenFile;
 use crate::error::{Fault, OpenError};
+use crate::wal::batch::Position;
+use crate::wal::cold::{Contents, read_entries, read_footer};
+use crate::wal::format::{Kind, file_name};
+use crate::wal::index::ranges::{Ranges, Span};
+use crate::wal::index::runs::Run;
+use crate::wal::index::state::OpenFile;
+use crate::wal::source::FileSource;
 
 /// Fills in the points of runs, and finds what is missing.
 pub(crate) struct Locator<'a> {

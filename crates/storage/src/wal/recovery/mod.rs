@@ -7,6 +7,10 @@
 //! **Invariant:** only an unfinished last batch is cut. Damage stays on disk as it is, and every
 //! group that lost something acknowledged is reported faulty, with file and offset.
 
+pub(crate) mod files;
+pub(crate) mod locate;
+pub(crate) mod scan;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,17 +19,17 @@ use consensus::GroupId;
 
 use super::admission::Admission;
 use super::batch::{BatchBuffer, Position};
-use super::blocks::Blocks;
 use super::checkpoint::{self, Checkpoint};
-use super::files::{Files, Opened, io_error};
+use super::direct_io::Blocks;
 use super::format::{BadHeader, HEADERS, Kind, SegmentHeader, VERSION, file_name};
-use super::jobs::Housekeeping;
-use super::locate::Locator;
+use super::housekeeping::Housekeeping;
+use super::index::state::{OpenFile, Placed, Segment, State};
 use super::log::Log;
-use super::scan::{Damage, Found, Verdict, Walk, scan, walk_batch};
+use super::recovery::files::{Files, Opened, io_error};
+use super::recovery::locate::Locator;
+use super::recovery::scan::{Damage, Found, Verdict, Walk, scan, walk_batch};
 use super::segments::{Active, Head, begin, create_spare, spare_size};
 use super::source::FileSource;
-use super::state::{OpenFile, Placed, Segment, State};
 use super::stats::Stats;
 use super::view::LogView;
 use crate::config::Config;

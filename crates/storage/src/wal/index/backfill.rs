@@ -18,7 +18,7 @@ use crate::mutants::{self, Mutant};
 impl Group {
     /// Notes an entry at or below `base`. False if it is not wanted: it is there already, or nothing
     /// is missing.
-    pub(super) fn refill(&mut self, entry: Placed, segment: u64) -> bool {
+    pub(crate) fn refill(&mut self, entry: Placed, segment: u64) -> bool {
         let Placed { term, index, at, bytes } = entry;
         if !self.filling || self.live(Span::new(index, index)).next().is_some() {
             // Its record stands there all the same, and may be met by who reads on behind another.
@@ -53,7 +53,7 @@ impl Group {
     }
 
     /// Nothing is missing any more.
-    pub(super) fn end_filling(&mut self) {
+    pub(crate) fn end_filling(&mut self) {
         self.filling = false;
         self.filled_to = None;
         self.split = true;
@@ -61,7 +61,7 @@ impl Group {
     }
 
     /// What of these indexes is not live.
-    pub(super) fn missing(&self, wanted: &[RangeInclusive<Index>]) -> Vec<RangeInclusive<Index>> {
+    pub(crate) fn missing(&self, wanted: &[RangeInclusive<Index>]) -> Vec<RangeInclusive<Index>> {
         let spans = wanted.iter().map(|range| range.start().0..=range.end().0);
         let wanted = Ranges::from_inclusive(&spans.collect::<Vec<_>>());
         let mut missing = Vec::new();
@@ -83,7 +83,7 @@ impl Group {
 
 impl State {
     /// Groups whose entries behind their snapshots reach into the oldest segments, by segment.
-    pub(super) fn pinning(&self, segments: usize) -> Vec<GroupId> {
+    pub(crate) fn pinning(&self, segments: usize) -> Vec<GroupId> {
         let sealed = |(number, segment): &(&u64, &Segment)| {
             !segment.cold && self.segments.last_key_value().is_some_and(|(last, _)| last != *number)
         };

@@ -6,16 +6,16 @@
 //! would lose acknowledged entries). A log with nothing to do follows its last batch with an empty
 //! one, so only the write of a busy log can look torn.
 //!
-//! **Invariant:** this is a function of the bytes. It decides; [`super::recovery`] acts.
+//! **Invariant:** this is a function of the bytes. It decides; [`super`] acts.
 
 use std::io;
 
-use super::batch::Position;
-use super::format::{
+use crate::mutants::{self, Mutant};
+use crate::wal::batch::Position;
+use crate::wal::format::{
     Kind, RECORD, RecordHeader, SECTOR, SegmentHeader, TRAILER, Trailer, chain, sector_up,
 };
-use super::source::{Source, for_each_sector};
-use crate::mutants::{self, Mutant};
+use crate::wal::source::{Source, for_each_sector};
 
 /// A record in its place.
 #[derive(Clone, Debug)]

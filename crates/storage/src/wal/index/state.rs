@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use consensus::{GroupId, HardState, Index, Term};
 
-use super::format::parse_name;
 use super::ranges::{Ranges, Span};
 use super::runs::{self, Run};
-use super::tail::{Tail, TailCache};
+use super::tail_cache::{Tail, TailCache};
 use crate::error::Fault;
 use crate::file_system::File;
 use crate::mutants::{self, Mutant};
 use crate::types::GroupState;
+use crate::wal::format::parse_name;
 use consensus::Entry;
 
 /// One group. Live entries are `retained` and everything in `base + 1 ..= last`.
@@ -156,7 +156,7 @@ impl Group {
         self.trim();
     }
 
-    pub(super) fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         let mut runs = std::mem::take(&mut self.runs);
         runs::trim(&mut runs, |span| {
             let mut live = self.live(span);

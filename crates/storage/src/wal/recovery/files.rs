@@ -4,11 +4,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::format::{HEADERS, SegmentHeader, file_name, parse_name};
-use super::recovery::check_version;
-use super::segments::Spare;
+use super::check_version;
 use crate::error::OpenError;
 use crate::file_system::{File, FileSystem};
+use crate::wal::format::{HEADERS, SegmentHeader, file_name, parse_name};
+use crate::wal::segments::Spare;
 
 /// What a directory holds. Names that are not ours are left alone.
 #[derive(Debug, Default)]

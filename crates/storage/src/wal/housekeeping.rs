@@ -14,10 +14,10 @@ use consensus::GroupId;
 
 use super::admission::Purpose;
 use super::format::file_name;
+use super::index::state::Segment;
 use super::log::Log;
 use super::rewrite::{Moved, Rewrite};
 use super::segments::{Spare, spare_name};
-use super::state::Segment;
 use crate::error::{Fault, SubmitError, WriteError};
 use crate::file_system::{File, FileSystem};
 use crate::mutants::{self, Mutant};

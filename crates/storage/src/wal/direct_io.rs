@@ -111,7 +111,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::super::batch::Position;
-    use super::super::state::OpenFile;
+    use super::super::index::state::OpenFile;
     use super::*;
     use crate::file_system::{FileSystem, RealFileSystem};
 
