@@ -21,7 +21,7 @@
 //! | an ack is answered `ok` | the message is not delivered again | the reply comes from `apply` |
 //! | an ack is late | it is reported, never accepted | see below |
 //! | messages share a key or group | the next goes when the one before is settled, or with it to the same consumer | [`dispatch`] |
-//! | a topic is compacted by key | the newest message of every key stays, and whoever reads on ends with it | [`partition::keyed`] |
+//! | a topic is compacted by key | the newest message of every key stays, and whoever reads on ends with it | [`offset_index::keyed`] |
 //! | a queue is full | the send is refused whole, nothing is dropped; unless its settings say to drop the oldest | checked in `apply` |
 //! | a message is removed unsettled | its queue or subscription counts it | counters in the replicated state |
 //! | a message is dead-lettered | it is never in neither queue | stored there, once per source, before it is removed here |
@@ -77,6 +77,7 @@ pub mod extension;
 pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
+mod offset_index;
 pub mod ranges;
 pub mod skip;
 pub mod snapshot;

@@ -4,7 +4,7 @@ use consensus::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::brokers::Announced;
-use super::push::{NewPush, Secret};
+use super::webhook::{NewPush, Secret};
 use crate::config::{QueueConfig, Retention, Start, SubscriptionConfig};
 use crate::ids::Name;
 

@@ -13,13 +13,14 @@
 //! what others may need: of a queue, or of a broker.
 
 mod apply;
+pub(crate) mod assignment;
 mod brokers;
 mod changes;
 mod command;
 mod export;
 mod groups;
-mod push;
 mod settings;
+mod webhook;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,8 +40,8 @@ pub use command::{CatalogCommand, Copies};
 pub use export::RestoredCatalog;
 pub use groups::{COMEBACK_MS, MAX_REPLICAS};
 pub use groups::{Duty, Kind, Load, Move, Placement, Replica, Share};
-pub use push::{MAX_PUSH_URL, NewPush, Push, PushFormat, Secret};
 pub use settings::{QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
+pub use webhook::{MAX_PUSH_URL, NewPush, Push, PushFormat, Secret};
 
 /// The catalog's own group.
 pub const CATALOG: GroupId = GroupId(1);

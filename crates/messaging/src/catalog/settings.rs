@@ -6,7 +6,7 @@ use std::sync::Arc;
 use consensus::GroupId;
 use serde::{Deserialize, Serialize};
 
-use super::push::Push;
+use super::webhook::Push;
 use crate::config::{QueueConfig, Retention, Start, SubscriptionConfig};
 use crate::ids::{Millis, Name, SubscriptionId};
 

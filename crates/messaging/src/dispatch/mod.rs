@@ -17,10 +17,10 @@
 //! or are held because they went with it, or are given up.
 //! **Invariant:** a message that waits does so until `spec.due`, also behind others.
 
+mod deliver;
 mod group;
 mod lease;
 mod ready;
-mod take;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,9 +30,9 @@ use crate::config::Policy;
 use crate::ids::{Epoch, Millis};
 use crate::mutants::{self, Mutant};
 
+pub use deliver::{PerGroup, Taken};
 pub use lease::{Doomed, Held, Release, Verdict};
 pub use ready::Depth;
-pub use take::{PerGroup, Taken};
 
 /// Most levels of priority.
 pub const LEVELS: usize = 32;

@@ -4,9 +4,7 @@ use bytes::Bytes;
 use consensus::Index;
 use serde::{Deserialize, Serialize};
 
-use super::keyed::Removal;
 use super::producers::{Fenced, Judgement, Producer};
-use super::spans::{self, Entry, Grain};
 use super::{
     IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition, PartitionCommand, State,
 };
@@ -15,6 +13,8 @@ use crate::dedup::Answered;
 use crate::frame::{self, Decoded, RecordSize};
 use crate::ids::{Name, Offset, SubscriptionId};
 use crate::mutants::{self, Mutant};
+use crate::offset_index::keyed::Removal;
+use crate::offset_index::spans::{self, Entry, Grain};
 use crate::subscription::{Position, SettleReply, Subscription};
 
 /// What a publish appended.
@@ -51,7 +51,7 @@ pub enum PartitionReply {
     /// To a producer's publish that may not be appended.
     Fenced(Fenced),
     /// Nothing was appended: a compacted partition would have more than
-    /// [`MAX_KEYS`](super::keyed::MAX_KEYS).
+    /// [`MAX_KEYS`](crate::offset_index::keyed::MAX_KEYS).
     TooManyKeys,
     /// Nothing was appended: the `Idempotency-Key` was that of other messages.
     OtherMessages,

@@ -7,12 +7,9 @@
 mod apply;
 mod export;
 mod extension;
-pub mod keyed;
-mod offsets;
 mod producers;
 mod skip;
 mod snapshot;
-pub mod spans;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -27,15 +24,15 @@ use crate::ids::{Epoch, Millis, Name, Offset, SubscriptionId};
 use crate::mutants::{self, Mutant};
 use crate::subscription::{Delivered, Position, Settle, Subscription};
 
+pub use crate::offset_index::keyed::{Kept, Key, Keyed, KeyedRecord};
+pub(crate) use crate::offset_index::offsets::Offsets;
+pub use crate::offset_index::spans::{Span, Spans};
 pub use apply::{PartitionReply, Published};
 pub use export::PartitionDraft;
 use extension::{Extension, with_redriven_entries};
-pub use keyed::{Kept, Key, Keyed, KeyedRecord};
-pub(crate) use offsets::Offsets;
 use producers::Producers;
 pub use producers::{Fenced, MAX_PRODUCER_NUMBER, MAX_PRODUCERS, PRODUCER_WINDOW_MS, Producer};
 use snapshot::PartitionSnapshot;
-pub use spans::{Span, Spans};
 
 /// How long the result of a publish is remembered under its `Idempotency-Key`.
 pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
@@ -342,7 +339,8 @@ impl Partition {
         self.extension = extension;
         self.state.spans.find_gaps();
         self.has_skipped = has_skipped;
-        self.keyed = keyed.map(|messages: keyed::Messages| Box::new(messages.into()));
+        self.keyed =
+            keyed.map(|messages: crate::offset_index::keyed::Messages| Box::new(messages.into()));
         if mutants::is(Mutant::ResultsForgotten) {
             self.state.results = Window::new(MAX_IDEMPOTENCY_KEYS);
         }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Serialize, Serializer};
 
-use super::keyed::Messages;
 use super::{Extension, Partition, State};
 use crate::ids::SubscriptionId;
+use crate::offset_index::keyed::Messages;
 use crate::snapshot::{self, EXTENDED, SnapshotError, VERSION, WITH_GAPS, WITH_MORE};
 use crate::subscription::SubscriptionExtension;
 

@@ -21,14 +21,13 @@
 //! **Invariant:** no move of a plan leaves a group without a majority of brokers that are up.
 //! **Invariant:** a plan that is carried out leads to another with less to do: see `even`.
 
-mod choose;
-mod even;
-mod lead;
+mod leader_balance;
 mod plan;
+mod replica_balance;
 mod step;
 mod view;
 
-pub use choose::{place, target};
+pub use crate::catalog::assignment::{place, target};
 pub use plan::{PlanLimits, Seen, plan};
 pub use step::{Step, step};
 pub use view::GroupView;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{GroupId, NodeId};
 
-use super::choose::{choose, shares_zone, target, zones};
-use super::{even, lead};
+use super::{leader_balance, replica_balance};
+use crate::catalog::assignment::{choose, shares_zone, target, zones};
 use crate::catalog::{BrokerEntry, Brokers, Catalog, CatalogCommand, Load, Placement};
 use crate::ids::Millis;
 
@@ -62,9 +62,9 @@ pub fn plan(catalog: &Catalog, seen: &Seen, limits: PlanLimits) -> Vec<CatalogCo
     if is_calm {
         plan.resize();
         plan.spread();
-        even::even(&mut plan);
+        replica_balance::even(&mut plan);
     }
-    lead::lead(&mut plan, is_calm);
+    leader_balance::lead(&mut plan, is_calm);
     plan.commands
 }
 

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use consensus::Index;
 use serde::{Deserialize, Serialize};
 
-use super::replies::Replies;
+use super::capacity::ByAge;
+use super::correlation_index::Replies;
 use super::retention::{earlier, expiry};
-use super::room::ByAge;
 use super::table::{Removed, Table};
 use super::{
     IDEMPOTENCY_WINDOW_MS, MoveTask, Outgoing, Queue, QueueCommand, SOURCE_WINDOW_MS, Source,

@@ -9,13 +9,13 @@
 //! **Invariant:** a send is stored whole or refused whole.
 
 mod apply;
+mod capacity;
+mod correlation_index;
 mod export;
-mod lead;
-mod replies;
+mod leader;
+mod redrive;
 mod retention;
-mod room;
 mod table;
-mod tasks;
 
 use std::ops::RangeInclusive;
 
@@ -33,8 +33,8 @@ use table::Table;
 
 pub use apply::{QueueReply, Refused, SendReply};
 pub use export::QueueDraft;
-pub use lead::{Receipt, Received};
-pub use tasks::{
+pub use leader::{Receipt, Received};
+pub use redrive::{
     MAX_RATE, MAX_TASKS, MoveBatch, MoveOrder, MoveState, MoveStep, MoveTask, NextMove,
 };
 
@@ -248,7 +248,7 @@ struct State {
     counters: Counters,
     /// At most [`MAX_TASKS`], by identity; at most one runs.
     tasks: Vec<MoveTask>,
-    replies: replies::Replies,
+    replies: correlation_index::Replies,
     /// Present once the queue is upgraded. Snapshot version 7 stores it after the other fields.
     #[serde(skip)]
     masked_expiries: Option<retention::MaskedExpiries>,
@@ -262,7 +262,7 @@ pub struct Queue {
     /// The log entries that hold a message. Follows from the table.
     live: Bits,
     /// Kept only by a queue that drops its oldest.
-    ages: Option<room::ByAge>,
+    ages: Option<capacity::ByAge>,
     /// The life in which this node leads, if it does.
     epoch: Option<Epoch>,
     /// The leader's own: before then no message is moved.
@@ -292,7 +292,7 @@ impl Queue {
             results: Window::new(MAX_IDEMPOTENCY_KEYS),
             counters: Counters::default(),
             tasks: Vec::new(),
-            replies: replies::Replies::default(),
+            replies: correlation_index::Replies::default(),
             masked_expiries: None,
         };
         let (dispatcher, live) = (Dispatcher::default(), Bits::default());
@@ -401,7 +401,7 @@ impl Queue {
         if mutants::is(Mutant::DedupForgotten) {
             self.state.dedup = Window::new(MAX_DEDUP_IDS);
         }
-        self.ages = room::ByAge::of(&self.state.config, &self.state.table);
+        self.ages = capacity::ByAge::of(&self.state.config, &self.state.table);
         self.live = Bits::default();
         self.answered.clear();
         self.dispatcher.clear();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::producers::{Judgement, Producers};
 use super::{
     Closed, MAX_PIECE_APPENDS, MAX_PIECE_BYTES, MAX_PIECES, MAX_PRODUCERS, MAX_STREAMS, Overdue,
-    Piece, Position, Stream, StreamCommand, StreamConfig, StreamId, StreamPath, Streams, due,
+    Piece, Position, Stream, StreamCommand, StreamConfig, StreamId, StreamPath, Streams, expiry,
     is_over, media_type,
 };
 use crate::frame::{self, Decoded};
@@ -198,7 +198,7 @@ impl Streams {
             self.live.insert(index.0, index.0);
         }
         let tail = stream.tail;
-        self.due.set(&path, due::at(lifetime, self.state.now));
+        self.due.set(&path, expiry::at(lifetime, self.state.now));
         self.touched.push(path.clone());
         self.state.streams.insert(path, Arc::new(stream));
         Ok(StreamDone::Created { tail })
@@ -212,7 +212,7 @@ impl Streams {
         };
         let lifetime = stream.config.lifetime;
         if let Some(done) = judge(stream, &append)? {
-            self.due.set(path, due::at(lifetime, now));
+            self.due.set(path, expiry::at(lifetime, now));
             return Ok(done);
         }
         if self.state.pieces >= MAX_PIECES && append.bytes != 0 {
@@ -235,7 +235,7 @@ impl Streams {
         }
         let (tail, closed) = (stream.tail, stream.is_closed());
         self.touched.push(path.clone());
-        self.due.set(path, due::at(lifetime, now));
+        self.due.set(path, expiry::at(lifetime, now));
         Ok(StreamDone::Appended { tail, closed })
     }
 

@@ -14,7 +14,7 @@
 //! **Invariant:** what a producer numbers is appended once, and in the same entry as it is noted.
 
 mod apply;
-mod due;
+mod expiry;
 mod path;
 mod position;
 mod producers;
@@ -31,11 +31,11 @@ use crate::export::Export;
 use crate::ids::{Epoch, Millis};
 use crate::partition::Producer;
 use crate::ranges::Ranges;
-use due::Due;
+use expiry::Due;
 use producers::Producers;
 
 pub use apply::{StreamDone, StreamRefused, StreamReply};
-pub use due::Overdue;
+pub use expiry::Overdue;
 pub use path::{InvalidPath, RESERVED, StreamPath};
 pub use position::{InvalidPosition, Position};
 pub use producers::MAX_PRODUCERS;
@@ -279,7 +279,7 @@ impl Streams {
     /// A stream is read. Only what the leader hears counts.
     pub fn touch(&mut self, path: &StreamPath, now: Millis) {
         if let Some(stream) = self.state.streams.get(path) {
-            self.due.set(path, due::at(stream.config.lifetime, now));
+            self.due.set(path, expiry::at(stream.config.lifetime, now));
         }
     }
 
@@ -287,7 +287,7 @@ impl Streams {
     pub fn overdue(&mut self, now: Millis, max: usize) -> (Vec<Overdue>, Option<Millis>) {
         if self.due.take_restart() {
             for (path, stream) in &self.state.streams {
-                self.due.set(path, due::at(stream.config.lifetime, now));
+                self.due.set(path, expiry::at(stream.config.lifetime, now));
             }
         }
         let (paths, next) = self.due.until(now, max);
@@ -335,7 +335,7 @@ impl Streams {
             for piece in &stream.pieces {
                 self.live.insert(*piece.indexes().start(), *piece.indexes().end());
             }
-            self.due.set(path, due::at(stream.config.lifetime, self.state.now));
+            self.due.set(path, expiry::at(stream.config.lifetime, self.state.now));
         }
         self.due.restart();
         Ok(())

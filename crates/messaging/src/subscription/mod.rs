@@ -16,7 +16,7 @@
 //! goes on.
 
 mod extension;
-mod lead;
+mod leader;
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ use crate::ranges::Ranges;
 
 pub use extension::{DropCounters, MAX_REDRIVEN, RedrivenMessage};
 pub(crate) use extension::{FIRST_REDRIVEN_ID, SubscriptionExtension};
-pub use lead::{Fed, Pulled};
+pub use leader::{Fed, Pulled};
 
 /// Most messages of one partition that a subscription has delivered, or looked at, and not
 /// settled. Beyond it a pull answers nothing new until some are settled.

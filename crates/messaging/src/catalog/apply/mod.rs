@@ -1,13 +1,13 @@
 //! What each command does to the catalog.
 
 mod brokers;
-mod leaving;
-mod moves;
-mod places;
+mod error;
+mod forced_recovery;
+mod placement;
 mod queues;
-mod refused;
+mod reassignment;
+mod replica_removal;
 mod streams;
-mod survivor;
 mod topics;
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use super::{Catalog, CatalogCommand};
 use crate::frame::{self, Decoded};
 use crate::ids::Name;
 
-pub use refused::CatalogRefused;
+pub use error::CatalogRefused;
 
 /// What a command did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -44,7 +44,7 @@ pub fn place(brokers: &Brokers, load: &Load, wanted: u8, kind: Kind) -> Option<P
 }
 
 /// The best broker for one more copy beside these: up, in a zone of its own, with little to carry.
-pub(super) fn choose(
+pub(crate) fn choose(
     brokers: &Brokers,
     load: &Load,
     beside: &[NodeId],
@@ -61,13 +61,13 @@ pub(super) fn choose(
 }
 
 /// Whether one of these is in the broker's zone.
-pub(super) fn shares_zone(brokers: &Brokers, beside: &[NodeId], node: NodeId) -> bool {
+pub(crate) fn shares_zone(brokers: &Brokers, beside: &[NodeId], node: NodeId) -> bool {
     let zone = zone(brokers, node);
     beside.iter().any(|other| *other != node && self::zone(brokers, *other) == zone)
 }
 
 /// How many zones these are in.
-pub(super) fn zones(brokers: &Brokers, nodes: &[NodeId]) -> usize {
+pub(crate) fn zones(brokers: &Brokers, nodes: &[NodeId]) -> usize {
     let first = |at: &usize| !shares_zone(brokers, &nodes[..*at], nodes[*at]);
     (0..nodes.len()).filter(first).count()
 }

@@ -17,11 +17,11 @@ use consensus::Index;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::Published;
 use crate::bits::Bits;
 use crate::config::Retention;
 use crate::frame::RecordSize;
 use crate::ids::{Millis, Offset};
+use crate::partition::Published;
 
 /// How long a message stays after a newer one of its key has come.
 pub const SUPERSEDED_MS: u64 = 60_000;
@@ -68,7 +68,7 @@ pub struct Kept {
 
 /// The reason for which a message leaves a compacted partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Removal {
+pub(crate) enum Removal {
     /// It is superseded, or it is an old tombstone.
     Compaction,
     /// The topic's age or size limit.
@@ -77,7 +77,7 @@ pub(super) enum Removal {
 
 /// What a snapshot holds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Messages {
+pub(crate) struct Messages {
     next: u64,
     /// By offset.
     there: OrdMap<u64, Kept>,
@@ -173,28 +173,28 @@ impl Keyed {
         self.messages.there.get_prev(&offset.checked_sub(1)?).map(|(offset, _)| *offset)
     }
 
-    pub(super) fn retained(&self) -> Vec<RangeInclusive<Index>> {
+    pub(crate) fn retained(&self) -> Vec<RangeInclusive<Index>> {
         let ranges = self.live.ranges().into_iter();
         ranges.map(|range| Index(*range.start())..=Index(*range.end())).collect()
     }
 
-    pub(super) fn messages(&self) -> Messages {
+    pub(crate) fn messages(&self) -> Messages {
         self.messages.clone()
     }
 
     /// Continues at `next`, which is not below the current one.
-    pub(super) fn skip_to(&mut self, next: Offset) {
+    pub(crate) fn skip_to(&mut self, next: Offset) {
         self.messages.next = next.0;
     }
 
     /// Whether these bring no more keys than there may be.
-    pub(super) fn has_room(&self, records: &[KeyedRecord]) -> bool {
+    pub(crate) fn has_room(&self, records: &[KeyedRecord]) -> bool {
         let is_new = |record: &&KeyedRecord| !self.newest.contains_key(&record.key);
         self.newest.len() + records.iter().filter(is_new).count() <= MAX_KEYS
     }
 
     /// Takes in the messages of one log entry whose records begin `at` this byte of it.
-    pub(super) fn append(
+    pub(crate) fn append(
         &mut self,
         (index, mut at): (Index, usize),
         records: &[KeyedRecord],
@@ -213,12 +213,12 @@ impl Keyed {
     }
 
     /// Lets messages go that are due, not too many at once. Returns their offsets and reasons.
-    pub(super) fn take_due(&mut self, now: Millis, retention: Retention) -> Vec<(u64, Removal)> {
+    pub(crate) fn take_due(&mut self, now: Millis, retention: Retention) -> Vec<(u64, Removal)> {
         std::iter::from_fn(|| self.take_one(now, retention)).take(MAX_AT_ONCE).collect()
     }
 
     /// When something is to go although nobody publishes.
-    pub(super) fn next_due(&self, retention: Retention) -> Option<Millis> {
+    pub(crate) fn next_due(&self, retention: Retention) -> Option<Millis> {
         if retention.bytes.is_some_and(|max| self.bytes > max) {
             return Some(0);
         }

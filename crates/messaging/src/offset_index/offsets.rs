@@ -3,8 +3,8 @@
 
 use std::ops::Range;
 
-use super::{Keyed, Spans};
 use crate::ids::Offset;
+use crate::partition::{Keyed, Spans};
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct Offsets<'a> {
 }
 
 impl<'a> Offsets<'a> {
-    pub(super) fn new(spans: &'a Spans, keyed: Option<&'a Keyed>) -> Self {
+    pub(crate) fn new(spans: &'a Spans, keyed: Option<&'a Keyed>) -> Self {
         let (earliest, next) = match keyed {
             Some(keyed) => (keyed.earliest(), keyed.next()),
             None => (spans.earliest(), spans.next()),

@@ -63,18 +63,18 @@ pub struct Spans {
 
 /// One publish.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Entry {
-    pub(super) index: Index,
-    pub(super) count: u64,
-    pub(super) bytes: u64,
-    pub(super) now: Millis,
+pub(crate) struct Entry {
+    pub(crate) index: Index,
+    pub(crate) count: u64,
+    pub(crate) bytes: u64,
+    pub(crate) now: Millis,
 }
 
 /// What a span may grow to: small ones let retention be exact.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Grain {
-    pub(super) bytes: u64,
-    pub(super) age_ms: u64,
+pub(crate) struct Grain {
+    pub(crate) bytes: u64,
+    pub(crate) age_ms: u64,
 }
 
 impl Spans {
@@ -150,7 +150,7 @@ impl Spans {
     }
 
     /// The log index of the last message.
-    pub(super) fn last_index(&self) -> Option<Index> {
+    pub(crate) fn last_index(&self) -> Option<Index> {
         Some(self.spans.back()?.last_index)
     }
 
@@ -167,7 +167,7 @@ impl Spans {
     }
 
     /// Appends one publish. Answers the offset of its first message.
-    pub(super) fn append(&mut self, entry: Entry, grain: Grain) -> Offset {
+    pub(crate) fn append(&mut self, entry: Entry, grain: Grain) -> Offset {
         let first = self.next;
         self.next.0 += entry.count;
         self.bytes += entry.bytes;
@@ -201,36 +201,36 @@ impl Spans {
     }
 
     /// The next publish begins a new span.
-    pub(super) fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.closed = true;
     }
 
     /// Closes the last span if `bytes` more would make it larger than `max_bytes`. Retention removes
     /// whole spans, so it would otherwise remove the new messages immediately.
-    pub(super) fn close_before_exceeding(&mut self, bytes: u64, max_bytes: u64) {
+    pub(crate) fn close_before_exceeding(&mut self, bytes: u64, max_bytes: u64) {
         self.closed |= self.spans.back().is_some_and(|span| span.bytes + bytes > max_bytes);
     }
 
     /// Continues at `next`, which is above the current one.
-    pub(super) fn skip_to(&mut self, next: Offset) {
+    pub(crate) fn skip_to(&mut self, next: Offset) {
         self.next = next;
         self.close();
         self.find_gaps();
     }
 
-    pub(super) fn gaps(&self) -> &[Range<u64>] {
+    pub(crate) fn gaps(&self) -> &[Range<u64>] {
         &self.gaps
     }
 
     /// Derives the gaps from the spans.
-    pub(super) fn find_gaps(&mut self) {
+    pub(crate) fn find_gaps(&mut self) {
         let starts = self.spans.iter().skip(1).map(|span| span.first).chain([self.next]);
         let between = self.spans.iter().zip(starts).map(|(span, start)| span.end()..start.0);
         self.gaps = between.filter(|gap| !gap.is_empty()).collect();
     }
 
     /// Drops spans from the oldest on while `drop` says so.
-    pub(super) fn trim(&mut self, mut drop: impl FnMut(&Span, u64) -> bool) {
+    pub(crate) fn trim(&mut self, mut drop: impl FnMut(&Span, u64) -> bool) {
         while let Some(span) = self.spans.front()
             && drop(span, self.bytes)
         {

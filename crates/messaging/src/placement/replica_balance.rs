@@ -7,9 +7,9 @@
 
 use consensus::{GroupId, NodeId};
 
-use super::choose::zones;
 use super::plan::Plan;
 use crate::catalog::Placement;
+use crate::catalog::assignment::zones;
 
 /// Plans moves from fuller brokers to emptier ones.
 pub(super) fn even(plan: &mut Plan<'_>) {

@@ -1,0 +1,5 @@
+//! TODO
+
+pub mod keyed;
+pub(crate) mod offsets;
+pub mod spans;
