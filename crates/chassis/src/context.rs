@@ -13,13 +13,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use utoipa::openapi::OpenApi;
 
-use crate::bounds::Bounds;
 use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::{Base, ServiceConfig};
-use crate::faces::Faces;
-use crate::front::Front;
+use crate::error_formats::Faces;
+use crate::fast_path::Front;
 use crate::health::Health;
+use crate::limit_overrides::Bounds;
 
 /// Handed to a service's start function.
 #[derive(Clone, Debug)]

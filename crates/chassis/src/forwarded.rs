@@ -8,7 +8,7 @@ use http::header::{HOST, LOCATION};
 use http::uri::Authority;
 use http::{Extensions, HeaderMap, HeaderValue, Uri};
 
-use crate::field;
+use crate::header_lookup;
 
 /// The header with the path prefix that a proxy removed from the request.
 pub const PREFIX: &str = "x-forwarded-prefix";

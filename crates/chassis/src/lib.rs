@@ -13,57 +13,57 @@
 //! A service names the paths on which it keeps one of its own ([`bounds`]).
 
 #[cfg(test)]
-mod any;
+mod fuzz;
 
-mod burst;
 pub mod config;
 mod context;
 mod listen;
 mod process;
-mod register;
-mod route_table;
-mod routes;
 mod server;
 mod text_file;
+mod write_batching;
 
 mod layers;
-mod operations;
+mod system_routes;
 
 pub mod access_log;
 pub mod auth;
-pub mod bounds;
 pub mod browser;
 pub mod budget;
 pub mod clock;
 pub mod clock_file;
 pub mod cors;
 pub mod deadline;
+pub mod error_formats;
 pub mod extract;
-pub mod faces;
-mod field;
+pub mod fast_path;
 pub mod forwarded;
-pub mod front;
+mod header_lookup;
 pub mod health;
-pub mod log;
+pub mod limit_overrides;
 pub mod long_poll;
-mod memory;
 pub mod operation_span;
+mod per_ip_limit;
 pub mod problem;
-mod renewed;
 pub mod sse;
 pub mod testing;
+pub mod wal_metrics;
 
 pub use auth::Caller;
-pub use burst::join_burst;
 pub use config::{Base, ServiceConfig, milliseconds, seconds};
 pub use context::{Context, Members, PeerGate, Service, StartError};
-pub use field::field;
-pub use front::Front;
+pub use fast_path::Front;
+pub use fast_path::route_table::RouteTable;
+pub use header_lookup::field;
 pub use layers::route;
 pub use listen::{is_body_received, is_secure, peer_address, quietly};
 pub use process::{Given, run, run_given};
-pub use register::{bearer, coordinator, is_registration_rejected};
-pub use route_table::RouteTable;
+pub use server::registration::{bearer, coordinator, is_registration_rejected};
+pub use write_batching::join_burst;
 
 /// The version of everything in this workspace.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+pub use {
+    error_formats as faces, fast_path as front, limit_overrides as bounds, wal_metrics as log,
+};

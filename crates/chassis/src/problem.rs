@@ -12,7 +12,7 @@ use client::Outcome;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use serde_json::Value;
 
-use crate::faces::{self, Render};
+use crate::error_formats::{self, Render};
 
 /// What `Retry-After` says when nobody knows better, in seconds.
 const DEFAULT_RETRY_AFTER: u64 = 1;
@@ -170,7 +170,7 @@ pub(crate) fn finish(response: &mut Response, face: Option<Render>) {
         details.trace_id = Some(context.trace_id.to_string());
     }
     if let Some(render) = face {
-        faces::present(response, &details, render);
+        error_formats::present(response, &details, render);
     } else {
         *response.body_mut() = encode(&details);
         response.headers_mut().remove(header::CONTENT_LENGTH);

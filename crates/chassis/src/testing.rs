@@ -79,7 +79,7 @@ where
     Fut: Future<Output = Result<Service, StartError>>,
 {
     if C::WRITES_IN_BURSTS {
-        crate::burst::pretend_busy();
+        crate::write_batching::pretend_busy();
     }
     config.validate().map_err(StartError::new)?;
     let sockets = Sockets::bind(listen, peer_listen).await?;

@@ -19,12 +19,10 @@ mod settings;
 
 pub mod trace;
 
-mod measurement;
 mod server;
 
 pub mod client;
 
-mod http_metrics;
 pub mod metrics;
 mod process;
 pub mod stderr;
@@ -38,8 +36,8 @@ pub mod testing;
 pub use client::register_client_metrics;
 pub use init::{Telemetry, check, init};
 pub use logs::check_level;
-pub use measurement::Undelivered;
 pub use process::register_process_metrics;
+pub use server::measurement::Undelivered;
 pub use server::{
     Failure, Lookup, Observer, ServerFuture, ServerLayer, ServerTrace, found_route, known_method,
 };

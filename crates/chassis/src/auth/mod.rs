@@ -11,7 +11,7 @@
 
 mod audit;
 mod caller;
-mod guesses;
+mod failure_limit;
 mod idempotency;
 mod rules;
 mod tokens;
@@ -31,7 +31,7 @@ use crate::problem::Problem;
 
 pub use audit::Act;
 pub use caller::{Caller, is_internal_prefix};
-pub use guesses::Guesses;
+pub use failure_limit::Guesses;
 pub use idempotency::Principal;
 pub use rules::{Need, Rule, rule};
 pub use tokens::is_same;

@@ -6,7 +6,7 @@ use api::auth::Role;
 use http::{Method, Request};
 use percent_encoding::percent_decode_str;
 
-use crate::front;
+use crate::fast_path;
 use crate::layers::route;
 
 /// What a path asks of whoever comes.
@@ -114,7 +114,7 @@ pub(super) fn need<'a, B>(rules: &'static [Rule], request: &'a Request<B>) -> As
         Need::All(role) => Asked::Role(role, None),
         Need::Named(role) => {
             let mut name: Option<Cow<'a, [u8]>> = None;
-            front::walk(pattern, uri.path(), |value| {
+            fast_path::walk(pattern, uri.path(), |value| {
                 name.get_or_insert_with(|| Cow::from(percent_decode_str(value)));
             });
             match name {

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::de::value::{self, SeqDeserializer, StrDeserializer};
 
 use super::decode::readable;
-use crate::front;
+use crate::fast_path;
 use crate::listen::Peer;
 use crate::problem::Problem;
 
@@ -38,7 +38,7 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T>
 /// The parameters of a path that no router has seen.
 fn captured<T: DeserializeOwned>(pattern: &str, path: &str) -> Result<T, Problem> {
     let mut values = Vec::with_capacity(2);
-    front::walk(pattern, path, |value| values.push(value));
+    fast_path::walk(pattern, path, |value| values.push(value));
     let mut consumed = 0;
     let value = match values[..] {
         [value] => T::deserialize(StrDeserializer::<value::Error>::new(value)),
@@ -82,7 +82,7 @@ fn rejected(rejection: &PathRejection, parts: &Parts) -> Problem {
     // A validating type reports only a message, which usually quotes the offending value.
     let quoting = || {
         let mut values = Vec::new();
-        front::walk(pattern, parts.uri.path(), |value| values.push(value));
+        fast_path::walk(pattern, parts.uri.path(), |value| values.push(value));
         let is_quoted = |value: &&str| {
             let value = percent_decode_str(value).decode_utf8_lossy();
             cause.contains(&format!("`{value}`")) || cause.contains(&format!("{value:?}"))

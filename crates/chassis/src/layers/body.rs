@@ -25,8 +25,8 @@ use tower::{BoxError, Service as _, service_fn};
 use tower_http::body::Limited;
 use tower_http::limit::RequestBodyLimit;
 
-use crate::bounds::UPLOAD_STEP_BYTES;
 use crate::extract::too_large;
+use crate::limit_overrides::UPLOAD_STEP_BYTES;
 use crate::problem::Problem;
 
 /// The most bytes that a request body may have.

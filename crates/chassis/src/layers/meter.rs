@@ -16,10 +16,10 @@ use super::Responder;
 use super::body::{BodyError, MaxBody};
 use super::content_coding::{self, Coding};
 use super::in_flight::{InFlight, Permit};
-use crate::bounds::{Own, is_grpc};
 use crate::budget::response::{self, Effect};
 use crate::budget::{Budget, Charge, SMALL_BYTES, Scope, Tier, billable, lock};
 use crate::config::Limits;
+use crate::limit_overrides::{Own, is_grpc};
 use crate::problem::Problem;
 
 /// Responses and frames up to this size are not charged on HTTP/2.

@@ -17,10 +17,10 @@ pub(crate) mod body;
 mod content_coding;
 mod handler;
 mod in_flight;
+mod long_poll_limit;
 mod meter;
 mod report;
 mod timeout;
-mod waiting;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -47,25 +47,25 @@ use telemetry::{Lookup, Observer, ServerLayer, Undelivered};
 use tower::{Service, layer::layer_fn, service_fn};
 
 use crate::auth::{After, Guard};
-use crate::bounds::{Bounds, Own, is_grpc};
 use crate::browser;
 use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::Limits;
 use crate::deadline::Deadline;
-use crate::faces::{Faces, Render};
+use crate::error_formats::{Faces, Render};
+use crate::fast_path::{Front, TrustedProxies, Way};
 use crate::forwarded;
-use crate::front::{Front, TrustedProxies, Way};
+use crate::limit_overrides::{Bounds, Own, is_grpc};
 use crate::listen::Peer;
 use crate::long_poll;
 use crate::problem::{self, Problem};
 use crate::sse::Endless;
 use body::{BodyLimit, MaxBody};
 use in_flight::{InFlight, Permit};
+use long_poll_limit::Waiting;
 use meter::{BodyAdmission, Meter};
 pub(crate) use report::RejectionReporter;
 use report::{AccessLogSlot, ReportFuture};
-use waiting::Waiting;
 
 /// Which node answered.
 const X_QUARTET_NODE: HeaderName = HeaderName::from_static(api::headers::NODE);
@@ -318,7 +318,7 @@ struct Bound {
 /// Where a request counts.
 enum Place {
     InProgress { _permit: Permit },
-    Waiting { _place: waiting::Place },
+    Waiting { _place: long_poll_limit::Place },
 }
 
 impl Bound {
@@ -494,7 +494,7 @@ impl Edge {
         if responder == Responder::Upstream {
             return None;
         }
-        let prefix = crate::field(request.headers(), forwarded::PREFIX)?.clone();
+        let prefix = crate::header_lookup(request.headers(), forwarded::PREFIX)?.clone();
         if let Some(TrustedProxies(is_trusted)) = self.trusted_proxies.get()
             && !crate::peer_address(request.extensions()).is_some_and(|peer| is_trusted(peer.ip()))
         {

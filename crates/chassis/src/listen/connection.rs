@@ -26,13 +26,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-use super::ahead::{self, Ahead};
-use super::hush::Hush;
-use super::progress::{Patience, Progress, Verdict};
-use super::refusal::Refusals;
+use super::body_drain;
+use super::body_prefetch::{self, Ahead};
+use super::connection_state::{Patience, Progress, Verdict};
+use super::rejection::Refusals;
+use super::socket::Wire;
 use super::tls::{Identity, Socket};
-use super::unread;
-use super::wire::Wire;
+use super::wake_filter::Hush;
 use super::{App, Peer, Settings};
 
 /// Head of a request, all in all: a longer one is answered 431, or 414 if that is its first line.
@@ -251,13 +251,13 @@ fn answer(
     let version = request.version();
     super::background::mark_untraced(&mut request);
     async move {
-        let (unread, answering) = match ahead::read(&mut request).await {
+        let (unread, answering) = match body_prefetch::read(&mut request).await {
             Ahead::Whole(body) => {
                 let peer = Peer { is_read: true, ..peer };
                 (None, app.answer(request.map(|_| Body::from(body)), peer))
             }
             Ahead::Part(first) => {
-                let (request, unread) = unread::watch(request, first);
+                let (request, unread) = body_drain::watch(request, first);
                 (unread, app.answer(request, peer))
             }
         };
@@ -344,12 +344,12 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::faces::Faces;
+    use crate::error_formats::Faces;
 
     /// Thousands of connections wait for their next request, and each holds all of this meanwhile.
     #[tokio::test]
     async fn a_plain_connection_holds_no_room_for_tls() {
-        let starting = crate::routes::Routes::new(Router::new(), None, Faces::default());
+        let starting = crate::listen::routes::Routes::new(Router::new(), None, Faces::default());
         let app = App { starting, ready: std::sync::OnceLock::new() };
         let server = Server::new(Arc::new(app), Settings::for_tests());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -3,16 +3,16 @@
 //! `axum::serve` sets no header timer, no connection bound, no TCP_NODELAY, and its graceful
 //! shutdown waits for ever; so the loop is ours, on hyper-util.
 
-mod addresses;
-mod ahead;
 mod background;
+mod body_drain;
+mod body_prefetch;
 mod connection;
-mod hush;
-mod progress;
-mod refusal;
+mod connection_state;
+mod rejection;
+pub(crate) mod routes;
+mod socket;
 mod tls;
-mod unread;
-mod wire;
+mod wake_filter;
 
 use std::convert::Infallible;
 use std::io;
@@ -33,10 +33,10 @@ use tokio_util::task::TaskTracker;
 use crate::clock::Clock;
 use crate::config::Limits;
 use crate::layers::{Fronted, RejectionReporter};
-use crate::routes::Routes;
-pub(crate) use addresses::{Addresses, Held, network};
-pub use hush::quietly;
+use crate::listen::routes::Routes;
+pub(crate) use crate::per_ip_limit::{Addresses, Held, network};
 pub(crate) use tls::Identity;
+pub use wake_filter::quietly;
 
 /// Pause after an accept that failed for want of descriptors or memory: both come back.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);

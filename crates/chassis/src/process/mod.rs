@@ -3,6 +3,7 @@
 //! Order: flags, settings, telemetry (before the runtime: its exporter blocks), runtime, listeners,
 //! service, ready; then, on a signal, the drain, the owners' flush, the last spans.
 
+pub(crate) mod allocator;
 mod banner;
 mod flags;
 mod healthcheck;

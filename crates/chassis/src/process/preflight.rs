@@ -18,7 +18,7 @@ use crate::clock::Clock;
 use crate::config::{Base, ServiceInfo};
 use crate::context::{Members, StartError};
 use crate::listen::Identity;
-use crate::{register, server};
+use crate::server::{self, registration};
 
 /// The machine that the settings are checked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(super) fn check(
         Identity::among_peers(&base.peer_tls, Members::default())
             .map_err(StartError::from_error)
             .and_then(|_| server::trust(&base.peer_tls).map(drop)),
-        register::coordinator(&base.coordinator).map(drop),
+        registration::coordinator(&base.coordinator).map(drop),
         service_files,
     ];
     for result in files {
@@ -58,7 +58,7 @@ pub(super) fn check(
         return Ok(());
     }
     if !base.coordinator.endpoints.is_empty() {
-        register::advertised(&base.advertise, base.listen)?;
+        registration::advertised(&base.advertise, base.listen)?;
     }
     check_address("listen", base.listen)?;
     if info.is_stateful {

@@ -19,13 +19,13 @@ use super::notify::notify;
 use super::preflight::{self, Target};
 use super::signals::Signals;
 use crate::VERSION;
-use crate::burst;
 use crate::clock::Clock;
 use crate::config::{self, Base, Loaded, LogFormat, ServiceConfig, ServiceInfo, Setting, Sources};
 use crate::context::{Context, Service, StartError};
-use crate::memory;
 use crate::problem::chain;
+use crate::process::allocator;
 use crate::server::{self, Server, Sockets};
+use crate::write_batching;
 
 /// The command line or the settings cannot be used.
 const USAGE: u8 = 2;
@@ -220,7 +220,7 @@ impl Launch {
         let outcome = checked.and_then(|()| runtime(&self.info)).and_then(|runtime| {
             let systemd = self.variable("NOTIFY_SOCKET");
             let process = Process { metrics, telemetry: &telemetry, systemd: systemd.as_deref() };
-            runtime.spawn(memory::give_back());
+            runtime.spawn(allocator::give_back());
             let outcome = runtime.block_on(process.live(self.info, start));
             // A blocking read of a slow disk does not keep the process.
             runtime.shutdown_timeout(Duration::from_secs(1));
@@ -251,7 +251,7 @@ fn runtime(info: &ServiceInfo) -> Result<Runtime, StartError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut builder = Builder::new_multi_thread();
     if info.writes_in_bursts {
-        burst::configure(&mut builder);
+        write_batching::configure(&mut builder);
     }
     builder
         .worker_threads(if info.base.threads == 0 { cores } else { info.base.threads })

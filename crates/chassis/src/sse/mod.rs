@@ -14,9 +14,9 @@ use pin_project_lite::pin_project;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-pub use run::Run;
+pub use shared_batch::Run;
 
-mod run;
+mod shared_batch;
 
 /// A comment is sent after this much silence, so that proxies in between keep the stream open and
 /// a client that is gone is noticed.

@@ -3,6 +3,8 @@
 #[cfg(test)]
 mod auth;
 #[cfg(test)]
+mod body_drain;
+#[cfg(test)]
 mod browser;
 #[cfg(test)]
 mod budget;
@@ -11,19 +13,19 @@ mod collector;
 #[cfg(test)]
 mod drain;
 #[cfg(test)]
-mod forwarded;
+mod fast_path;
 #[cfg(test)]
-mod front;
+mod forwarded;
 #[cfg(test)]
 mod h2;
 #[cfg(test)]
-mod heads;
-#[cfg(test)]
 mod listener;
 #[cfg(test)]
-mod operations;
+mod long_poll_limit;
 #[cfg(test)]
 mod outcomes;
+#[cfg(test)]
+mod parse_errors;
 #[cfg(test)]
 mod problems;
 #[cfg(test)]
@@ -32,13 +34,11 @@ mod process;
 mod raw;
 mod service;
 #[cfg(test)]
+mod system_routes;
+#[cfg(test)]
 mod tls;
 #[cfg(test)]
 mod trial;
-#[cfg(test)]
-mod unread;
-#[cfg(test)]
-mod waiting;
 
 use chassis::config::Base;
 use chassis::testing::{self, Running};

@@ -3,11 +3,11 @@
 //! Every request has a [`TraceContext`], whether or not traces are exported. It appears in the
 //! response (`x-trace-id`), in each log line about the request, and in each call that the request makes.
 
-#[cfg(test)]
-mod any;
 mod context;
 mod current;
 mod enclosing;
+#[cfg(test)]
+mod fuzz;
 mod ids;
 mod propagate;
 mod recording;

@@ -9,6 +9,8 @@
 //! by building both from one registration. A proxy may also claim requests by their host, which the router
 //! does not match on ([`Front::requests`]).
 
+pub(crate) mod route_table;
+
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;

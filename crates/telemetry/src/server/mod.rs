@@ -1,5 +1,8 @@
 //! The server side of a request: its span, its trace id, its duration.
 
+pub(crate) mod measurement;
+pub(crate) mod metrics;
+
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -12,9 +15,9 @@ use opentelemetry::trace::SpanKind;
 use pin_project_lite::pin_project;
 use tower::{Layer, Service};
 
-use crate::http_metrics::{HttpMetrics, Route};
-use crate::measurement::Measurement;
 use crate::metrics::Registry;
+use crate::server::measurement::Measurement;
+use crate::server::metrics::{HttpMetrics, Route};
 use crate::trace::{self, ActiveSpan, InContext, Scope, Span, TraceContext, Value};
 
 /// The trace id of the request, on every response.

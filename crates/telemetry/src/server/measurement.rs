@@ -4,7 +4,7 @@
 
 use http::{Response, StatusCode};
 
-use crate::http_metrics::InProgress;
+use crate::server::metrics::InProgress;
 use crate::server::{now, record_response};
 use crate::trace::{ActiveSpan, TraceContext};
 

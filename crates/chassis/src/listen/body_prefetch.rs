@@ -13,7 +13,7 @@ use http::{Request, Version, header};
 use http_body::Body as _;
 use hyper::body::Incoming;
 
-use super::hush::quietly;
+use super::wake_filter::quietly;
 
 /// What is read ahead at most, of each connection: nothing has judged the request yet.
 const MAX_BYTES: u64 = 16 * 1024;

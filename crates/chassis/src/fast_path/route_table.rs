@@ -7,7 +7,7 @@ use axum::handler::Handler;
 use axum::routing::{MethodFilter, MethodRouter, on};
 use http::Method;
 
-use crate::front::{self, Answering, Front};
+use crate::fast_path::{self, Answering, Front};
 
 /// Adds one route to a [`Front`], once the state is known.
 type FastRoute<S> = Box<dyn FnOnce(Front, &S) -> Front + Send>;
@@ -30,7 +30,7 @@ impl<S: Clone + Send + Sync + 'static> RouteTable<S> {
         Self { router: self.router.route(pattern, methods), ..self }
     }
 
-    /// Adds a hot route, which the [fast path](crate::front) serves whenever it can. The router serves
+    /// Adds a hot route, which the [fast path](crate::fast_path) serves whenever it can. The router serves
     /// the rest, such as percent-encoded paths and `HEAD`.
     ///
     /// # Panics
@@ -43,7 +43,7 @@ impl<S: Clone + Send + Sync + 'static> RouteTable<S> {
         let filter = MethodFilter::try_from(method.clone()).expect("the method is a standard one");
         let routed = on(filter, handler.clone());
         self.fast.push(Box::new(move |front: Front, state: &S| {
-            front.route(method, pattern, front::call(state, handler))
+            front.route(method, pattern, fast_path::call(state, handler))
         }));
         self.route(pattern, routed)
     }

@@ -1,9 +1,9 @@
 //! The paths that every server has: health, metrics, version, the API's description.
 
-mod description;
 mod docs;
 mod health;
 mod index;
+mod openapi;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl Operations {
     /// answers `/version` as etcd does).
     pub(crate) fn router(self, openapi: &OpenApi) -> Router {
         let taken: BTreeSet<&str> = openapi.paths.paths.keys().map(String::as_str).collect();
-        let document = description::whole(self.service, openapi);
+        let document = openapi::whole(self.service, openapi);
         let text = serde_json::to_vec(&document).expect("an OpenAPI document is JSON").into();
         let document = JsonBytes(text);
         let routes: [(&str, MethodRouter<Self>); 9] = [

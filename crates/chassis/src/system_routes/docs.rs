@@ -13,8 +13,8 @@ use http::{HeaderMap, header};
 
 use super::Operations;
 use crate::extract::Path;
+use crate::listen::routes::TrailingSlash;
 use crate::problem::Problem;
-use crate::routes::TrailingSlash;
 
 /// Keeps the page from contacting any other host and from being framed. Swagger UI uses inline styles and
 /// `data:` images.

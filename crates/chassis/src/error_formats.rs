@@ -10,7 +10,7 @@ use api::problem::ProblemDetails;
 use axum::response::Response;
 use http::{HeaderMap, header};
 
-use crate::field::field;
+use crate::header_lookup::field;
 
 /// Turns a problem into the answer of a face.
 pub type Render = fn(&ProblemDetails) -> Response;

@@ -15,7 +15,7 @@ use http::{Method, Uri};
 use tower::layer::layer_fn;
 use tower::{Service as _, service_fn};
 
-use crate::faces::Faces;
+use crate::error_formats::Faces;
 
 /// The route that takes every path for which a service has no route of its own.
 const CATCH_ALL: &str = "/{*path}";

@@ -1,5 +1,8 @@
 //! A started server: sockets, service, layers; and the order in which it ends.
 
+pub(crate) mod file_reload;
+pub(crate) mod registration;
+
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -17,21 +20,21 @@ use tokio_util::task::TaskTracker;
 use utoipa::openapi::OpenApi;
 
 use crate::auth::Guard;
-use crate::bounds::Bounds;
 use crate::browser;
 use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::{Base, PeerTls, ServiceInfo};
 use crate::context::{Context, Members, PeerGate, Service, StartError};
-use crate::faces::Faces;
-use crate::front::Front;
+use crate::error_formats::Faces;
+use crate::fast_path::Front;
 use crate::health::{Check, Health};
 use crate::layers::{self, Edge, Fronted, LOOKUP, RejectionReporter};
+use crate::limit_overrides::Bounds;
+use crate::listen::routes::Routes;
 use crate::listen::{self, App, Ending, Identity, Ready};
-use crate::operations::Operations;
 use crate::problem::Problem;
-use crate::register;
-use crate::routes::Routes;
+use crate::server::registration;
+use crate::system_routes::Operations;
 
 /// How long owner tasks may take to flush after `stop`. They only have to finish one batch.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -142,7 +145,7 @@ where
     let public_only = peer_socket.is_some();
     started.pass();
     accepting.pass();
-    let registration = register::register(&context)?;
+    let registration = registration::register(&context)?;
     Ok(Server {
         context,
         failed: service.failed,

@@ -6,7 +6,7 @@
 //! - A head that arrives too slowly is answered too, where hyper would only hang up.
 //! - A connection that ends while its peer is still sending lingers: closing it at once would
 //!   reset it, and the reset may overtake the answer.
-//! - Answers go out in [bursts](crate::burst).
+//! - Answers go out in [bursts](crate::write_batching).
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -20,10 +20,10 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tokio_util::either::Either;
 
-use super::progress::{Progress, Stage};
-use super::refusal::{Refusals, rejection_code};
+use super::connection_state::{Progress, Stage};
+use super::rejection::{Refusals, rejection_code};
 use super::tls::Socket;
-use crate::burst::Turn;
+use crate::write_batching::Turn;
 
 /// What an HTTP/2 client says first.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
