@@ -20,13 +20,13 @@ use crate::cluster::Member;
 use crate::config::{Cluster, Config, Limits};
 use crate::directory::Directory;
 use crate::error::NotFound;
-use crate::hub::Hub;
 use crate::metrics::Metrics;
-use crate::push::Pushing;
-use crate::recent::Recent;
 use crate::route::Peers;
-use crate::state_machine::CatalogMachine;
+use crate::storage::entry_cache::Recent;
+use crate::storage::state_machine::CatalogMachine;
 use crate::time::Time;
+use crate::topics::fanout::Hub;
+use crate::webhooks::Pushing;
 
 /// The broker of this process. Clones are the same one.
 #[derive(Clone)]
@@ -183,8 +183,8 @@ fn announced(context: &chassis::Context<Config>, info: &MemberInfo) -> Announced
 /// The `traceparent` of the span that created a message, as stored in its attributes.
 pub(crate) fn creation_traceparent(attributes: &[(String, String)]) -> Option<&str> {
     let find = |name: &str| attributes.iter().find(|(key, _)| key == name);
-    let (_, text) =
-        find(api::headers::TRACEPARENT).or_else(|| find(crate::message::CE_TRACEPARENT))?;
+    let (_, text) = find(api::headers::TRACEPARENT)
+        .or_else(|| find(crate::encoding::message::CE_TRACEPARENT))?;
     Some(text)
 }
 

@@ -22,54 +22,35 @@
 mod config;
 mod directory;
 mod error;
-mod message;
 mod metrics;
-mod state_machine;
 mod time;
 
-mod admin;
 mod backlog;
 mod broker;
-mod stats;
+mod catalog;
 
-mod dry_run;
-mod hub;
-mod log;
-mod publish;
-mod queue_access;
-mod read;
-mod recent;
-mod send;
 mod sqs;
 mod streams;
-mod subjects;
 
-mod handed;
-mod pause;
-mod pull;
-mod receive;
-mod settle;
-mod settle_links;
-mod wait;
+mod webhooks;
 
-mod event;
-mod push;
-
-mod dead_letter;
-mod keeper;
-mod moves;
-mod redrive;
-mod replies;
+mod maintenance;
+mod request_reply;
 mod trace;
-mod transfer;
-mod upgrade;
 
 mod backup;
 mod cluster;
-mod host;
+mod replicas;
 mod route;
 
+mod delivery;
+mod encoding;
 mod handlers;
+mod peer_ops;
+mod queues;
+mod storage;
+mod subscriptions;
+mod topics;
 
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
@@ -81,8 +62,8 @@ pub use raft_node::InitialState;
 
 use crate::broker::Broker;
 use crate::cluster::{Member, Mover, Planner, Reconcile};
-use crate::push::Pushing;
 use crate::route::Late;
+use crate::webhooks::Pushing;
 
 /// Runs `quartet-broker`. It is in the library so that the start future is compiled only once.
 #[must_use]

@@ -9,8 +9,8 @@ use messaging::ids::Name;
 use telemetry::trace::{self, MAX_LINKS, Span, Value};
 
 use crate::broker::{Correlation, creation_context, creation_traceparent};
+use crate::encoding::message::NewMessage;
 use crate::error::MessageError;
-use crate::message::NewMessage;
 
 const SYSTEM: &str = "quartet";
 const MESSAGE_COUNT: &str = "messaging.batch.message_count";

@@ -16,9 +16,9 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::broker::Broker;
 use crate::directory::{Home, PartitionHandle, QueueHandle};
-use crate::log::{self, Places};
 use crate::route::{Port, Route};
-use crate::state_machine::{PartitionMachine, QueueMachine};
+use crate::storage::log::{self, Places};
+use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
 /// How long a scrape waits for busy groups. It omits a group that has not responded by then.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -11,13 +11,13 @@ use messaging::export::Export;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
-use super::capture::Capturable as _;
 use super::format::{self, Record};
 use super::plan::{Freshness, Origin, Plan};
 use super::source::{SourceReply, Step};
 use super::{BackupError, SourceError};
 use crate::broker::Broker;
-use crate::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
+use crate::storage::capture::Capturable as _;
+use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
 /// Chunks that wait for the client.
 const QUEUED_CHUNKS: usize = 2;

@@ -13,7 +13,6 @@
 //! **Invariant:** an interrupted backup never looks complete: it has no checksum, and its response
 //! body is aborted.
 
-mod capture;
 mod download;
 mod format;
 mod lease;
@@ -27,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::LogError;
 
-pub(crate) use capture::Captures;
+pub(crate) use crate::storage::capture::Captures;
 pub(crate) use plan::Freshness;
 pub(crate) use sessions::Sessions;
 pub(crate) use source::SourceRequest;

@@ -13,7 +13,7 @@ use super::lease::Lease;
 use super::source::{SourceReply, Step};
 use super::{BackupError, SourceError};
 use crate::broker::Broker;
-use crate::state_machine::CatalogMachine;
+use crate::storage::state_machine::CatalogMachine;
 
 /// Groups that are opened or sealed concurrently.
 const CONCURRENCY: usize = 64;

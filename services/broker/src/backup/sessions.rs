@@ -9,9 +9,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::BackupError;
-use super::capture::Capture;
 use super::source::Source;
 use crate::broker::Broker;
+use crate::storage::capture::Capture;
 
 /// A session that is not renewed for this long is dropped, because its backup has died.
 const SESSION_TTL: Duration = Duration::from_secs(60);

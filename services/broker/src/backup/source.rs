@@ -13,13 +13,13 @@ use raft_node::{Group, Groups};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use super::capture::{Capturable, Capture};
 use super::{Sessions, SourceError, format};
 use crate::broker::Broker;
 use crate::directory::Home;
-use crate::host::is_whole;
+use crate::replicas::is_whole;
 use crate::route::{Call, Kind, Port, Route};
-use crate::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
+use crate::storage::capture::{Capturable, Capture};
+use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
 /// Maximum size of a chunk.
 const CHUNK_BYTES: usize = 256 << 10;

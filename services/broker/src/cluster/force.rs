@@ -10,7 +10,7 @@ use raft_node::{DataDirGuard, Entrance, Groups, PendingRecovery};
 use super::{Reconcile, RecoverReplica};
 use crate::broker::Broker;
 use crate::config::Config;
-use crate::state_machine::CatalogMachine;
+use crate::storage::state_machine::CatalogMachine;
 
 /// Groups that are forced concurrently, so that they share their fsyncs.
 const CONCURRENCY: usize = 64;

@@ -15,11 +15,11 @@ use raft_node::{
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::{catalog, force};
+use super::{catalog_startup, force};
 use crate::broker::Broker;
 use crate::config::Config;
 use crate::route::Late;
-use crate::state_machine::CatalogMachine;
+use crate::storage::state_machine::CatalogMachine;
 use crate::time::Time;
 
 /// How long a broker that stops waits for its successors.
@@ -87,12 +87,13 @@ impl Member {
         let recovery = force::recover_catalog(config, &entrance, &groups, &data_dir).await?;
         let founders = entrance.beginning(&groups, waits).await.map_err(StartError::from_error)?;
         data_dir.verify(&founders, waits).await.map_err(StartError::from_error)?;
-        let catalog = catalog::start(&groups, (&entrance, founders), (context, &check)).await?;
+        let catalog =
+            catalog_startup::start(&groups, (&entrance, founders), (context, &check)).await?;
         let status = catalog.status().await.map_err(StartError::from_error)?;
         let is_alone = status.membership.members().into_iter().eq([groups.node()])
             && !status.membership.is_joint();
         if is_alone {
-            catalog::lead_alone(&groups, &catalog, (context, &check)).await?;
+            catalog_startup::lead_alone(&groups, &catalog, (context, &check)).await?;
         }
         Ok(Self { groups, catalog, entrance, data_dir, time, is_alone, recovery, check, links })
     }

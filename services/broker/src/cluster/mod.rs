@@ -10,27 +10,27 @@
 //! **Invariant:** a copy of a group is removed only while the applied catalog lists it as leaving,
 //! or when it was started here by an older catalog after that: see `Catalog::has_no_copy`.
 
-mod brokers;
-mod catalog;
+mod catalog_startup;
 mod force;
-mod leader;
+pub(crate) mod leader_transfer;
 mod lost;
 mod member;
+mod membership;
 mod mover;
 mod orphans;
 mod planner;
+mod readiness;
 mod reconcile;
 mod recover;
 mod recover_replica;
-mod sequencer;
 
+pub(crate) use crate::catalog::sequencer::{CatalogWrite, SettingsVersion};
 pub(crate) use force::recover_groups;
-pub(crate) use leader::watch as watch_leader;
 pub(crate) use member::{Member, check_data_dir};
 pub(crate) use mover::Mover;
 pub(crate) use orphans::count as count_orphans;
 pub(crate) use planner::Planner;
+pub(crate) use readiness::watch as watch_leader;
 pub(crate) use reconcile::Reconcile;
 pub(crate) use recover::RecoverError;
 pub(crate) use recover_replica::RecoverReplica;
-pub(crate) use sequencer::{CatalogWrite, SettingsVersion};

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::broker::Broker;
 use crate::directory::Home;
 use crate::error::{AdminError, LogError};
-use crate::host::{Keep, Whole};
+use crate::replicas::{Keep, Whole};
 use crate::route::Led;
 
 /// Between two looks while something moves.

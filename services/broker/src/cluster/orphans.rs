@@ -57,7 +57,7 @@ mod tests {
     use tokio_util::task::TaskTracker;
 
     use super::*;
-    use crate::state_machine::QueueMachine;
+    use crate::storage::state_machine::QueueMachine;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn copies_that_nothing_speaks_of_are_counted_until_they_are_left() {

@@ -23,9 +23,9 @@ use crate::directory::{
     TopicHandle,
 };
 use crate::error::AdminError;
-use crate::host::{self, Keep};
+use crate::replicas::{self, Keep};
 use crate::route::{Here, Port, Unserved};
-use crate::state_machine::Hosted;
+use crate::storage::state_machine::Hosted;
 
 /// Between two attempts. Space comes back when somebody makes some, which nobody tells.
 const RETRY: Duration = Duration::from_secs(1);
@@ -471,13 +471,13 @@ async fn start<H: Keep>(
         Ok(group) => {
             let end = CancellationToken::new();
             port.be(Here::Member { group: group.clone(), end: end.clone() });
-            host::spawn(broker, handle, group, end);
+            replicas::spawn(broker, handle, group, end);
             None
         }
         Err(unserved) => {
             let again = matches!(unserved, Unserved::NotYet(_)).then_some(port.id);
             if again.is_none() {
-                host::report_damaged(broker, &port);
+                replicas::report_damaged(broker, &port);
             }
             port.be(Here::Unserved(unserved));
             again

@@ -10,7 +10,7 @@ use crate::broker::Broker;
 use crate::directory::Home;
 use crate::error::{LogError, MessageError};
 use crate::route::{Call, Kind, Port};
-use crate::state_machine::Hosted;
+use crate::storage::state_machine::Hosted;
 
 /// Pause while a forced replica elects itself.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

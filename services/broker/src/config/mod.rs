@@ -217,7 +217,7 @@ impl ServiceConfig for Config {
 
     fn check_files(&self) -> Result<(), StartError> {
         crate::cluster::check_data_dir(self)?;
-        crate::push::Pushing::new(self).map(drop)
+        crate::webhooks::Pushing::new(self).map(drop)
     }
 }
 

@@ -18,12 +18,12 @@ use messaging::ids::Name;
 use raft_node::{MemberEntry, MemberList};
 use serde::Deserialize;
 
-use super::places::{group_view, name_of};
+use super::placement::{group_view, name_of};
 use crate::broker::Broker;
 use crate::cluster::RecoverError;
+use crate::cluster::leader_transfer::Handovers;
 use crate::directory::Home;
 use crate::error::AdminError;
-use crate::transfer::Handovers;
 
 pub(super) fn router() -> Router<Broker> {
     Router::new()

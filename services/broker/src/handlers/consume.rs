@@ -20,10 +20,10 @@ use messaging::ids::Name;
 
 use super::{outgoing, settings};
 use crate::broker::Broker;
+use crate::delivery::long_poll::Patience;
+use crate::delivery::settle::{Act, Outcome};
 use crate::error::MessageError;
-use crate::receive::Ask;
-use crate::settle::{Act, Outcome};
-use crate::wait::Patience;
+use crate::queues::receive::Ask;
 
 /// Longest delay of a nack: 24 hours.
 const MAX_NACK_DELAY_MS: u64 = 86_400_000;

@@ -14,12 +14,12 @@ use messaging::partition::{MAX_PRODUCER_NUMBER, Producer};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
 
-use super::events::{self, Mode};
+use super::cloudevents::{self, Mode};
 use super::settings::MAX_AHEAD_MS;
 use crate::config::Limits;
-use crate::event;
-use crate::message::NewMessage;
-use crate::send::NewJob;
+use crate::encoding::cloudevents;
+use crate::encoding::message::NewMessage;
+use crate::queues::send::NewJob;
 
 /// Longest key, group, dedup id, idempotency key or content type, in bytes.
 const MAX_TEXT_BYTES: usize = 256;
@@ -39,15 +39,15 @@ pub(super) fn messages(
     limits: &Limits,
 ) -> Result<Vec<NewMessage>, Problem> {
     let defaults = defaults(request, headers::KEY)?;
-    match events::mode(&defaults.content_type)? {
+    match cloudevents::mode(&defaults.content_type)? {
         Mode::Binary => (),
         Mode::Structured => {
-            return Ok(vec![checked(events::structured(&body, &defaults)?, limits)?]);
+            return Ok(vec![checked(cloudevents::structured(&body, &defaults)?, limits)?]);
         }
         Mode::Batch => {
-            let events = events::batch(&body, &defaults, limits.max_batch_messages)?;
+            let events = cloudevents::batch(&body, &defaults, limits.max_batch_messages)?;
             let check = |(number, event)| {
-                checked(event, limits).map_err(|problem| events::at_event(&problem, number))
+                checked(event, limits).map_err(|problem| cloudevents::at_event(&problem, number))
             };
             return (1..).zip(events).map(check).collect();
         }
@@ -56,7 +56,7 @@ pub(super) fn messages(
     if !is_batch(request) || request.contains_key("ce-specversion") {
         let mut message = NewMessage { body, ..defaults };
         // An event may have no data.
-        if !events::binary(&mut message)? && !compacted {
+        if !cloudevents::binary(&mut message)? && !compacted {
             check_body(&message.body)?;
         }
         return Ok(vec![checked(message, limits)?]);
@@ -195,7 +195,7 @@ fn attributes(request: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
             return Err(invalid(format!("the {name} header is not valid UTF-8")));
         };
         if stored.starts_with(headers::CLOUD_EVENT_PREFIX) {
-            value = event::decode(&value).ok_or_else(|| {
+            value = cloudevents::decode(&value).ok_or_else(|| {
                 invalid(format!("the {name} header is not valid percent-encoded UTF-8"))
             })?;
         }

@@ -22,10 +22,10 @@ use serde::Deserialize;
 
 use super::{incoming, outgoing, position, settings, trace_headers};
 use crate::broker::Broker;
-use crate::hub::Part;
-use crate::publish::{Batch, Receipt};
-use crate::read::From;
-use crate::wait::Patience;
+use crate::delivery::long_poll::Patience;
+use crate::topics::fanout::Part;
+use crate::topics::publish::{Batch, Receipt};
+use crate::topics::read::From;
 
 /// `from` of the page after an NDJSON page, which has no place for it in its body.
 const NEXT: HeaderName = HeaderName::from_static("x-next");

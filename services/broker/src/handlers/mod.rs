@@ -1,34 +1,32 @@
 //! HTTP: a request becomes a call of the broker in its first lines, and an answer in its last.
 
-mod embed;
+mod authz;
 mod incoming;
 pub(crate) mod outgoing;
-mod places;
+mod placement;
 mod position;
-mod problems;
-mod rules;
 mod settings;
 
+mod cloudevents;
 mod cluster;
 mod consume;
-mod events;
 mod messages;
 mod patch;
 pub(crate) mod peers;
-mod push;
 mod queues;
 mod redrives;
-mod requests;
+mod request_reply;
 mod snapshot;
 mod sqs;
 mod streams;
 mod subjects;
 mod subscriptions;
 mod topics;
+mod webhooks;
 
-pub(crate) use embed::embed;
+pub(crate) use crate::encoding::inline_json::embed;
+pub(crate) use authz::RULES;
 pub(crate) use outgoing::rfc3339;
-pub(crate) use rules::RULES;
 pub(crate) use snapshot::BOUNDS;
 
 use axum::Router;
@@ -43,7 +41,7 @@ use utoipa::openapi::OpenApi;
 use utoipa::openapi::tag::TagBuilder;
 
 use crate::broker::Broker;
-use crate::message::Creator;
+use crate::encoding::message::Creator;
 
 /// The introduction of the API reference.
 const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. Any broker accepts \
@@ -69,11 +67,11 @@ pub(crate) fn public(broker: Broker) -> (Router, Front) {
         .merge(messages::routes())
         .merge(subjects::router())
         .merge(subscriptions::router())
-        .merge(push::router())
+        .merge(webhooks::router())
         .merge(queues::routes())
         .merge(patch::router())
         .merge(redrives::router())
-        .merge(requests::router())
+        .merge(request_reply::router())
         .merge(consume::routes())
         .merge(sqs::router())
         .merge(streams::router(&broker))
@@ -90,11 +88,11 @@ pub(crate) fn openapi() -> OpenApi {
     document.merge(messages::Api::openapi());
     document.merge(subjects::Api::openapi());
     document.merge(subscriptions::Api::openapi());
-    document.merge(push::Api::openapi());
+    document.merge(webhooks::Api::openapi());
     document.merge(queues::Api::openapi());
     document.merge(patch::Api::openapi());
     document.merge(redrives::Api::openapi());
-    document.merge(requests::Api::openapi());
+    document.merge(request_reply::Api::openapi());
     document.merge(consume::Api::openapi());
     document.merge(sqs::Api::openapi());
     document.merge(streams::Api::openapi());

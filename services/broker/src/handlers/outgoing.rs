@@ -11,13 +11,13 @@ use messaging::ids::Millis;
 use serde_json::value::{RawValue, to_raw_value};
 use time::OffsetDateTime;
 
-use super::embed::embed;
 use super::incoming::is_json;
-use crate::event;
-use crate::pull::Delivered;
-use crate::read::ReadMessage;
-use crate::receive::Job;
-use crate::redrive::Peeked;
+use crate::encoding::cloudevents;
+use crate::encoding::inline_json::embed;
+use crate::queues::receive::Job;
+use crate::queues::redrive::Peeked;
+use crate::subscriptions::pull::Delivered;
+use crate::topics::read::ReadMessage;
 
 /// A time as the API writes it: RFC 3339 in UTC, to the millisecond.
 pub(crate) fn rfc3339(ms: Millis) -> String {
@@ -150,14 +150,14 @@ struct Parts {
 impl Parts {
     fn new(record: Record, skew: Skew) -> Self {
         let (data, data_base64) =
-            if !record.body.is_empty() && event::is_binary_event(&record.envelope) {
+            if !record.body.is_empty() && cloudevents::is_binary_event(&record.envelope) {
                 (None, Some(BASE64.encode(&record.body)))
             } else {
                 data(&record.envelope.content_type, &record.body)
             };
         let Envelope { key, content_type, attributes, dead_letter } = record.envelope;
         let attributes =
-            attributes.into_iter().filter(|(name, _)| name != event::JSON_HINTS).collect();
+            attributes.into_iter().filter(|(name, _)| name != cloudevents::JSON_HINTS).collect();
         let dead_letter = dead_letter.map(|note| shown(*note, skew));
         Self { key, data, data_base64, content_type, attributes, dead_letter }
     }

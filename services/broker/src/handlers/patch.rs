@@ -17,7 +17,7 @@ use messaging::catalog::{Catalog, CatalogCommand, QueueEntry};
 use messaging::config::QueueConfig;
 use messaging::ids::Name;
 
-use super::rules::may_send_to;
+use super::authz::may_send_to;
 use super::subscriptions::NewSettings;
 use super::{queues, settings, subscriptions, topics};
 use crate::broker::Broker;

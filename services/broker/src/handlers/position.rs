@@ -6,7 +6,7 @@ use messaging::config::Start;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::read::From;
+use crate::topics::read::From;
 
 /// Where to start: a word, an offset, a time.
 pub(super) fn start(text: &str) -> Result<Start, Problem> {

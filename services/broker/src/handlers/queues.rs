@@ -19,14 +19,14 @@ use http::{Method, StatusCode};
 use messaging::ids::Name;
 use serde::Deserialize;
 
+use super::authz::{may_redrive, may_send_to};
 use super::messages::PublishQuery;
-use super::places::places;
-use super::rules::{may_redrive, may_send_to};
+use super::placement::places;
 use super::{age_seconds, created, incoming, outgoing, redrives, settings, trace_headers};
 use crate::broker::Broker;
+use crate::delivery::long_poll::Patience;
 use crate::directory::QueueHandle;
-use crate::send::Batch;
-use crate::wait::Patience;
+use crate::queues::send::Batch;
 
 /// Messages one redrive moves when it names no `max`, and at most.
 const REDRIVE_MAX: (u32, u32) = (1_000, 10_000);

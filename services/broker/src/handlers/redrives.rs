@@ -15,10 +15,10 @@ use http::{HeaderName, StatusCode};
 use messaging::ids::Name;
 use messaging::queue::{MoveOrder, MoveState, MoveTask};
 
-use super::rules::may_redrive;
+use super::authz::may_redrive;
 use crate::broker::Broker;
 use crate::error::MessageError;
-use crate::redrive::RedriveTo;
+use crate::queues::redrive::RedriveTo;
 
 pub(super) fn router() -> Router<Broker> {
     Router::new()

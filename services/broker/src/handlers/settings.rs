@@ -13,7 +13,7 @@ use messaging::config::{self, Backoff, Delays, Policy, QueueConfig, Subscription
 use messaging::filter::{self, Filter};
 use messaging::ids::Name;
 
-use super::push;
+use super::webhooks;
 
 /// Longest ack deadline: 7 days.
 const MAX_ACK_SECONDS: f64 = 7.0 * 86_400.0;
@@ -150,7 +150,7 @@ pub(super) fn shown_subscription(entry: &SubscriptionEntry) -> SubscriptionSpec 
         dead_letter: config.dead_letter.as_ref().map(|name| format!("queue/{name}")),
         filter: filter.collect(),
         ordered_by_key: config.ordered_by_key,
-        push: entry.push.as_ref().map(push::shown),
+        push: entry.push.as_ref().map(webhooks::shown),
     }
 }
 

@@ -20,8 +20,8 @@ use serde::Deserialize;
 
 use super::position;
 use crate::broker::Broker;
-use crate::hub::Part;
-use crate::subjects::{Heard, Listener, Positions};
+use crate::topics::fanout::Part;
+use crate::topics::wildcard::{Heard, Listener, Positions};
 
 /// Partitions that an id names at most. A stream of more has no ids, for they would outgrow its
 /// messages and the header that brings them back.

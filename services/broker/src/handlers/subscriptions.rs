@@ -15,8 +15,8 @@ use messaging::catalog::{CatalogCommand, NewPush, Secret};
 use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
 
-use super::rules::may_send_to;
-use super::{age_seconds, created, position, push, settings};
+use super::authz::may_send_to;
+use super::{age_seconds, created, position, settings, webhooks};
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
 
@@ -148,7 +148,7 @@ impl NewSettings {
         caller: &Caller,
         mut spec: SubscriptionSpec,
     ) -> Result<Self, Problem> {
-        let push = spec.push.take().map(|push| push::asked(broker, push)).transpose()?;
+        let push = spec.push.take().map(|push| webhooks::asked(broker, push)).transpose()?;
         let start = spec.start.as_deref().map_or(Ok(Start::Latest), position::start)?;
         let config = settings::subscription(spec)?;
         may_send_to(caller, config.dead_letter.as_ref())?;
@@ -176,7 +176,7 @@ pub(super) async fn view_with_secret(
     let topic = broker.directory().topic(topic)?;
     let mut view = describe(broker, &topic, name).await?;
     if let Some(secret) = generated {
-        push::show_new(&mut view, &*topic.subscription(name)?, &secret);
+        webhooks::show_new(&mut view, &*topic.subscription(name)?, &secret);
     }
     Ok(view)
 }
@@ -193,11 +193,15 @@ pub(super) async fn describe(
         name: name.to_string(),
         config: settings::shown_subscription(&subscription.entry),
         created_at: broker.timestamp(subscription.entry.created_ms),
-        push_paused: subscription.entry.push.as_ref().and_then(|it| push::shown_pause(broker, it)),
+        push_paused: subscription
+            .entry
+            .push
+            .as_ref()
+            .and_then(|it| webhooks::shown_pause(broker, it)),
         push_failing: broker
             .push_failing(topic, &subscription)
             .await
-            .map(|it| push::shown_failing(broker, it)),
+            .map(|it| webhooks::shown_failing(broker, it)),
         paused: broker.delivery_pauses(topic, &subscription).await,
         stats: SubscriptionStats {
             lag: stats.lag,

@@ -10,7 +10,7 @@ use http::StatusCode;
 use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
 
-use super::places::places;
+use super::placement::places;
 use super::{age_seconds, created, settings};
 use crate::broker::Broker;
 use crate::directory::TopicHandle;

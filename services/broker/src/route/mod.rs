@@ -9,27 +9,25 @@
 //! **Invariant:** an operation is tried again only where the answer says that nothing was done, or
 //! where it does nothing twice.
 
-mod answered;
 mod late;
 mod op;
 mod peer;
-mod port;
+mod peer_probe;
 mod propose;
-mod pulse;
-mod serve;
+mod served_by;
 mod wire;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use answered::who_answers;
+pub(crate) use crate::directory::group_route::{Here, Led, Moment, Port, Route, Unserved};
+pub(crate) use crate::peer_ops::{is_lost, serve, time};
 pub(crate) use late::Late;
 pub(crate) use op::{At, By, Handle, Kind, Op};
 pub(crate) use peer::{Call, Peers};
-pub(crate) use port::{Here, Led, Moment, Port, Route, Unserved};
+pub(crate) use peer_probe::{Now, PATH as TIME_PATH, listen};
 pub(crate) use propose::propose_leading;
-pub(crate) use pulse::{Now, PATH as TIME_PATH, listen};
-pub(crate) use serve::{is_lost, serve, time};
+pub(crate) use served_by::who_answers;
 pub(crate) use wire::{MAX_BYTES, MEDIA_TYPE, PATH};
 
 use crate::broker::Broker;
@@ -98,12 +96,12 @@ impl Broker {
         let to = match port.route()? {
             Route::Leading { group, led } => {
                 let at = At { broker: self.clone(), handle: on.clone(), group, led: Some(led) };
-                answered::note(&self.shared.name);
+                served_by::note(&self.shared.name);
                 return run_here(op.clone(), at).await;
             }
             Route::Member { group, .. } if O::BY == By::AnyMember => {
                 let at = At { broker: self.clone(), handle: on.clone(), group, led: None };
-                answered::note(&self.shared.name);
+                served_by::note(&self.shared.name);
                 return run_here(op.clone(), at).await;
             }
             Route::Member { leader: Some(leader), .. } if leader != me => leader,

@@ -7,12 +7,12 @@ use raft_node::{Group, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::port::{Led, Port};
 use crate::broker::Broker;
+use crate::delivery::span_links::LinkLookup;
+use crate::directory::group_route::{Led, Port};
 use crate::directory::{Directory, PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError, NotFound};
-use crate::settle_links::LinkLookup;
-use crate::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
+use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
 /// Something that lives in a group.
 pub(crate) trait Handle: Send + Sync + Sized + 'static {

@@ -12,9 +12,9 @@ use resilience::retry::Repeat;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::pulse::Pulse;
+use super::peer_probe::Pulse;
 use super::wire::{self, Head};
-use super::{Kind, Op, answered};
+use super::{Kind, Op, served_by};
 use crate::broker::Broker;
 use crate::error::{LogError, MessageError};
 
@@ -145,7 +145,7 @@ impl Peers {
         };
         match sent {
             Ok(reply) => {
-                answered::note(&peer.name);
+                served_by::note(&peer.name);
                 let answer = wire::decode::<Result<O::Answer, MessageError>>(&reply.body);
                 answer.unwrap_or_else(|| Err(LogError::Indeterminate.into()))
             }

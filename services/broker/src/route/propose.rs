@@ -13,7 +13,7 @@ use super::{At, By, Handle, Kind, Op, Route};
 use crate::broker::Broker;
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
-use crate::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
+use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
 /// Proposes what follows from a leader's own knowledge: only while it leads in this term.
 pub(crate) async fn propose_leading<M: StateMachine>(
@@ -107,7 +107,7 @@ impl Broker {
         let route =
             on.port().route().map_err(|error| MessageError::from(error).in_group(on.port()))?;
         if let Route::Leading { group, .. } | Route::Member { group, .. } = route {
-            super::answered::note(&self.shared.name);
+            super::served_by::note(&self.shared.name);
             match take(&group, payload.clone(), freeing).await {
                 // The copy here has gone meanwhile, and nothing was done.
                 Err(MessageError::Log(LogError::Stopped, _)) => (),

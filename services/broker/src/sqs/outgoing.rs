@@ -13,8 +13,8 @@ use super::settings::Settings;
 use super::system::System;
 use super::text::{check_body, check_token};
 use super::trace_header::traceparent;
-use crate::message::NewMessage;
-use crate::send::NewJob;
+use crate::encoding::message::NewMessage;
+use crate::queues::send::NewJob;
 
 /// Longest delay, in seconds.
 const MAX_DELAY: i64 = 900;
@@ -220,7 +220,7 @@ mod tests {
 
     use super::*;
     use crate::sqs::Home;
-    use crate::sqs::notes::Notes;
+    use crate::sqs::metadata::Notes;
 
     fn queue(fifo: bool, attributes: &[(&str, &str)]) -> Settings {
         let config = QueueConfig { fifo, ..QueueConfig::default() };

@@ -9,8 +9,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::error::{Code, Fault};
+use super::metadata::Notes;
 use super::names::{Home, new_name};
-use super::notes::Notes;
 
 const CONTENT_BASED: &str = "ContentBasedDeduplication";
 const DATA_KEY_REUSE: &str = "KmsDataKeyReusePeriodSeconds";

@@ -3,7 +3,7 @@
 use http::HeaderMap;
 
 use super::system::System;
-use crate::message::NewMessage;
+use crate::encoding::message::NewMessage;
 
 const HEADER: &str = "x-amzn-trace-id";
 /// The longest request header that is stored with each message. A longer one is ignored.

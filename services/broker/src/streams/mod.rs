@@ -12,11 +12,10 @@
 //!
 //! **Invariant:** whoever was answered finds what it was told, on any broker.
 
-mod bells;
+mod expiry;
 pub(crate) mod json;
-mod keep;
 mod live;
-mod look;
+mod read;
 
 use std::sync::Arc;
 
@@ -29,12 +28,12 @@ use messaging::stream::{Lifetime, StreamCommand, StreamDone, StreamPath, StreamR
 use crate::broker::Broker;
 use crate::directory::StreamsHandle;
 use crate::error::{AdminError, LogError, MessageError};
-use crate::state_machine::CatalogMachine;
+use crate::storage::state_machine::CatalogMachine;
 
-pub(crate) use bells::Bells;
-pub(crate) use keep::Used;
+pub(crate) use crate::storage::stream_waiters::Bells;
+pub(crate) use expiry::Used;
 pub(crate) use live::{Live, Waiting};
-pub(crate) use look::{Grown, Look, Start, View};
+pub(crate) use read::{Grown, Look, Start, View};
 
 /// Groups that share the streams. Fixed by the first stream of a cluster.
 const GROUPS: u32 = 16;

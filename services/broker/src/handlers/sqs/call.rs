@@ -18,7 +18,7 @@ use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::error::AdminError;
 use crate::handlers::base_url;
-use crate::queue_access::{may_return_dead_letters, may_use};
+use crate::queues::access::{may_return_dead_letters, may_use};
 use crate::sqs::{Attempts, Code, Fault, Home, Notes, Settings, TraceHeader};
 
 /// How often a change is tried when others change the same queue.

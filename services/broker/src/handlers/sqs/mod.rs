@@ -3,13 +3,13 @@
 //! A request is told by its header `x-amz-target`, wherever it goes; the queue is named in its
 //! body. See `crate::sqs` for the rules.
 
-mod answer;
 mod call;
 mod faults;
-mod moves;
+mod move_tasks;
 mod permissions;
 mod queues;
 mod receive;
+mod response;
 mod send;
 mod settle;
 mod tags;
@@ -35,7 +35,7 @@ use crate::broker::Broker;
 use crate::sqs::{ACTIONS, Attempts, Code, Fault};
 use call::{Call, parse};
 
-pub(crate) use answer::render;
+pub(crate) use response::render;
 
 /// Names the action.
 pub(crate) const TARGET: &str = "x-amz-target";
@@ -74,7 +74,7 @@ async fn serve(
     let Some(target) = target.map(|target| String::from_utf8_lossy(target.as_bytes()).into_owned())
     else {
         return if is_post && is_form(&request) {
-            Ok(answer::query_protocol())
+            Ok(response::query_protocol())
         } else {
             Err(Problem::nothing_at(request.uri().path()))
         };
@@ -92,8 +92,8 @@ async fn serve(
         None => Err(unknown_action(&target)),
     };
     let response = match answered {
-        Ok(value) => answer::success(&value),
-        Err(fault) => answer::fault(&fault).into_response(),
+        Ok(value) => response::success(&value),
+        Err(fault) => response::fault(&fault).into_response(),
     };
     if let Some(audit) = audit {
         audit.log(response.status());
@@ -167,9 +167,9 @@ async fn dispatch(call: &Call, action: &str, body: &Bytes) -> Result<Value, Faul
         "DeleteMessageBatch" => settle::delete_batch(call, parse(body)?).await,
         "ChangeMessageVisibility" => settle::change(call, parse(body)?).await,
         "ChangeMessageVisibilityBatch" => settle::change_batch(call, parse(body)?).await,
-        "StartMessageMoveTask" => moves::start(call, parse(body)?).await,
-        "CancelMessageMoveTask" => moves::cancel(call, parse(body)?).await,
-        "ListMessageMoveTasks" => moves::list(call, parse(body)?).await,
+        "StartMessageMoveTask" => move_tasks::start(call, parse(body)?).await,
+        "CancelMessageMoveTask" => move_tasks::cancel(call, parse(body)?).await,
+        "ListMessageMoveTasks" => move_tasks::list(call, parse(body)?).await,
         "TagQueue" => tags::tag(call, parse(body)?).await,
         "UntagQueue" => tags::untag(call, parse(body)?).await,
         "ListQueueTags" => tags::list(call, parse(body)?),

@@ -10,14 +10,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, bounded, settings};
+use crate::delivery::long_poll::Patience;
+use crate::delivery::settle::{Act, Outcome};
 use crate::directory::QueueHandle;
-use crate::receive::{Ask, Job};
-use crate::settle::{Act, Outcome};
+use crate::queues::receive::{Ask, Job};
 use crate::sqs::{
     Code, Fault, Handle, Remembered, System, SystemNames, Wanted, check_token, message_id,
     of_attributes, of_body, sequence_number,
 };
-use crate::wait::Patience;
 
 /// Most messages, longest wait and longest visibility timeout of one receive.
 const MAX_MESSAGES: u32 = 10;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::call::{Call, settings};
 use super::settle::failed;
 use crate::directory::QueueHandle;
-use crate::send::{Batch, NewJob};
+use crate::queues::send::{Batch, NewJob};
 use crate::sqs::{Code, Entry, Fault, Prepared, check_batch, message_id, prepare, sequence_number};
 
 /// Most bytes of a batch, bodies and attributes.

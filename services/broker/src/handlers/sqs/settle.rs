@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::Call;
+use crate::delivery::settle::{Act, Outcome};
 use crate::directory::QueueHandle;
-use crate::settle::{Act, Outcome};
 use crate::sqs::{Code, Fault, Handle, check_batch};
 
 /// Longest time that a message may be held from now on, in seconds.

@@ -15,9 +15,9 @@ use super::failure::Failure;
 use super::request::{Mode, Wanted};
 use super::{CURSOR, NO_STORE, TRUE, UP_TO_DATE, cursor, live, request, state, text};
 use crate::broker::Broker;
+use crate::delivery::long_poll::Patience;
 use crate::directory::StreamsHandle;
 use crate::streams::{Start, View, Waiting, json};
-use crate::wait::Patience;
 
 /// What is at a position stays there: caches may answer for it.
 const CACHED: HeaderValue =

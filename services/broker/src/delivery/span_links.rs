@@ -1,0 +1,104 @@
+//! Links the span of an ack, nack or extend to the creation contexts of its messages.
+//!
+//! An ack ID has no room for a trace context, so the broker reads the messages from its replica of the
+//! log. It does so only for a recorded span, and concurrently with the settlement. A broker without a
+//! replica adds no links; the leader then adds them to its span of the peer call.
+
+use std::time::Duration;
+
+use chassis::operation_span::OperationSpan;
+use futures_util::future::{BoxFuture, join, join_all};
+use messaging::ack::AckId;
+use messaging::frame::Record;
+use messaging::ids::MessageId;
+use telemetry::trace::{MAX_LINKS, TraceContext};
+
+use crate::broker::{Broker, creation_context};
+use crate::directory::{PartitionHandle, QueueHandle};
+use crate::error::LogError;
+use crate::queues::receive::{MAX_ANSWER_BYTES, fitting};
+use crate::storage::log::{self, Places, Want};
+use crate::storage::state_machine::QueueMachine;
+
+/// How long reading the messages may take. After that the span has no links.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A read of the messages that a span links to.
+pub(crate) type LinkLookup = BoxFuture<'static, Result<Vec<Record>, LogError>>;
+
+/// Reads messages of a queue. `None` if this broker has no replica of it.
+pub(crate) fn in_queue(broker: &Broker, queue: &QueueHandle, ids: &[AckId]) -> Option<LinkLookup> {
+    let (broker, group, ids) = (broker.clone(), queue.port.group()?, message_ids(ids));
+    Some(Box::pin(async move {
+        let find = move |machine: &mut QueueMachine| {
+            ids.into_iter().filter_map(|id| machine.0.get(MessageId(id))).collect::<Vec<_>>()
+        };
+        let stored = group.local(find).await?;
+        let fits = fitting(stored.iter().map(|stored| stored.size.total()));
+        let stored: Vec<_> = stored.iter().take(fits).collect();
+        log::stored(&group, &stored, &broker.shared.recent).await
+    }))
+}
+
+/// Reads messages of a partition. `None` if this broker has no replica of it.
+pub(crate) fn in_partition(partition: &PartitionHandle, ids: &[AckId]) -> Option<LinkLookup> {
+    let (group, offsets) = (partition.port.group()?, message_ids(ids));
+    Some(Box::pin(async move {
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        // Sizes are unknown before the read, so small chunks bound the memory.
+        for chunk in offsets.chunks(16) {
+            let wanted = chunk.to_vec();
+            let places = group.local(move |machine| Places::holding(machine, wanted)).await?;
+            let messages = log::published(&group, &places, |offset| match offset {
+                offset if chunk.contains(&offset) => Want::Take,
+                offset if chunk.last().is_some_and(|last| offset < *last) => Want::Skip,
+                _ => Want::Stop,
+            });
+            for message in messages.await? {
+                bytes += message.record.body.len() as u64;
+                records.push(message.record);
+            }
+            if bytes > MAX_ANSWER_BYTES {
+                break;
+            }
+        }
+        Ok(records)
+    }))
+}
+
+/// The distinct message IDs or offsets that get a link, in ascending order.
+fn message_ids(ids: &[AckId]) -> Vec<u64> {
+    let mut ids: Vec<_> = ids.iter().take(MAX_LINKS).map(|id| id.message).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    ids
+}
+
+/// Runs `lookups` while `settle` runs, and returns its output with the contexts to link.
+pub(crate) fn alongside<F: Future>(
+    lookups: Vec<LinkLookup>,
+    settle: F,
+) -> impl Future<Output = (Vec<TraceContext>, F::Output)> {
+    let contexts = async {
+        if lookups.is_empty() {
+            return Vec::new();
+        }
+        let found = Box::pin(tokio::time::timeout(TIMEOUT, join_all(lookups))).await;
+        let records = found.unwrap_or_default().into_iter().flatten().flatten();
+        let mut contexts: Vec<_> =
+            records.filter_map(|record| creation_context(&record.envelope.attributes)).collect();
+        // The messages of a batch share one context.
+        contexts.dedup();
+        contexts
+    };
+    // The lookups are polled first, because a queue forgets a message once it is acknowledged.
+    join(contexts, settle)
+}
+
+/// Adds the links to `span`.
+pub(crate) fn link(span: &mut OperationSpan, contexts: Vec<TraceContext>) {
+    if let Some(span) = span.recorded() {
+        contexts.into_iter().take(MAX_LINKS).for_each(|context| span.link(context));
+    }
+}

@@ -1,0 +1,93 @@
+//! What each path needs of a token. A name is that of a topic, a queue or a stream.
+//!
+//! Whoever defines one may not reach what is another's through it: see [`may_send_to`].
+
+use api::auth::Role::{Admin, Consume, Read, Write};
+use api::broker::{
+    CLUSTER, CLUSTER_GROUPS, MEMBER, MEMBER_DRAIN, MEMBER_UNDRAIN, MEMBERS, PEEK, PULL, PURGE,
+    PUSH_RESUME, PUSH_ROTATE, PUSH_TEST, QUEUE, QUEUE_ACK, QUEUE_EXTEND, QUEUE_MESSAGES,
+    QUEUE_NACK, QUEUES, RECEIVE, RECOVER, REDRIVE, REDRIVE_TASK, REDRIVES, REPLIES, REQUESTS, SEEK,
+    SNAPSHOT, SUBJECTS, SUBSCRIPTION, SUBSCRIPTION_ACK, SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK,
+    SUBSCRIPTIONS, TOPIC, TOPIC_MESSAGES, TOPICS, TRANSFER,
+};
+use chassis::Caller;
+use chassis::auth::Need::{All, Known, Matching, Named};
+use chassis::auth::{Rule, rule};
+use chassis::problem::Problem;
+use messaging::ids::Name;
+
+use super::streams::STREAM;
+use crate::broker::Broker;
+use crate::queues::access::{INTERNAL_QUEUES, may_return_dead_letters, may_use};
+use crate::queues::redrive::RedriveTo;
+
+pub(crate) const RULES: &[Rule] = &[
+    rule(TOPIC_MESSAGES, Named(Read), Named(Write)),
+    rule(QUEUE_MESSAGES, Named(Read), Named(Write)).internal(INTERNAL_QUEUES),
+    rule(RECEIVE, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_ACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_NACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_EXTEND, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(PULL, Named(Consume), Named(Consume)),
+    rule(SUBSCRIPTION_ACK, Named(Consume), Named(Consume)),
+    rule(SUBSCRIPTION_NACK, Named(Consume), Named(Consume)),
+    rule(SUBSCRIPTION_EXTEND, Named(Consume), Named(Consume)),
+    rule(SEEK, Named(Consume), Named(Consume)),
+    rule(TOPICS, All(Read), All(Admin)),
+    rule(TOPIC, Named(Read), Named(Admin)),
+    rule(SUBJECTS, Matching(Read, "match"), Matching(Read, "match")),
+    rule(SUBSCRIPTIONS, Named(Read), Named(Admin)),
+    rule(SUBSCRIPTION, Named(Read), Named(Admin)),
+    rule(PUSH_RESUME, Named(Admin), Named(Admin)),
+    rule(PUSH_ROTATE, Named(Admin), Named(Admin)),
+    rule(PUSH_TEST, Named(Admin), Named(Admin)),
+    rule(QUEUES, All(Read), All(Admin)),
+    rule(QUEUE, Named(Read), Named(Admin)),
+    rule(PEEK, Named(Read), Named(Read)).internal(INTERNAL_QUEUES),
+    rule(REQUESTS, Named(Write), Named(Write)).internal(INTERNAL_QUEUES),
+    rule(REPLIES, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(PURGE, Named(Admin), Named(Admin)),
+    rule(REDRIVE, Named(Admin), Named(Admin)),
+    rule(REDRIVES, Named(Read), Named(Admin)),
+    rule(REDRIVE_TASK, Named(Read), Named(Admin)),
+    // Whoever uses a stream makes it.
+    rule(STREAM, Named(Read), Named(Write)).delete(Named(Admin)),
+    // The queue is in the body.
+    rule("/", Known, Known),
+    rule("/{account}/{queue}", Known, Known),
+    rule(CLUSTER, All(Read), All(Admin)),
+    rule(CLUSTER_GROUPS, All(Read), All(Admin)),
+    rule(MEMBERS, All(Read), All(Admin)),
+    rule(MEMBER, All(Read), All(Admin)),
+    rule(MEMBER_DRAIN, All(Admin), All(Admin)),
+    rule(MEMBER_UNDRAIN, All(Admin), All(Admin)),
+    // A backup contains every message and the webhook secrets.
+    rule(SNAPSHOT, All(Admin), All(Admin)),
+    rule(RECOVER, All(Admin), All(Admin)),
+    rule(TRANSFER, All(Admin), All(Admin)),
+];
+
+/// Fails unless the caller may put messages there, if anywhere: a dead-letter queue, say.
+pub(super) fn may_send_to(caller: &Caller, queue: Option<&Name>) -> Result<(), Problem> {
+    queue.map_or(Ok(()), |queue| may_use(caller, Write, queue))
+}
+
+/// Fails unless the caller may write to every destination of a redrive of `queue`.
+pub(super) fn may_redrive(
+    caller: &Caller,
+    broker: &Broker,
+    queue: &Name,
+    to: Option<&RedriveTo>,
+) -> Result<(), Problem> {
+    match to {
+        Some(RedriveTo::Queue(to)) => return may_use(caller, Write, to),
+        Some(RedriveTo::Subscription { topic, .. }) => return caller.may(Write, topic.as_str()),
+        None => (),
+    }
+    let directory = broker.directory();
+    match directory.queue(queue)?.entry.config.dead_letter {
+        // Only the queue's own dead letters move, and they return to it.
+        Some(_) => Ok(()),
+        None => may_return_dead_letters(caller, &directory, queue),
+    }
+}

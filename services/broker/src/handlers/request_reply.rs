@@ -1,0 +1,184 @@
+//! Questions through a queue, and their answers.
+
+use api::broker::{
+    AckOutcome, DEFAULT_REPLY_SECONDS, Peeked, REPLIES, REPLY_SECONDS, REQUESTS, Replied,
+    ReplyRequest, Requested,
+};
+use api::problem::Code;
+use axum::Router;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use chassis::Caller;
+use chassis::deadline::Deadline;
+use chassis::extract::{Json, Path, Query, Whole};
+use chassis::problem::Problem;
+use http::StatusCode;
+use http::header::LOCATION;
+use messaging::ids::Name;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use telemetry::trace::TraceContext;
+
+use super::{incoming, outgoing, settings};
+use crate::broker::Broker;
+use crate::delivery::long_poll::Patience;
+use crate::delivery::settle::Outcome;
+use crate::queues::send::Batch;
+use crate::request_reply::{RequestError, correlation};
+
+pub(super) fn router() -> Router<Broker> {
+    Router::new().route(REQUESTS, post(request).get(find)).route(REPLIES, post(reply))
+}
+
+/// How long to wait.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RequestQuery {
+    /// 0 to 60. 30 if absent.
+    wait_seconds: Option<f64>,
+}
+
+/// Send a request and wait for the reply
+///
+/// Sends the body as a message with the attributes `reply-to` and `correlation-id`, then waits for
+/// a consumer to reply.
+///
+/// A retry with the same `Idempotency-Key` and correlation id does not send the request again and
+/// returns the same reply. Keys and correlation ids are scoped to the caller and the queue.
+#[utoipa::path(post, path = "/v1/queues/{queue}/requests", tag = "queues",
+    params(
+        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+        ("wait_seconds" = Option<f64>, Query,
+            description = "Maximum time to wait for the reply, in seconds, 0 to 60. Default: 30."),
+        ("x-correlation-id" = Option<String>, Header, description = "Id with which the reply can \
+            be fetched. Default: the `Idempotency-Key`, or else a random id."),
+        ("x-ttl-ms" = Option<u64>, Header, description = "Time for which the request waits for a \
+            consumer, in milliseconds. Default: `wait_seconds`, or 1 hour if that is 0."),
+        ("idempotency-key" = Option<String>, Header,
+            description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes.")),
+    request_body(content(
+        (String = "text/plain", example = "hello"),
+        ("application/octet-stream"))),
+    responses(
+        (status = 200, body = Requested, description = "The reply."),
+        (status = 202, body = Requested, description = "No reply has arrived yet. Fetch it from \
+            `Location`, where it is kept for 1 hour."),
+        (status = 404, description = "`queue-not-found`")))]
+async fn request(
+    State(broker): State<Broker>,
+    Path(queue): Path<Name>,
+    (caller, Query(query), deadline): (Caller, Query<RequestQuery>, Option<Deadline>),
+    Whole { headers: request, body }: Whole,
+) -> Result<Response, Problem> {
+    let wait = settings::wait(Some(query.wait_seconds.unwrap_or(DEFAULT_REPLY_SECONDS)))?;
+    let mut job = incoming::job(&request, body, broker.limits())?;
+    let idempotency_key = incoming::idempotency_key(&request)?;
+    // Its caller may come again and find it by a name that he knows.
+    let is_kept = idempotency_key.is_some() || job.correlation_id.is_some();
+    let id = job.correlation_id.clone().or_else(|| idempotency_key.clone());
+    let id = id.unwrap_or_else(|| TraceContext::random().trace_id.to_string());
+    job.correlation_id = Some(correlation(&queue, &caller, &id));
+    let idempotency_key = idempotency_key.map(|key| correlation(&queue, &caller, &key));
+    let default_ttl = if wait.is_zero() { REPLY_SECONDS * 1_000 } else { wait.as_millis() as u64 };
+    job.ttl_ms = Some(job.ttl_ms.unwrap_or(default_ttl));
+    let batch = Batch { jobs: Vec::new(), idempotency_key };
+    let patience = Patience { wait, deadline };
+    let found = broker.request(&queue, (job, batch), (patience, is_kept)).await;
+    let reply = found.map_err(problem)?.map(|it| outgoing::peeked(it, broker.skew()));
+    let requested = Requested { correlation_id: id.clone(), reply };
+    if requested.reply.is_some() {
+        return Ok(Json(requested).into_response());
+    }
+    let requests = REQUESTS.replace("{queue}", queue.as_str());
+    let location = format!("{requests}?correlation_id={}", encoded(&id));
+    Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(requested)).into_response())
+}
+
+/// Which answer, and how long to wait for it.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AnswerQuery {
+    correlation_id: String,
+    /// 0 to 60. 0 if absent.
+    wait_seconds: Option<f64>,
+}
+
+/// Fetch the reply to a request
+///
+/// Returns the reply to an earlier request of the same caller. Replies are kept for 1 hour.
+#[utoipa::path(get, path = "/v1/queues/{queue}/requests", tag = "queues",
+    params(
+        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+        ("correlation_id" = String, Query, description = "Correlation id of the request."),
+        ("wait_seconds" = Option<f64>, Query,
+            description = "Maximum time to wait for the reply, in seconds, 0 to 60. Default: 0.")),
+    responses(
+        (status = 200, body = Peeked,
+            description = "The reply, or no messages if it has not arrived."),
+        (status = 404, description = "`queue-not-found`")))]
+async fn find(
+    State(broker): State<Broker>,
+    Path(queue): Path<Name>,
+    (caller, Query(query), deadline): (Caller, Query<AnswerQuery>, Option<Deadline>),
+) -> Result<Json<Peeked>, Problem> {
+    let patience = Patience { wait: settings::wait(query.wait_seconds)?, deadline };
+    let id = correlation(&queue, &caller, &query.correlation_id);
+    let found = broker.late_answer(&queue, &id, patience).await.map_err(problem)?;
+    Ok(Json(Peeked {
+        messages: found.into_iter().map(|it| outgoing::peeked(it, broker.skew())).collect(),
+    }))
+}
+
+fn problem(error: RequestError) -> Problem {
+    match error {
+        RequestError::Queue(error) => error.into(),
+        RequestError::Message(error) => error.into(),
+    }
+}
+
+/// Reply to a request
+///
+/// Stores the reply and acknowledges the delivered request.
+#[utoipa::path(post, path = "/v1/queues/{queue}/replies", tag = "queues",
+    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    request_body = ReplyRequest,
+    responses(
+        (status = 200, body = Replied,
+            description = "The result. With `late` or `unknown`, nothing was stored."),
+        (status = 404, description = "`queue-not-found`")))]
+async fn reply(
+    State(broker): State<Broker>,
+    Path(queue): Path<Name>,
+    caller: Caller,
+    Json(request): Json<ReplyRequest>,
+) -> Result<Json<Replied>, Problem> {
+    let id = request.ack_id.parse().ok();
+    let message = incoming::reply(request, broker.limits())?;
+    broker.directory().queue(&queue)?;
+    let Some(id) = id else {
+        return Ok(Json(Replied { result: AckOutcome::Unknown, correlation_id: None }));
+    };
+    let Some((outcome, asked)) = broker.reply(&queue, id, message, &caller).await? else {
+        let detail = "the message is not a request: it has no reply-to and correlation-id \
+            attributes; acknowledge it instead";
+        return Err(Problem::new(Code::InvalidRequest, detail));
+    };
+    let result = match outcome {
+        Outcome::Ok => AckOutcome::Ok,
+        Outcome::Late => AckOutcome::Late,
+        Outcome::Unknown => AckOutcome::Unknown,
+    };
+    Ok(Json(Replied { result, correlation_id: asked.correlation_id }))
+}
+
+/// Percent-encodes a query value.
+fn encoded(text: &str) -> String {
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(request, find, reply))]
+pub(super) struct Api;

@@ -1,0 +1,238 @@
+//! Webhooks of subscriptions: as they are asked for and shown, and what is done to them.
+
+use api::broker::{
+    PUSH_RESUME, PUSH_ROTATE, PUSH_TEST, PushFailing, PushFormat, PushPaused, PushSpec, PushTested,
+    RotateSecretRequest, RotatedSecret, SubscriptionView,
+};
+use api::problem::Code;
+use axum::Router;
+use axum::extract::State;
+use axum::routing::post;
+use chassis::extract::{Json, Path};
+use chassis::problem::Problem;
+use client::Url;
+use client::webhook::sign;
+use messaging::catalog::{self, CatalogRefused, MAX_PUSH_URL, NewPush, Push, Secret};
+use messaging::ids::Name;
+
+use super::settings::{invalid, milliseconds, seconds};
+use super::subscriptions::describe;
+use crate::broker::Broker;
+use crate::directory::SubscriptionHandle;
+use crate::error::AdminError;
+use crate::webhooks::Failing;
+
+/// Most calls at a time that may be asked for, and as many as there are if nothing is.
+const IN_FLIGHT: (u32, u32) = (32, 1_000);
+/// How long a call may take, in seconds.
+const TIMEOUT: (f64, f64) = (0.1, 300.0);
+/// How long a former secret signs, in seconds: at most, and if nothing is said.
+const KEEP: (f64, f64) = (7.0 * 86_400.0, 86_400.0);
+
+pub(super) fn router() -> Router<Broker> {
+    Router::new()
+        .route(PUSH_RESUME, post(resume))
+        .route(PUSH_ROTATE, post(rotate))
+        .route(PUSH_TEST, post(test))
+}
+
+/// Resume a paused webhook
+///
+/// A webhook is paused when its endpoint returns 410, or after
+/// `broker.webhooks.pause_after_seconds` of failures.
+#[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/resume",
+    tag = "subscriptions",
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    responses(
+        (status = 200, body = SubscriptionView, description = "The subscription."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
+        (status = 409, description = "`conflict`: the subscription has no webhook.")))]
+async fn resume(
+    State(broker): State<Broker>,
+    Path((topic, name)): Path<(Name, Name)>,
+) -> Result<Json<SubscriptionView>, Problem> {
+    let (_, push) = pushing(&broker, &topic, &name)?;
+    broker.pause_push((topic.clone(), name.clone()), push.url, None).await?;
+    describe(&broker, &*broker.directory().topic(&topic)?, &name).await.map(Json)
+}
+
+/// Rotate a webhook secret
+///
+/// Replaces the signing secret. For `keep_seconds`, requests are signed with both the new and the
+/// previous secret.
+#[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/rotate-secret",
+    tag = "subscriptions",
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    request_body = RotateSecretRequest,
+    responses(
+        (status = 200, body = RotatedSecret, description = "The new secret."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
+        (status = 409, description = "`conflict`: the subscription has no webhook.")))]
+async fn rotate(
+    State(broker): State<Broker>,
+    Path((topic, name)): Path<(Name, Name)>,
+    request: Option<Json<RotateSecretRequest>>,
+) -> Result<Json<RotatedSecret>, Problem> {
+    let Json(RotateSecretRequest { secret, keep_seconds }) = request.unwrap_or_default();
+    pushing(&broker, &topic, &name)?;
+    let (secret, _) = secret_of(secret.as_deref())?;
+    let keep_seconds = Some(keep_seconds.unwrap_or(KEEP.1));
+    let keep_ms = milliseconds("keep_seconds", keep_seconds, (0.0, KEEP.0))?.unwrap_or_default();
+    broker.rotate_secret((topic, name), secret.clone(), keep_ms).await?;
+    let former_until = broker.timestamp(broker.now_ms().saturating_add(keep_ms));
+    Ok(Json(RotatedSecret { secret: sign::show(&secret.0), former_until }))
+}
+
+/// Test a webhook
+///
+/// Sends one signed test message (`webhook-id: msg_test_…`) and reports the endpoint's response.
+/// This also works while the webhook is paused.
+#[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/test", tag = "subscriptions",
+    params(
+        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    responses(
+        (status = 200, body = PushTested, description = "The result of the test request."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
+        (status = 409, description = "`conflict`: the subscription has no webhook.")))]
+async fn test(
+    State(broker): State<Broker>,
+    Path((topic, name)): Path<(Name, Name)>,
+) -> Result<Json<PushTested>, Problem> {
+    pushing(&broker, &topic, &name)?;
+    let subscription = broker.directory().topic(&topic)?.subscription(&name)?;
+    match broker.test_push(&subscription).await {
+        Some(tested) => {
+            let crate::webhooks::Tested { delivered, status, detail } = tested;
+            Ok(Json(PushTested { delivered, status, detail }))
+        }
+        None => Err(refused(topic, name)),
+    }
+}
+
+/// The subscription, with its webhook.
+fn pushing(
+    broker: &Broker,
+    topic: &Name,
+    name: &Name,
+) -> Result<(std::sync::Arc<SubscriptionHandle>, Push), Problem> {
+    let subscription = broker.directory().topic(topic)?.subscription(name)?;
+    let push = subscription.entry.push.clone();
+    let push = push.ok_or_else(|| refused(topic.clone(), name.clone()))?;
+    Ok((subscription, push))
+}
+
+fn refused(topic: Name, name: Name) -> Problem {
+    AdminError::Refused(CatalogRefused::NoPush { topic, name }).into()
+}
+
+/// A webhook as it is asked for.
+pub(super) fn asked(broker: &Broker, spec: PushSpec) -> Result<NewPush, Problem> {
+    let PushSpec { url, secret, format, max_in_flight, timeout_seconds } = spec;
+    check_url(broker, &url)?;
+    let (secret, is_drawn) = secret_of(secret.as_deref())?;
+    let in_flight = super::settings::count("push.max_in_flight", max_in_flight, IN_FLIGHT)?;
+    let timeout = milliseconds("push.timeout_seconds", timeout_seconds, TIMEOUT)?;
+    let default = broker.limits().webhooks.timeout_seconds * 1_000;
+    Ok(NewPush {
+        url,
+        secret,
+        is_drawn,
+        format: match format {
+            PushFormat::Raw => catalog::PushFormat::Raw,
+            PushFormat::CloudeventsBinary => catalog::PushFormat::CloudeventsBinary,
+            PushFormat::CloudeventsStructured => catalog::PushFormat::CloudeventsStructured,
+        },
+        max_in_flight: u32::try_from(in_flight).expect("max_in_flight is at most 1,000"),
+        timeout_ms: timeout.unwrap_or(default),
+    })
+}
+
+fn check_url(broker: &Broker, text: &str) -> Result<(), Problem> {
+    if text.is_empty() {
+        return Err(invalid("push.url is required, such as https://example.com/hook"));
+    }
+    if text.len() > MAX_PUSH_URL {
+        return Err(invalid(format!("push.url must be at most {MAX_PUSH_URL} bytes long")));
+    }
+    let url: Url = text.parse().map_err(|error| {
+        invalid(format!(
+            "push.url `{text}` is not a valid URL ({error}); use https://host[:port]/path"
+        ))
+    })?;
+    match url.scheme() {
+        "http" | "https" if url.has_host() => (),
+        _ => return Err(invalid("push.url must start with https:// or http://")),
+    }
+    if !url.username().is_empty() || url.password().is_some() || url.fragment().is_some() {
+        return Err(invalid(
+            "push.url must not contain credentials or a fragment; authenticate requests by their \
+             signature",
+        ));
+    }
+    broker.shared.pushing.caller.check(&url).map_err(|forbidden| {
+        invalid(format!(
+            "push.url: {forbidden}; set broker.webhooks.allow_private to allow private addresses"
+        ))
+    })
+}
+
+/// The secret, and whether it was drawn.
+fn secret_of(text: Option<&str>) -> Result<(Secret, bool), Problem> {
+    match text {
+        None => Ok((Secret(sign::draw()), true)),
+        Some(text) => match sign::parse(text) {
+            Ok(secret) => Ok((Secret(secret), false)),
+            Err(error) => Err(Problem::from_error(Code::InvalidRequest, &error)),
+        },
+    }
+}
+
+/// As it is, without its secret.
+pub(super) fn shown(push: &Push) -> PushSpec {
+    PushSpec {
+        url: push.url.clone(),
+        secret: None,
+        format: match push.format {
+            catalog::PushFormat::Raw => PushFormat::Raw,
+            catalog::PushFormat::CloudeventsBinary => PushFormat::CloudeventsBinary,
+            catalog::PushFormat::CloudeventsStructured => PushFormat::CloudeventsStructured,
+        },
+        max_in_flight: Some(push.max_in_flight),
+        timeout_seconds: Some(seconds(push.timeout_ms)),
+    }
+}
+
+pub(super) fn shown_pause(broker: &Broker, push: &Push) -> Option<PushPaused> {
+    let (reason, since) = push.paused.as_ref()?;
+    Some(PushPaused { reason: reason.clone(), since: broker.timestamp(*since) })
+}
+
+pub(super) fn shown_failing(broker: &Broker, failing: Failing) -> PushFailing {
+    let Failing { reason, since_ms, next_ms, .. } = failing;
+    PushFailing {
+        reason,
+        since: broker.timestamp(since_ms),
+        next_try: next_ms.map(|ms| broker.timestamp(ms)),
+    }
+}
+
+/// Who has caused a secret to be drawn sees it, this once.
+pub(super) fn show_new(
+    view: &mut SubscriptionView,
+    subscription: &SubscriptionHandle,
+    drawn: &Secret,
+) {
+    let is_new = subscription.entry.push.as_ref().is_some_and(|push| push.secret == *drawn);
+    if let Some(push) = view.config.push.as_mut().filter(|_| is_new) {
+        push.secret = Some(sign::show(&drawn.0));
+    }
+}
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(resume, rotate, test))]
+pub(super) struct Api;

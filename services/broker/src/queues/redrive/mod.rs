@@ -1,0 +1,245 @@
+//! Dead letters on their way back, and other looks at a whole queue.
+
+mod subscription;
+mod target;
+pub(crate) mod task;
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use messaging::frame::Record;
+use messaging::ids::{InvalidName, MessageId, Name};
+use messaging::queue::{QueueCommand, QueueReply, Stored, Why};
+use serde::{Deserialize, Serialize};
+
+use crate::broker::Broker;
+use crate::directory::{Directory, QueueHandle};
+use crate::error::{LogError, MessageError};
+use crate::route::{At, By, Kind, Op, propose_leading};
+use crate::storage::log;
+use crate::storage::state_machine::QueueMachine;
+use target::Target;
+
+pub(crate) use target::{NO_SOURCE, Obstacle, Routed, Transfer};
+
+/// Messages moved at a time.
+const BATCH: usize = 100;
+
+/// The destination that a redrive request names.
+#[derive(Debug)]
+pub(crate) enum RedriveTo {
+    /// Receives all selected messages.
+    Queue(Name),
+    /// Receives only its own dead letters.
+    Subscription { topic: Name, name: Name },
+}
+
+impl FromStr for RedriveTo {
+    type Err = InvalidName;
+
+    /// Accepts a queue name, or a source as dead letters spell it.
+    fn from_str(text: &str) -> Result<Self, InvalidName> {
+        match text.strip_prefix("topic/").and_then(|rest| rest.split_once("/subscription/")) {
+            Some((topic, name)) => {
+                Ok(Self::Subscription { topic: topic.parse()?, name: name.parse()? })
+            }
+            None => text.strip_prefix("queue/").unwrap_or(text).parse().map(Self::Queue),
+        }
+    }
+}
+
+/// What a redrive did.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Redriven {
+    /// Messages moved.
+    pub moved: u64,
+    /// Messages looked at and left.
+    pub left: u64,
+    /// Why the last one was left.
+    pub reason: Option<String>,
+}
+
+/// A message looked at, not taken.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Peeked {
+    /// Its identity.
+    pub id: MessageId,
+    /// How often it was delivered.
+    pub deliveries: u32,
+    /// What the queue keeps of it.
+    pub stored: Stored,
+    /// The message.
+    pub record: Record,
+}
+
+pub(crate) type Reserved = (MessageId, u32, Stored);
+
+impl Broker {
+    /// The next messages of a queue in the order they would be delivered.
+    pub(crate) async fn peek(&self, queue: &Name, max: usize) -> Result<Vec<Peeked>, MessageError> {
+        let queue = self.directory().queue(queue)?;
+        self.run(&queue, Peek { max }).await
+    }
+
+    /// Removes every message of a queue.
+    pub(crate) async fn purge(&self, queue: &Name) -> Result<u64, MessageError> {
+        let queue = self.directory().queue(queue)?;
+        match self.propose(&queue, self.payload(&QueueCommand::Purge), true).await? {
+            QueueReply::Purged(removed) => Ok(removed),
+            _ => Err(LogError::Misunderstood.into()),
+        }
+    }
+
+    /// Moves dead letters back at once: as [`Self::way_back`] says.
+    pub(crate) async fn redrive(
+        &self,
+        queue: &Name,
+        to: Option<&RedriveTo>,
+        max: usize,
+    ) -> Result<Redriven, MessageError> {
+        let (from, order) = self.way_back(queue, to)?;
+        let from = self.directory().queue(&from)?;
+        self.run(&from, Redrive { to: order.to, max, only: order.only }).await
+    }
+}
+
+/// A look at the next messages, by the leader.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Peek {
+    max: usize,
+}
+
+impl Op for Peek {
+    const KIND: Kind = Kind::Peek;
+    const BY: By = By::Leader;
+    const MAY_REPEAT: bool = true;
+    type On = QueueHandle;
+    type Answer = Vec<Peeked>;
+
+    async fn run(self, at: At<QueueHandle>) -> Result<Vec<Peeked>, MessageError> {
+        let (now, max) = (at.broker.now_ms(), self.max);
+        let peek = move |machine: &mut QueueMachine| {
+            machine.0.advance(now);
+            machine.0.peek(max)
+        };
+        let mut peeked = at.group.local(peek).await?;
+        peeked.truncate(log::reserve_fitting(&peeked, |(.., stored)| stored.size.total())?);
+        let stored: Vec<_> = peeked.iter().map(|(.., stored)| stored).collect();
+        let records = log::stored(&at.group, &stored, &at.broker.shared.recent).await?;
+        at.confirm().await?;
+        let peeked = peeked.into_iter().zip(records);
+        Ok(peeked
+            .map(|((id, deliveries, stored), record)| Peeked { id, deliveries, stored, record })
+            .collect())
+    }
+}
+
+/// Dead letters moved out of a queue, by its leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Redrive {
+    /// Where to; if not given, to where they came from.
+    to: Option<Name>,
+    max: usize,
+    /// As [`messaging::queue::MoveOrder::only`].
+    only: Option<u64>,
+}
+
+impl Op for Redrive {
+    const KIND: Kind = Kind::Redrive;
+    const BY: By = By::Leader;
+    type On = QueueHandle;
+    type Answer = Redriven;
+
+    async fn run(self, at: At<QueueHandle>) -> Result<Redriven, MessageError> {
+        let directory = at.broker.directory();
+        let to = self.to.as_ref().map(|to| directory.queue(to)).transpose()?;
+        let mover = Mover { at, directory, to };
+        let mut done = Redriven::default();
+        let mut seen = Vec::new();
+        while seen.len() < self.max {
+            let batch = mover.reserve((self.max - seen.len()).min(BATCH), self.only).await?;
+            if batch.is_empty() {
+                break;
+            }
+            seen.extend(batch.iter().map(|(id, ..)| *id));
+            let result = mover.move_batch(batch).await;
+            if let Err(error) = mover.count(&mut done, result) {
+                mover.unreserve(seen).await?;
+                return Err(error);
+            }
+            // All go there, and there is no room.
+            if mover.to.is_some() && done.left > 0 {
+                break;
+            }
+        }
+        // What was left stays reserved until here, so that no batch meets it twice.
+        mover.unreserve(seen).await?;
+        Ok(done)
+    }
+}
+
+/// Moves messages out of one queue.
+struct Mover {
+    at: At<QueueHandle>,
+    directory: Arc<Directory>,
+    /// For all of them.
+    to: Option<Arc<QueueHandle>>,
+}
+
+impl Mover {
+    fn count(
+        &self,
+        done: &mut Redriven,
+        batch: Result<Redriven, MessageError>,
+    ) -> Result<(), MessageError> {
+        let batch = batch?;
+        done.moved += batch.moved;
+        done.left += batch.left;
+        done.reason = batch.reason.or(done.reason.take());
+        Ok(())
+    }
+
+    async fn reserve(&self, max: usize, only: Option<u64>) -> Result<Vec<Reserved>, LogError> {
+        let now = self.at.broker.now_ms();
+        let reserve = move |machine: &mut QueueMachine| machine.0.reserve(now, max, only);
+        Ok(self.at.group.local(reserve).await??)
+    }
+
+    async fn unreserve(&self, ids: Vec<MessageId>) -> Result<(), LogError> {
+        self.at.group.local(move |machine| machine.0.unreserve(&ids)).await?;
+        self.at.handle.port.wake();
+        Ok(())
+    }
+
+    async fn move_batch(&self, batch: Vec<Reserved>) -> Result<Redriven, MessageError> {
+        let Routed { targets, unroutable } = Routed::new(batch, self.to.as_ref(), &self.directory);
+        let reason = (!unroutable.is_empty()).then(|| NO_SOURCE.to_owned());
+        let mut done = Redriven { moved: 0, left: unroutable.len() as u64, reason };
+        for (target, messages) in targets {
+            let Transfer { count, obstacle } = self.move_to(&target, &messages).await?;
+            done.moved += count as u64;
+            done.left += (messages.len() - count) as u64;
+            if let Some(Obstacle::Full(reason) | Obstacle::Unavailable(reason)) = obstacle {
+                done.reason = Some(reason);
+            }
+        }
+        Ok(done)
+    }
+
+    /// Stores messages in `target`, and only then removes them from this queue.
+    async fn move_to(
+        &self,
+        target: &Target,
+        messages: &[Reserved],
+    ) -> Result<Transfer, MessageError> {
+        let At { broker, group, .. } = &self.at;
+        let transfer = target.store(&self.at, messages).await?;
+        if transfer.count > 0 {
+            let items = messages[..transfer.count].iter();
+            let items = items.map(|(id, attempts, _)| (id.0, *attempts)).collect();
+            let settle = broker.payload(&QueueCommand::Settle { why: Why::Redriven, items });
+            propose_leading(group, self.at.term()?, (settle, true)).await?;
+        }
+        Ok(transfer)
+    }
+}

@@ -1,0 +1,125 @@
+//! Reads of a partition that are limited in bytes and charged to the memory budget.
+
+use chassis::budget::Charge;
+use raft_node::Group;
+
+use super::{Places, Published, RedrivenMessages, Want, published, published_in};
+use crate::error::LogError;
+use crate::queues::receive::{MAX_ANSWER_BYTES, fitting, record_bytes};
+use crate::storage::state_machine::PartitionMachine;
+
+/// The first of the wanted messages, oldest first.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    pub(crate) messages: Vec<Published>,
+    /// Further messages may be wanted, but were not read. `messages` is then not empty.
+    is_truncated: bool,
+}
+
+impl Batch {
+    /// The offset after the last message, if the read stopped there because of its size.
+    pub(crate) fn truncated_at(&self) -> Option<u64> {
+        self.messages.last().filter(|_| self.is_truncated).map(|last| last.offset + 1)
+    }
+
+    /// Appends the first of the `redriven` messages, unless the batch is already truncated.
+    pub(crate) async fn with_redriven(
+        mut self,
+        group: &Group<PartitionMachine>,
+        redriven: &RedrivenMessages,
+    ) -> Result<Self, LogError> {
+        if !self.is_truncated
+            && let Some(places) = redriven.places()
+        {
+            let mut more = Box::pin(batch(group, &places, |_| Want::Take)).await?;
+            self.messages.append(&mut more.messages);
+            self.is_truncated = more.is_truncated;
+        }
+        Ok(self)
+    }
+
+    /// Keeps the messages that fit into one response, and reserves memory for them.
+    pub(crate) fn reserve(mut self) -> Result<Self, LogError> {
+        let count = reserve_fitting(&self.messages, size)?;
+        self.is_truncated |= count < self.messages.len();
+        self.messages.truncate(count);
+        Ok(self)
+    }
+}
+
+fn size(message: &Published) -> u64 {
+    record_bytes(&message.record)
+}
+
+/// Reserves memory for the longest prefix of `messages` that fits into one response, and returns its
+/// length. The prefix is shorter if the budget is nearly exhausted.
+///
+/// # Errors
+/// [`LogError::Overloaded`] if not even the first message fits into the budget.
+pub(crate) fn reserve_fitting<T>(
+    messages: &[T],
+    size: impl Fn(&T) -> u64,
+) -> Result<usize, LogError> {
+    let bytes = |count| messages.iter().take(count).map(&size).sum::<u64>();
+    let mut count = fitting(messages.iter().map(&size)).min(messages.len());
+    while count > 1 {
+        if chassis::budget::try_reserve(bytes(count)) {
+            return Ok(count);
+        }
+        count /= 2;
+    }
+    chassis::budget::reserve(bytes(count)).map_err(|_| LogError::Overloaded)?;
+    Ok(count)
+}
+
+/// Like [`published`], but stops after about [`MAX_ANSWER_BYTES`] of the log are in memory.
+pub(crate) async fn batch(
+    group: &Group<PartitionMachine>,
+    places: &Places,
+    mut want: impl FnMut(u64) -> Want,
+) -> Result<Batch, LogError> {
+    let mut charge = Charge::current();
+    let spans = match places {
+        Places::Spans(spans) => spans,
+        Places::Single(single) => {
+            let mut wanted: Vec<_> =
+                single.iter().copied().filter(|(offset, _)| want(*offset) == Want::Take).collect();
+            let count = fitting(wanted.iter().map(|(_, kept)| kept.size.total()));
+            let is_truncated = count < wanted.len();
+            let unread = wanted.split_off(count.min(wanted.len()));
+            let bytes = wanted.iter().map(|(_, kept)| kept.size.total()).sum();
+            charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
+            let messages = published(group, &Places::Single(wanted), |_| Want::Take).await?;
+            if messages.is_empty() && is_truncated {
+                // Compaction removed them all, and an empty batch would mean that none follow.
+                let messages = published(group, &Places::Single(unread), |_| Want::Take).await?;
+                return Ok(Batch { messages, is_truncated: false });
+            }
+            return Ok(Batch { messages, is_truncated });
+        }
+    };
+    let (mut messages, mut retained, mut is_complete) = (Vec::new(), 0, false);
+    for span in spans {
+        let bytes = retained + span.bytes;
+        if messages.is_empty() {
+            charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
+        } else if retained >= MAX_ANSWER_BYTES || !charge.try_overdraw(bytes) {
+            return Ok(Batch { messages, is_truncated: true });
+        }
+        let mut found = published_in(group, std::slice::from_ref(span), |offset| {
+            let wanted = want(offset);
+            is_complete |= wanted == Want::Stop;
+            wanted
+        })
+        .await?;
+        if !found.is_empty() {
+            // A message keeps its whole log entry in memory.
+            retained = bytes;
+            messages.append(&mut found);
+        }
+        if is_complete {
+            break;
+        }
+    }
+    Ok(Batch { messages, is_truncated: false })
+}

@@ -1,0 +1,246 @@
+//! Publishing to a topic: one command for each partition that a batch touches.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use messaging::frame::{self, Records};
+use messaging::ids::{Name, Offset, stable_hash};
+use messaging::partition::keyed::MAX_KEYS;
+use messaging::partition::{
+    Key, KeyedRecord, PartitionCommand, PartitionReply, Producer, Published,
+};
+use sha2::{Digest as _, Sha256};
+use telemetry::trace::TraceContext;
+
+use crate::broker::Broker;
+use crate::directory::TopicHandle;
+use crate::encoding::message::{Creator, NewMessage};
+use crate::error::{LogError, MessageError};
+use crate::trace;
+
+/// A batch for one topic.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    /// At least one.
+    pub messages: Vec<NewMessage>,
+    /// A repeat under the same key answers the first result.
+    pub idempotency_key: Option<String>,
+    /// Who numbers this publish. Then all messages have to fall into one partition.
+    pub producer: Option<Producer>,
+}
+
+/// What became of a batch.
+#[derive(Debug)]
+pub(crate) struct Receipt {
+    /// What it appended, once for each partition that it touched.
+    pub appended: Vec<Appended>,
+    /// Its producer had published it before: the newest number taken of that. `appended` is what
+    /// was appended then, or nothing if that was long ago.
+    pub repeated: Option<u64>,
+    /// The creation context of the messages that did not have their own.
+    pub creator: Creator,
+}
+
+/// What a batch appended to one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Appended {
+    /// Which partition.
+    pub partition: u32,
+    /// Offset of the first message.
+    pub first: u64,
+    /// How many.
+    pub count: u64,
+}
+
+impl Broker {
+    /// Appends a batch. Answers once all of it is on disk.
+    pub(crate) async fn publish(
+        &self,
+        topic: &Name,
+        batch: Batch,
+    ) -> Result<Receipt, MessageError> {
+        let begun = self.shared.clock.now();
+        let topic = self.directory().topic(topic)?;
+        let mut span = trace::publish(&topic.name, batch.messages.iter());
+        let creator = Creator::of(&span);
+        let result = span.instrument(self.append(&topic, batch, &creator)).await;
+        if let Ok((appended, _)) = &result {
+            let count = appended.iter().map(|appended| appended.count).sum();
+            topic.metrics.sent(count, self.shared.clock.now() - begun);
+            if let (Some(span), [one]) = (span.recorded(), &appended[..]) {
+                span.set("messaging.destination.partition.id", one.partition.to_string());
+                span.set("messaging.quartet.message.offset", one.first);
+            }
+        }
+        trace::finish(span, &result);
+        let (appended, repeated) = result?;
+        Ok(Receipt { appended, repeated, creator })
+    }
+
+    /// Says also whether its producer repeats it, as [`Receipt::repeated`] does.
+    async fn append(
+        &self,
+        topic: &Arc<TopicHandle>,
+        batch: Batch,
+        creator: &Creator,
+    ) -> Result<(Vec<Appended>, Option<u64>), MessageError> {
+        let Batch { messages, idempotency_key, producer } = batch;
+        topic.check_keys(&messages)?;
+        // What a producer sends without a key stays in order: in the partition that knows it.
+        let id = producer.as_ref().map(|producer| producer.id.as_str());
+        // A retry must reach the partition that remembers its producer or idempotency key.
+        let remembered = id.or(idempotency_key.as_deref());
+        let keyless = remembered
+            .map_or_else(|| topic.next_partition(), |text| pick(text, topic.partition_count()));
+        let parts = split(topic, messages, keyless, creator);
+        parts.iter().try_for_each(|part| topic.check_retention(part.records.len()))?;
+        if producer.is_some() && parts.len() != 1 {
+            return Err(MessageError::SeveralPartitions);
+        }
+        let (is_one, is_keyed) = (parts.len() == 1, id.is_some() || idempotency_key.is_some());
+        let now = self.now_ms();
+        let mut payloads = parts.into_iter().map(|part| {
+            let Part { partition, mut records, keys } = part;
+            let sizes = std::mem::take(&mut records.sizes);
+            let (idempotency_key, producer) = (idempotency_key.clone(), producer.clone());
+            let command = if topic.entry.compacted {
+                let keyed =
+                    keys.into_iter().zip(sizes).map(|(key, size)| KeyedRecord { key, size });
+                let records = keyed.collect();
+                PartitionCommand::PublishKeyed { idempotency_key, producer, records }
+            } else if let Some(producer) = producer {
+                PartitionCommand::PublishAs { producer, sizes }
+            } else {
+                PartitionCommand::Publish { idempotency_key, sizes }
+            };
+            (partition, frame::encode(now, &command, &records))
+        });
+        if is_one && let Some((partition, payload)) = payloads.next() {
+            let (appended, repeated) =
+                self.append_to(topic, partition, (payload, is_keyed)).await?;
+            // Of a repeat that is long ago, nobody knows any more what was appended.
+            let is_known = appended.count > 0;
+            return Ok((if is_known { vec![appended] } else { Vec::new() }, repeated));
+        }
+        let appends = payloads
+            .map(|(partition, payload)| self.append_to(topic, partition, (payload, is_keyed)));
+        let results = join_all(appends).await;
+        if results.iter().any(|result| matches!(result, Err(MessageError::OtherMessages))) {
+            return Err(MessageError::OtherMessages);
+        }
+        let some = results.iter().any(Result::is_ok);
+        let appended: Result<Vec<_>, _> =
+            results.into_iter().map(|result| result.map(|(appended, _)| appended)).collect();
+        // A batch that is stored in part is neither done nor not done.
+        let appended =
+            appended.map_err(|error| if some { LogError::Indeterminate.into() } else { error })?;
+        Ok((appended, None))
+    }
+
+    /// Says also whether it is a repeat.
+    async fn append_to(
+        &self,
+        topic: &TopicHandle,
+        partition: u32,
+        new: (bytes::Bytes, bool),
+    ) -> Result<(Appended, Option<u64>), MessageError> {
+        let handle = topic.partition(partition)?;
+        let appended = |published: Published| Appended {
+            partition,
+            first: published.first.0,
+            count: published.count,
+        };
+        match self.propose_new(handle, new).await? {
+            PartitionReply::Published(published) => Ok((appended(published), None)),
+            PartitionReply::Repeated { result, highest } => {
+                let result = result.unwrap_or(Published { first: Offset(0), count: 0 });
+                Ok((appended(result), Some(highest)))
+            }
+            PartitionReply::OtherMessages => Err(MessageError::OtherMessages),
+            PartitionReply::Fenced(fenced) => Err(MessageError::Fenced { partition, fenced }),
+            PartitionReply::TooManyKeys => {
+                Err(MessageError::TooManyKeys { partition, max: MAX_KEYS })
+            }
+            _ => Err(LogError::Misunderstood.into()),
+        }
+    }
+}
+
+impl TopicHandle {
+    /// Refuses messages that nothing could take the place of, if the topic is compacted.
+    pub(crate) fn check_keys(&self, messages: &[NewMessage]) -> Result<(), MessageError> {
+        let is_refused = self.entry.compacted && messages.iter().any(|it| it.key.is_none());
+        if is_refused { Err(MessageError::NoKey(self.name.clone())) } else { Ok(()) }
+    }
+
+    /// Rejects records for one partition that retention would remove as soon as they are stored.
+    fn check_retention(&self, bytes: usize) -> Result<(), MessageError> {
+        let bytes = bytes as u64;
+        match self.entry.retention.bytes {
+            Some(max) if bytes > max => {
+                Err(MessageError::ExceedsRetention { topic: self.name.clone(), bytes, max })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The same check for a dry run, in which messages without a key go to the partition `keyless`.
+    pub(crate) fn check_retention_of(
+        &self,
+        messages: &[NewMessage],
+        keyless: u32,
+    ) -> Result<(), MessageError> {
+        let creator = Creator { traceparent: TraceContext::random().text(), tracestate: None };
+        let parts = split(self, messages.to_vec(), keyless, &creator);
+        parts.iter().try_for_each(|part| self.check_retention(part.records.len()))
+    }
+}
+
+/// The partition of what has this key.
+pub(crate) fn pick(key: &str, partitions: u32) -> u32 {
+    let partition = stable_hash(key.as_bytes()) % u64::from(partitions);
+    u32::try_from(partition).expect("at most 64 partitions")
+}
+
+/// What stands for a key in a compacted partition. It never changes.
+fn stand_in(key: &str) -> Key {
+    let digest = Sha256::digest(key);
+    Key(*digest.first_chunk().expect("a SHA-256 digest has 32 bytes"))
+}
+
+/// What one partition gets.
+struct Part {
+    partition: u32,
+    records: Records,
+    /// Of each record, if the topic is compacted.
+    keys: Vec<Key>,
+}
+
+/// The records of each partition that gets some, in the order they came. Those without a key go to
+/// the partition `keyless`.
+fn split(
+    topic: &TopicHandle,
+    messages: Vec<NewMessage>,
+    keyless: u32,
+    creator: &Creator,
+) -> Vec<Part> {
+    let partitions = topic.partition_count();
+    let pick = |key: &str| pick(key, partitions);
+    let part = |partition| Part { partition, records: Records::default(), keys: Vec::new() };
+    let mut parts: Vec<_> = (0..partitions).map(part).collect();
+    for message in messages {
+        let partition = message.key.as_deref().map_or(keyless, pick);
+        let room = message.room();
+        let (envelope, body) = message.envelope(creator);
+        let Part { records, keys, .. } = &mut parts[partition as usize];
+        if topic.entry.compacted {
+            keys.extend(envelope.key.as_deref().map(stand_in));
+        }
+        if records.is_empty() {
+            *records = Records::with_capacity(room);
+        }
+        records.push(&envelope, &body);
+    }
+    parts.retain(|part| !part.records.is_empty());
+    parts
+}

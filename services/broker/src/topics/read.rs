@@ -1,0 +1,327 @@
+//! Reading a topic without a subscription: pages, long polls, live streams.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use messaging::config::Start;
+use messaging::ids::Name;
+use serde::{Deserialize, Serialize};
+
+use crate::broker::Broker;
+use crate::delivery::long_poll::{Looked, Source};
+use crate::directory::{PartitionHandle, TopicHandle};
+use crate::error::{LogError, MessageError, NotFound};
+use crate::queues::receive::{MAX_ANSWER_BYTES, record_bytes};
+use crate::route::{At, By, Kind, Moment, Op};
+use crate::storage::log::{self, Places, Published, Want};
+use crate::topics::fanout::Live;
+
+/// How long a partition is asked to wait at a time.
+const GROWN_MS: u64 = 30_000;
+/// Before a partition that cannot be asked is asked again.
+const PAUSE: Duration = Duration::from_millis(50);
+/// How often a page is looked up whose messages are all gone before they are read.
+const LOOKS: usize = 5;
+
+/// A reader of some partitions of a topic: where it is in each.
+pub(crate) struct Reader {
+    broker: Broker,
+    topic: Arc<TopicHandle>,
+    positions: Vec<Position>,
+    /// Reads every partition, also those that are added.
+    is_whole: bool,
+    max: usize,
+    /// The position that is read first next time, so that a busy partition starves none.
+    turn: usize,
+}
+
+struct Position {
+    partition: u32,
+    offset: u64,
+    /// The moment when it was last looked at.
+    seen: Moment,
+}
+
+/// Where to read from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum From {
+    /// The same place in every partition.
+    Start(Start),
+    /// An offset for each of these partitions, in the order they are read. Others were added since,
+    /// and begin with their first message.
+    Offsets(Vec<(u32, u64)>),
+}
+
+/// A message with its partition.
+#[derive(Debug)]
+pub(crate) struct ReadMessage {
+    /// Which partition.
+    pub partition: u32,
+    /// The message.
+    pub message: Published,
+}
+
+impl Broker {
+    /// A reader of one partition or of all, `max` messages at a time.
+    pub(crate) async fn reader(
+        &self,
+        topic: &Name,
+        partition: Option<u32>,
+        from: &From,
+        max: usize,
+    ) -> Result<Reader, MessageError> {
+        let topic = self.directory().topic(topic)?;
+        let partitions = match partition {
+            Some(partition) => vec![partition],
+            None => from.order(topic.partition_count()),
+        };
+        let mut positions = Vec::with_capacity(partitions.len());
+        for number in partitions {
+            let handle = topic.partition(number)?;
+            let offset = match from {
+                // Without a partition it is from when the first one was all there was.
+                From::Start(Start::Offset(_)) if partition.is_none() && number > 0 => 0,
+                From::Start(Start::Offset(offset)) => *offset,
+                From::Start(Start::Earliest) => 0,
+                From::Start(from) => self.run(handle, Locate { from: *from }).await?,
+                From::Offsets(offsets) => {
+                    offsets.iter().find(|(other, _)| *other == number).map_or(0, |(_, at)| *at)
+                }
+            };
+            positions.push(Position { partition: number, offset, seen: Moment::default() });
+        }
+        if matches!(from, From::Offsets(_) | From::Start(Start::Offset(_))) {
+            let given = positions.iter().filter(|at| at.offset > 0);
+            try_join_all(given.map(|at| self.check(&topic, at))).await?;
+        }
+        let is_whole = partition.is_none();
+        Ok(Reader { broker: self.clone(), topic, positions, is_whole, max, turn: 0 })
+    }
+
+    /// Refuses a position that its partition has not come to. Whoever waited there would miss what is
+    /// published meanwhile: it may be one of a topic that had this name before.
+    async fn check(&self, topic: &TopicHandle, at: &Position) -> Result<(), MessageError> {
+        let Position { partition, offset, .. } = *at;
+        let next = self.run(topic.partition(partition)?, Locate { from: Start::Latest }).await?;
+        if offset <= next {
+            return Ok(());
+        }
+        Err(MessageError::Future { offset, next, partition })
+    }
+}
+
+impl From {
+    /// All of so many partitions, in the order they are read.
+    fn order(&self, count: u32) -> Vec<u32> {
+        let Self::Offsets(offsets) = self else { return (0..count).collect() };
+        let mut order: Vec<u32> = offsets.iter().map(|(number, _)| *number).collect();
+        let added = (0..count).filter(|number| !order.contains(number));
+        order.extend(added.collect::<Vec<_>>());
+        order
+    }
+}
+
+impl Reader {
+    /// Where it is: `partition:offset,…`, and first what is to be read first next time.
+    #[must_use]
+    pub(crate) fn cursor(&self) -> String {
+        let (after, first) = self.positions.split_at(self.turn);
+        let text = first.iter().chain(after).map(|at| format!("{}:{}", at.partition, at.offset));
+        text.collect::<Vec<_>>().join(",")
+    }
+
+    /// Where it is in each partition it reads.
+    pub(crate) fn positions(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
+        self.positions.iter().map(|at| (at.partition, at.offset))
+    }
+
+    /// From here on as it is published.
+    pub(crate) fn live(self) -> Result<Live, MessageError> {
+        Live::new(&self.broker, self.topic.clone(), self.positions(), self.is_whole)
+    }
+}
+
+/// Where something is in a partition, by any member.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Locate {
+    pub(crate) from: Start,
+}
+
+impl Op for Locate {
+    const KIND: Kind = Kind::Locate;
+    const BY: By = By::AnyMember;
+    const MAY_REPEAT: bool = true;
+    type On = PartitionHandle;
+    type Answer = u64;
+
+    async fn run(self, at: At<PartitionHandle>) -> Result<u64, MessageError> {
+        Ok(match self.from {
+            Start::Offset(offset) => offset,
+            Start::Earliest => 0,
+            Start::Time(time) => {
+                log::offset_at(&at.group, at.broker.skew().to_service(time)).await?.0
+            }
+            Start::Latest => at.group.query(|machine| machine.0.next()).await?.0,
+        })
+    }
+}
+
+/// The next messages of one partition, by any member.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Page {
+    pub(crate) from: u64,
+    pub(crate) max: usize,
+}
+
+/// See [`Page`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Paged {
+    pub(crate) messages: Vec<Published>,
+    seen: Moment,
+}
+
+impl Op for Page {
+    const KIND: Kind = Kind::Page;
+    const BY: By = By::AnyMember;
+    const MAY_REPEAT: bool = true;
+    type On = PartitionHandle;
+    type Answer = Paged;
+
+    async fn run(self, at: At<PartitionHandle>) -> Result<Paged, MessageError> {
+        let Self { from, max } = self;
+        let group = &at.group;
+        let seen = at.handle.port.moment(group);
+        for _ in 0..LOOKS {
+            let places = group.query(move |machine| Places::page(machine, from, max)).await?;
+            let mut count = 0;
+            let batch = log::batch(group, &places, |offset| {
+                if offset < from {
+                    return Want::Skip;
+                }
+                count += 1;
+                if count <= max { Want::Take } else { Want::Stop }
+            });
+            let messages = batch.await?.reserve()?.messages;
+            // An empty page says that this is the end.
+            if !messages.is_empty() || places.is_empty() {
+                return Ok(Paged { messages, seen });
+            }
+        }
+        Err(LogError::Unreadable { source: None }.into())
+    }
+}
+
+/// Waits until a partition has more than it had, at any member.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Grown {
+    seen: Moment,
+    wait_ms: u64,
+}
+
+impl Op for Grown {
+    const KIND: Kind = Kind::Grown;
+    const BY: By = By::AnyMember;
+    const MAY_REPEAT: bool = true;
+    type On = PartitionHandle;
+    type Answer = ();
+
+    async fn run(self, at: At<PartitionHandle>) -> Result<(), MessageError> {
+        let (wait, draining) = (Duration::from_millis(self.wait_ms), at.broker.draining());
+        let growth = at.handle.port.after(&at.group, self.seen);
+        if chassis::long_poll::wait(growth, wait, None, draining).await.is_none() {
+            // It may be draining: nobody has to ask without a pause.
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    fn wait_ms(&self) -> u64 {
+        self.wait_ms
+    }
+}
+
+impl Source for Reader {
+    type Message = ReadMessage;
+
+    async fn take(&mut self) -> Result<Looked<ReadMessage>, MessageError> {
+        let mut looked = Looked::default();
+        let count = self.positions.len();
+        let mut read_to = Vec::new();
+        let mut bytes = 0;
+        for step in 0..count {
+            let left = self.max - looked.messages.len();
+            if left == 0 || bytes > MAX_ANSWER_BYTES / 2 {
+                break;
+            }
+            let number = (self.turn + step) % count;
+            let at = &mut self.positions[number];
+            let page = Page { from: at.offset, max: left };
+            let paged = match self.broker.run(self.topic.partition(at.partition)?, page).await {
+                // The messages that were read may be the ones that exhaust the memory budget.
+                Err(MessageError::Log(LogError::Overloaded, _)) if bytes > 0 => break,
+                paged => paged?,
+            };
+            let messages = paged.messages;
+            bytes += messages.iter().map(|message| record_bytes(&message.record)).sum::<u64>();
+            at.seen = paged.seen;
+            read_to.extend(messages.last().map(|last| (number, last.offset + 1)));
+            let partition = at.partition;
+            let messages = messages.into_iter();
+            looked.messages.extend(messages.map(|message| ReadMessage { partition, message }));
+        }
+        for (number, offset) in read_to {
+            self.positions[number].offset = offset;
+        }
+        self.turn = (self.turn + 1) % count.max(1);
+        Ok(looked)
+    }
+
+    async fn changed(&mut self) {
+        let (broker, topic) = (&self.broker, &self.topic);
+        let changes = self.positions.iter().map(|at| {
+            Box::pin(async move {
+                let grown = Grown { seen: at.seen, wait_ms: GROWN_MS };
+                let Ok(partition) = topic.partition(at.partition) else { return };
+                if broker.run(partition, grown).await.is_err() {
+                    tokio::time::sleep(PAUSE).await;
+                }
+            })
+        });
+        futures_util::future::select_all(changes).await;
+    }
+}
+
+impl Reader {
+    /// Waits for the next messages.
+    async fn next(&mut self) -> Result<Vec<ReadMessage>, MessageError> {
+        loop {
+            let looked = self.take().await?;
+            if !looked.messages.is_empty() {
+                return Ok(looked.messages);
+            }
+            let gone = self.topic.partitions[0].port.gone.clone();
+            tokio::select! {
+                () = self.changed() => (),
+                () = gone.cancelled() => {
+                    return Err(NotFound::Topic(self.topic.name.clone()).into());
+                }
+            }
+        }
+    }
+
+    /// The first messages within this patience, or none.
+    pub(crate) async fn read(
+        &mut self,
+        patience: crate::delivery::long_poll::Patience,
+    ) -> Result<Vec<ReadMessage>, MessageError> {
+        let looked = self.take().await?;
+        if !looked.messages.is_empty() || patience.wait.is_zero() {
+            return Ok(looked.messages);
+        }
+        let draining = self.broker.draining().clone();
+        let wait =
+            chassis::long_poll::wait(self.next(), patience.wait, patience.deadline, &draining);
+        wait.await.unwrap_or(Ok(Vec::new()))
+    }
+}

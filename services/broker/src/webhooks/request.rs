@@ -1,0 +1,131 @@
+//! A message as a call of a webhook.
+
+use bytes::Bytes;
+use client::Url;
+use client::webhook::{Letter, sign};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use messaging::catalog::{Push, PushFormat};
+use messaging::frame::{Envelope, Record};
+use messaging::ids::Millis;
+use sha2::{Digest as _, Sha256};
+
+use crate::encoding::cloudevents::{self, Event};
+use crate::subscriptions::pull::Delivered;
+use crate::time::Time;
+
+/// What a letter is about.
+pub(super) struct Subject<'a> {
+    /// The `webhook-id`.
+    pub(super) id: &'a str,
+    pub(super) topic: &'a str,
+    pub(super) subscription: &'a str,
+    pub(super) message: &'a Delivered,
+}
+
+/// The `webhook-id` of a message, for the subscription that was created at `created_ms`.
+///
+/// It is a digest of replicated, immutable data, so every leader computes the same id for every
+/// delivery. The group, subscription and offset make it unique within a cluster, also after a
+/// restore or forced recovery. The creation time and the content, which normally includes a random
+/// `traceparent`, distinguish clusters. It has no dots, which separate the signed parts.
+pub(super) fn id(created_ms: Millis, message: &Delivered) -> String {
+    let Record { envelope, body } = &message.record;
+    let mut digest = Sha256::new();
+    for number in [created_ms, message.ack_id.group, message.ack_id.subscription, message.taken.id]
+    {
+        digest.update(number.to_be_bytes());
+    }
+    let attributes = envelope.attributes.iter().flat_map(|(name, value)| [name, value]);
+    for part in attributes.map(String::as_bytes).chain([&body[..]]) {
+        digest.update((part.len() as u64).to_be_bytes());
+        digest.update(part);
+    }
+    let digest = digest.finalize();
+    let start = digest.first_chunk().expect("a SHA-256 digest has 32 bytes");
+    format!("msg_{:032x}", u128::from_be_bytes(*start))
+}
+
+/// The webhook request for a message. It carries the context of the current span.
+pub(super) fn write(subject: &Subject<'_>, (url, push): (&Url, &Push), time: &Time) -> Letter {
+    let (id, message) = (subject.id, subject.message);
+    let mut headers = HeaderMap::new();
+    let place = |headers: &mut HeaderMap| {
+        put(headers, "x-topic", subject.topic);
+        put(headers, "x-subscription", subject.subscription);
+        put(headers, "x-partition", &message.partition.to_string());
+        put(headers, "x-offset", &message.taken.id.to_string());
+        put(headers, "x-delivery", &message.taken.delivery.to_string());
+    };
+    place(&mut headers);
+    let envelope = &message.record.envelope;
+    let mut body = message.record.body.clone();
+    if let PushFormat::Raw = push.format {
+        raw(&mut headers, envelope);
+    } else {
+        let event = Event::of(envelope, (subject.topic, id, time.skew().to_wall(message.at_ms)));
+        // In binary mode, a receiver would mistake data of a CloudEvents type for the event itself.
+        if push.format == PushFormat::CloudeventsBinary
+            && !cloudevents::is_format(&envelope.content_type)
+        {
+            put(&mut headers, header::CONTENT_TYPE.as_str(), &envelope.content_type);
+            for (name, value) in event.headers() {
+                put(&mut headers, &name, &value);
+            }
+        } else {
+            put(&mut headers, header::CONTENT_TYPE.as_str(), cloudevents::STRUCTURED);
+            body = event.document(&body);
+        }
+    }
+    sign_and_seal((headers, body), (url, push), (id, time))
+}
+
+/// A made-up message, to see whether anybody is there.
+pub(super) fn test((url, push): (&Url, &Push), time: &Time) -> Letter {
+    let mut headers = HeaderMap::new();
+    put(&mut headers, header::CONTENT_TYPE.as_str(), "application/json");
+    let body = Bytes::from_static(br#"{"type":"quartet.test"}"#);
+    let id = format!("msg_test_{:032x}", rand::random::<u128>());
+    sign_and_seal((headers, body), (url, push), (&id, time))
+}
+
+fn sign_and_seal(
+    (mut headers, body): (HeaderMap, Bytes),
+    (url, push): (&Url, &Push),
+    (id, time): (&str, &Time),
+) -> Letter {
+    let now_ms = time.now_ms();
+    let seconds = time.skew().to_wall(now_ms) / 1_000;
+    put(&mut headers, "webhook-id", id);
+    put(&mut headers, "webhook-timestamp", &seconds.to_string());
+    let secrets = push.secrets(now_ms).map(|secret| &secret.0[..]);
+    let signature = sign::signature(secrets, (id, seconds), &body);
+    put(&mut headers, "webhook-signature", &signature);
+    telemetry::trace::inject(&mut headers);
+    let timeout = std::time::Duration::from_millis(push.timeout_ms);
+    Letter { url: url.clone(), headers, body, timeout }
+}
+
+fn raw(headers: &mut HeaderMap, envelope: &Envelope) {
+    put(headers, header::CONTENT_TYPE.as_str(), &envelope.content_type);
+    if let Some(key) = &envelope.key {
+        put(headers, api::headers::KEY, key);
+    }
+    for (name, value) in &envelope.attributes {
+        match &**name {
+            api::headers::TRACEPARENT | api::headers::TRACESTATE | cloudevents::JSON_HINTS => (),
+            name if name.starts_with(api::headers::CLOUD_EVENT_PREFIX) => {
+                put(headers, name, &cloudevents::encode(value));
+            }
+            name => put(headers, &format!("{}{name}", api::headers::ATTRIBUTE_PREFIX), value),
+        }
+    }
+}
+
+/// What no header can carry stays behind.
+fn put(headers: &mut HeaderMap, name: &str, value: &str) {
+    let name = HeaderName::from_bytes(name.as_bytes());
+    let value = HeaderValue::from_bytes(value.as_bytes());
+    if let (Ok(name), Ok(value)) = (name, value) {
+        headers.insert(name, value);
+    }
+}
