@@ -25,8 +25,8 @@ use serde::Serialize;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 
 use crate::config;
-use crate::proxies::Proxies;
-use crate::table::Route;
+use crate::message::trusted_proxies::Proxies;
+use crate::routing::table::Route;
 
 /// Lines that may wait for the disk.
 const WAITING: usize = 10_000;

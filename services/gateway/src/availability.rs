@@ -18,9 +18,9 @@ use chassis::clock::Clock;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
+use crate::discovery::disk_cache::store;
 use crate::gateway::Gateway;
-use crate::kept::store;
-use crate::table::owner_of;
+use crate::routing::table::owner_of;
 
 const EVERY: Duration = Duration::from_secs(1);
 /// Two looks that are further apart say nothing about the time between them.

@@ -7,8 +7,8 @@ use chassis::browser::{Checked, Rules, Scope};
 use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, ORIGIN};
 use http::request::Parts;
 
-use crate::handlers::ui;
-use crate::table::{Route, SERVICES};
+use crate::routing::table::{Route, SERVICES};
+use crate::ui;
 
 /// The paths for which a service has its own list of origins, with the setting. The gateway forwards
 /// cross-origin requests to them unmarked, and the service decides.

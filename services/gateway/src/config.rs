@@ -11,8 +11,8 @@ use resilience::{breaker, budget};
 use serde::{Deserialize, Serialize};
 
 use crate::discovery::Fixed;
-use crate::pool::PoolConfig;
-use crate::proxies::Proxies;
+use crate::message::trusted_proxies::Proxies;
+use crate::upstream::pool::PoolConfig;
 
 /// Every field has a default, so an empty file is a working gateway.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

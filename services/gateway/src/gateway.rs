@@ -17,16 +17,16 @@ use resilience::{Clock, SystemClock};
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
-use crate::body::{BoxBody, full};
+use crate::call::mirror::{Copied, Mirrors};
+use crate::call::timeouts::Timeouts;
 use crate::call::{Call, CallError, Plan, Upgrade, call};
-use crate::content::Content;
-use crate::headers::Pseudonym;
+use crate::message::body::{BoxBody, full};
+use crate::message::headers::Pseudonym;
+use crate::message::request_body::Content;
+use crate::message::trusted_proxies::Proxies;
 use crate::metrics::Metrics;
-use crate::mirror::{Copied, Mirrors};
-use crate::proxies::Proxies;
+use crate::routing::table::{Policy, SERVICE_POLICY, SERVICES, Table};
 use crate::spans::events::{Skipped, not_attempted};
-use crate::table::{Policy, SERVICE_POLICY, SERVICES, Table};
-use crate::timeouts::Timeouts;
 use crate::upstream::Upstreams;
 
 /// The time within which one of Quartet's services responds, unless the request is a long poll.

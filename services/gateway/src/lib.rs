@@ -16,63 +16,29 @@ mod config;
 mod start;
 
 #[cfg(test)]
-mod any;
+mod fuzz;
 
 mod access_log;
-mod edge;
 mod gateway;
 mod handlers;
-mod later;
 
 mod browser;
-mod cause;
-mod compress;
-mod cors;
-mod grpc;
-mod guard;
-mod headers;
-mod prefix;
-mod proxies;
-mod refusals;
-mod rewrite;
-mod table;
-mod target;
-mod underscores;
-mod visit;
 
-mod attempt;
-mod attribution;
-mod body;
 mod call;
-mod content;
-mod dial;
-mod line;
-mod mirror;
-mod pool;
-mod relay;
-mod streams;
-mod timeouts;
-mod upgrade;
-mod upload;
 
-mod address;
 mod availability;
-mod clusters;
 mod discovery;
-mod file;
-mod health;
-mod kept;
-mod lenient;
-mod names;
-mod registry;
-mod routes;
 mod rpc;
-mod share;
-mod staleness;
 mod upstream;
 
+mod authz;
+mod limits;
+mod message;
 mod metrics;
+mod proxy;
+mod routing;
 mod spans;
+mod ui;
 
 pub use config::{AccessLog, Breaker, Callbacks, Config, Endpoints, Pool, RetryBudget};
 pub use start::{run, start};

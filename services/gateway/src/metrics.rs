@@ -7,7 +7,7 @@ use http::StatusCode;
 use resilience::{Clock, SystemClock};
 use telemetry::metrics::{Counter, Family, Histogram, Owner, Registry, SECONDS, SeriesCache};
 
-use crate::table::Route;
+use crate::routing::table::Route;
 use crate::upstream::Upstream;
 
 /// Handles to the gateway's metrics. Cheap to clone.

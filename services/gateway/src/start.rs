@@ -18,29 +18,29 @@ use tokio::sync::watch;
 use utoipa::OpenApi as _;
 
 use crate::access_log::AccessLog;
-use crate::address::address_of;
 use crate::availability::Availability;
-use crate::clusters::{ClusterFilter, Prober};
 use crate::config::{Callbacks, Config};
+use crate::discovery::clusters::{ClusterFilter, Prober};
+use crate::discovery::disk_cache;
+use crate::discovery::dns::Names;
+use crate::discovery::staleness;
 use crate::discovery::{self, Fixed, Sources};
-use crate::file::{Known, RoutesFile};
 use crate::gateway::Gateway;
-use crate::handlers::ui::{self, Dashboard};
 use crate::handlers::{self, Description, InFile, Registered, State};
-use crate::headers::Pseudonym;
-use crate::health;
-use crate::kept;
-use crate::later::{Later, Vault, Worker};
+use crate::limits::shared_limits::{self, Shares};
+use crate::message::headers::Pseudonym;
+use crate::message::trusted_proxies::Proxies;
 use crate::metrics::Metrics;
-use crate::names::Names;
-use crate::pool::Tasks;
-use crate::proxies::Proxies;
-use crate::registry::Registry;
+use crate::routing::registry::Registry;
+use crate::routing::routes_file::{Known, RoutesFile};
+use crate::routing::table::SERVICES;
 use crate::rpc::Rpc;
+use crate::rpc::async_calls::{Later, Vault, Worker};
 use crate::rpc::schema::Schemas;
-use crate::share::{self, Shares};
-use crate::staleness;
-use crate::table::SERVICES;
+use crate::ui::{self, Dashboard};
+use crate::upstream::address::address_of;
+use crate::upstream::health_check;
+use crate::upstream::pool::Tasks;
 use crate::upstream::{Parts, Upstreams};
 
 /// Runs `quartet-gateway` with the arguments and environment of this process.
@@ -140,7 +140,7 @@ async fn maintain_upstreams(
     sources.apply(gateway);
     tasks.spawn(stop.clone().run_until_cancelled_owned(prober.run(gateway.clone())));
     tasks.spawn(discovery::run(gateway.clone(), sources, stop.clone()));
-    tasks.spawn(health::run(gateway.clone(), stop.clone()));
+    tasks.spawn(health_check::run(gateway.clone(), stop.clone()));
 }
 
 /// Validates every file that [`start`] opens, for `check-config`.
@@ -157,7 +157,7 @@ pub(crate) fn check_files(config: &Config) -> Result<(), StartError> {
 /// Follows these keys of the coordinator, if there is one.
 fn mirror(etcd: Option<&Etcd>, prefix: &'static str, context: &Context<Config>) -> Option<Mirror> {
     let (directory, tasks) = (&context.config.base.data_dir, &context.tasks);
-    Some(kept::mirror(etcd?.clone(), prefix, directory, (tasks, &context.stop)))
+    Some(disk_cache::mirror(etcd?.clone(), prefix, directory, (tasks, &context.stop)))
 }
 
 /// Methods and routes.
@@ -201,8 +201,12 @@ fn share(gateway: &Gateway, etcd: Option<Etcd>, context: &Context<Config>) -> Sh
         let (tasks, stop) = (&context.tasks, context.stop.clone());
         let said = Mirror::start(etcd.clone(), WANT_KEYS, tasks, stop.clone()).watch();
         let health = context.health.clone();
-        let telling =
-            share::tell(gateway.clone(), etcd, health, (context.node.clone(), said.clone()));
+        let telling = shared_limits::tell(
+            gateway.clone(),
+            etcd,
+            health,
+            (context.node.clone(), said.clone()),
+        );
         tasks.spawn(async move {
             stop.run_until_cancelled(telling.untraced()).await;
         });

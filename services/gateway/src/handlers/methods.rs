@@ -10,7 +10,7 @@ use chassis::problem::Problem;
 use http::StatusCode;
 
 use super::{remove, stored};
-use crate::registry::Registry;
+use crate::routing::registry::Registry;
 use crate::rpc::builtin::Builtin;
 
 pub(super) fn router() -> Router<super::State> {

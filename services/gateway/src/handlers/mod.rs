@@ -3,12 +3,10 @@
 mod methods;
 mod routes;
 mod rpc;
-mod rules;
-pub(crate) mod ui;
 mod upstreams;
 
-pub(crate) use rules::RULES;
-use ui::Dashboard;
+pub(crate) use crate::authz::RULES;
+use crate::ui::Dashboard;
 
 use std::sync::Arc;
 
@@ -27,15 +25,15 @@ use utoipa::OpenApi;
 
 use crate::access_log::Logger;
 use crate::availability::Availability;
-use crate::cause;
-use crate::edge::{self, Edge};
-use crate::file::Known;
 use crate::gateway::Gateway;
-use crate::later::Later;
-use crate::registry::{Document, Registry, RegistryError, Written};
+use crate::message::error_cause;
+use crate::message::target;
+use crate::proxy::edge::{self, Edge};
+use crate::routing::registry::{Document, Registry, RegistryError, Written};
+use crate::routing::routes_file::Known;
+use crate::routing::table::{is_reserved, service_of};
 use crate::rpc::Rpc;
-use crate::table::{is_reserved, service_of};
-use crate::target;
+use crate::rpc::async_calls::Later;
 
 /// What the handlers share.
 #[derive(Clone, FromRef)]
@@ -67,7 +65,7 @@ pub(crate) fn router(state: State) -> Router {
         .merge(methods::router())
         .merge(routes::router())
         .merge(upstreams::router())
-        .merge(ui::router())
+        .merge(crate::ui::router())
         // Only reserved paths without a handler get here. The proxy responds with `route-not-found`.
         .route_service("/{*path}", Edge::new(state.gateway.clone()))
         .with_state(state)
@@ -168,7 +166,7 @@ fn rejection_code(error: &client::Error) -> Code {
         // `coordinator.endpoints` is wrong; a 404 would read as "no such route".
         Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) | None => Code::BadGateway,
         Some(StatusCode::SERVICE_UNAVAILABLE) => Code::Unavailable,
-        Some(status) => error.known_code().unwrap_or_else(|| cause::code_of(status)),
+        Some(status) => error.known_code().unwrap_or_else(|| error_cause::code_of(status)),
     }
 }
 

@@ -12,7 +12,7 @@ use chassis::problem::Problem;
 use http::StatusCode;
 
 use super::{InFile, remove, stored};
-use crate::registry::Registry;
+use crate::routing::registry::Registry;
 
 pub(super) fn router() -> Router<super::State> {
     Router::new()

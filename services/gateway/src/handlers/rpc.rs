@@ -17,7 +17,7 @@ use http::header::{LOCATION, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, StatusCode};
 
 use crate::access_log::Called;
-use crate::later::{Known, Later, Receipt, Requester};
+use crate::rpc::async_calls::{Known, Later, Receipt, Requester};
 use crate::rpc::{Caller, Reply, Rpc};
 use crate::spans;
 

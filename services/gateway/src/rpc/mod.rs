@@ -1,7 +1,8 @@
 //! Calls by name: a method is a request to a service, under a name that hides where it is.
 
+pub(crate) mod async_calls;
+mod buffer;
 pub(crate) mod builtin;
-mod gather;
 pub(crate) mod request;
 pub(crate) mod schema;
 pub(crate) mod template;
@@ -21,15 +22,15 @@ use resilience::retry::Repeat;
 use serde_json::value::{RawValue, to_raw_value};
 use telemetry::trace::{self, InSpan as _};
 
-use crate::cause;
 use crate::gateway::{Gateway, Outbound};
-use crate::refusals;
-use crate::registry::Registry;
+use crate::message::error_cause;
+use crate::proxy::errors;
+use crate::routing::registry::Registry;
+use crate::routing::table::{Policy, SERVICE_POLICY};
 use crate::spans::{self, UrlTemplate};
-use crate::table::{Policy, SERVICE_POLICY};
 
+use self::buffer::{Access, check_total, gather};
 use self::builtin::Builtin;
-use self::gather::{Access, check_total, gather};
 use self::request::Built;
 use self::schema::Schemas;
 use self::template::Template;
@@ -175,7 +176,7 @@ pub(crate) fn fetch(
         check_total()?;
         let fetched = async {
             let response = gateway.send(outbound).await;
-            let response = response.map_err(|error| refusals::problem(&gateway, error))?;
+            let response = response.map_err(|error| errors::problem(&gateway, error))?;
             gather(&service, response, access).await
         };
         tokio::time::timeout(timeout, fetched).await.unwrap_or_else(|_| {
@@ -268,7 +269,8 @@ fn answer(service: &str, head: &http::response::Parts, body: &Bytes, shape: &Sha
             Shape::Written(asked) => Some(builtin::written(asked, &head.headers)),
         });
     }
-    let ProblemDetails { detail: error, code, .. } = cause::of_response(service, head.status, body);
+    let ProblemDetails { detail: error, code, .. } =
+        error_cause::of_response(service, head.status, body);
     // A redirect or an informational answer is nothing that a caller of a method could use.
     let is_error = head.status.is_client_error() || head.status.is_server_error();
     let cause = format!("`{service}` returned {}", head.status);
@@ -313,7 +315,7 @@ impl Outcome {
         if len <= reserved {
             return self;
         }
-        match gather::reserve(len - reserved, access) {
+        match buffer::reserve(len - reserved, access) {
             Ok(()) => self,
             Err(problem) => Self::problem(&problem),
         }

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::schema;
 use super::template::{FillError, Template, encode, plain_value};
-use crate::registry::Document;
+use crate::routing::registry::Document;
 
 /// What is sent to the service.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use http::request::Parts;
 use telemetry::trace::{self, ActiveSpan, Value};
 
 use super::truncated;
-use crate::edge::Answer;
-use crate::grpc;
+use crate::message::grpc;
+use crate::proxy::edge::Answer;
 
 /// The names of the gRPC status codes, by number.
 const STATUS_NAMES: [&str; 17] = [
@@ -36,7 +36,7 @@ const UNKNOWN: usize = 2;
 const SERVER_ERRORS: [usize; 6] = [UNKNOWN, 4, 12, 13, 14, 15];
 
 /// The attributes of a call. The method is not part of the span name, because the client chooses it.
-pub(super) fn attributes(head: &Parts) -> [(&'static str, Value); 3] {
+pub(crate) fn attributes(head: &Parts) -> [(&'static str, Value); 3] {
     let path = trace::redact_path(head.uri.path());
     // A route's prefix may precede `package.Service/Method`.
     let start = path.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at + 1);

@@ -5,20 +5,18 @@
 //! **Invariant:** query strings, headers and bodies are never recorded, and keys in a path only with
 //! `telemetry.record_keys`.
 
-mod attempt;
 pub(crate) mod events;
 pub(crate) mod grpc;
-mod operations;
-mod response;
+pub(crate) mod operations;
 pub(crate) mod rpc;
 
-pub(crate) use attempt::{AttemptKind, AttemptSpan, UrlTemplate};
+pub(crate) use crate::call::attempt_span::{AttemptKind, AttemptSpan, UrlTemplate};
+pub(crate) use crate::call::error_span::{Peeked, record_error_response};
 pub(crate) use operations::name_request;
-pub(crate) use response::{Peeked, record_error_response};
 
 /// Maximum number of characters of an attribute that a client or an upstream chose.
 const MAX_FOREIGN_CHARS: usize = 128;
 
-fn truncated(text: &str) -> &str {
+pub(crate) fn truncated(text: &str) -> &str {
     text.char_indices().nth(MAX_FOREIGN_CHARS).map_or(text, |(end, _)| &text[..end])
 }

@@ -177,15 +177,15 @@ const SQS_ACTIONS: &[&str] = &[
 
 /// The operation that a request to one of Quartet's services invokes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Operation {
+pub(crate) struct Operation {
     /// The service's route, such as `/v1/topics/{topic}/messages`.
-    pub(super) route: &'static str,
-    pub(super) sqs_action: Option<&'static str>,
+    pub(crate) route: &'static str,
+    pub(crate) sqs_action: Option<&'static str>,
 }
 
 impl Operation {
     /// Finds the operation of a request. `path` is the path that the service receives.
-    pub(super) fn find(service: &str, path: &str, head: &Parts) -> Option<Self> {
+    pub(crate) fn find(service: &str, path: &str, head: &Parts) -> Option<Self> {
         let sqs_action = (service == "broker").then(|| sqs_action(head)).flatten();
         let tables: &[&[&'static str]] = match service {
             _ if sqs_action.is_some() => &[SQS],
@@ -199,7 +199,7 @@ impl Operation {
     }
 
     /// The span name and the attributes of an SQS action, as the broker records them.
-    pub(super) fn sqs(self) -> Option<(String, [(&'static str, Value); 3])> {
+    pub(crate) fn sqs(self) -> Option<(String, [(&'static str, Value); 3])> {
         let action = self.sqs_action?;
         let attributes = [
             ("rpc.system", Value::constant("aws-api")),

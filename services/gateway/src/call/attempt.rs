@@ -1,0 +1,411 @@
+//! One attempt: one endpoint, one connection, one request on the wire.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use api::headers::{ATTEMPT, DEADLINE_MS, EVENT_STREAM, GRPC_TIMEOUT};
+use chassis::problem::chain;
+use chassis::sse::Endless;
+use client::http::NODE_STATE;
+use h2::Reason;
+use http::header::{
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, TRANSFER_ENCODING, UPGRADE,
+};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
+use http_body::Body as _;
+use hyper::body::Incoming;
+use resilience::balance::{PickError, Report};
+use resilience::retry::{BodyState, Failure, Repeat};
+use resilience::{Clock, SystemClock};
+use telemetry::trace::inject_traceparent;
+use tokio_util::sync::CancellationToken;
+
+use crate::access_log::Served;
+use crate::call::attribution::{self, ClientCaused, Verdict};
+use crate::call::response_body::{Exchange, Relay};
+use crate::call::upgrade;
+use crate::call::{Attempted, Call};
+use crate::message::grpc;
+use crate::message::headers::{text, to_client};
+use crate::message::request_body::{InboundError, OutboundBody};
+use crate::routing::table::SERVICES;
+use crate::spans::events::{Skipped, not_attempted};
+use crate::spans::{self, AttemptKind, AttemptSpan, Peeked};
+use crate::upstream::Pick;
+use crate::upstream::address::Address;
+use crate::upstream::pool::http2;
+use crate::upstream::pool::{CheckoutError, Connection, Want};
+
+const NUMBER: HeaderName = HeaderName::from_static(ATTEMPT);
+const LEFT: HeaderName = HeaderName::from_static(DEADLINE_MS);
+
+/// Quartet's services are sent a long deadline this much earlier. Their own 504 then arrives before
+/// the gateway's timer fires, which distinguishes a write that awaits a quorum from a hanging node.
+const SERVICE_MARGIN_MS: u64 = 250;
+/// The shortest deadline to which [`SERVICE_MARGIN_MS`] applies.
+const LONG_DEADLINE_MS: u64 = 7_000;
+
+/// Why an attempt has no answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AttemptError {
+    #[error(transparent)]
+    Pick(#[from] PickError),
+    #[error("cannot read the client's request")]
+    Client(#[source] InboundError),
+    #[error("the deadline has expired")]
+    TooLate,
+    #[error("the request body cannot be replayed")]
+    BodyGone,
+    #[error("{endpoint} cannot be reached")]
+    Checkout {
+        endpoint: String,
+        #[source]
+        source: CheckoutError,
+    },
+    #[error("{endpoint} closed the connection before the request was written")]
+    NotSent {
+        endpoint: String,
+        #[source]
+        source: hyper::Error,
+    },
+    #[error("{endpoint} refused the HTTP/2 stream")]
+    Refused {
+        endpoint: String,
+        #[source]
+        source: hyper::Error,
+    },
+    #[error("{endpoint} sent no valid response")]
+    Lost {
+        endpoint: String,
+        #[source]
+        source: hyper::Error,
+    },
+    #[error("{endpoint} did not respond within {after:?}")]
+    Timeout { endpoint: String, after: Duration, sent: bool, is_hang: bool },
+    #[error("{endpoint} switched to a protocol that the client did not request")]
+    WrongSwitch { endpoint: String },
+}
+
+impl AttemptError {
+    /// How far it got, as the retry policy needs to know it.
+    pub(crate) fn failure(&self) -> Failure {
+        match self {
+            Self::Checkout { .. }
+            | Self::NotSent { .. }
+            | Self::Refused { .. }
+            | Self::Timeout { sent: false, .. } => Failure::NotSent,
+            Self::Lost { .. } | Self::Timeout { sent: true, .. } => Failure::NoResponse,
+            Self::Pick(_)
+            | Self::Client(_)
+            | Self::TooLate
+            | Self::BodyGone
+            | Self::WrongSwitch { .. } => Failure::Final,
+        }
+    }
+
+    /// The cause as reported to the client. It omits endpoint addresses and certificate names,
+    /// which are internal; the log and `/v1/upstreams` have them.
+    pub(crate) fn public_cause(&self) -> String {
+        match self {
+            Self::Checkout { source: source @ CheckoutError::Tls(cause), .. } => {
+                let cause = cause.to_string();
+                format!("{source}: {}", cause.split(':').next().unwrap_or_default())
+            }
+            Self::Checkout { source, .. } => chain(source),
+            Self::NotSent { source, .. }
+            | Self::Refused { source, .. }
+            | Self::Lost { source, .. } => chain(source),
+            Self::Timeout { after, .. } => format!("no response within {after:.0?}"),
+            Self::WrongSwitch { .. } => "unexpected protocol switch".to_owned(),
+            Self::Pick(_) | Self::Client(_) | Self::TooLate | Self::BodyGone => self.to_string(),
+        }
+    }
+
+    /// The gateway itself had no connection to spare.
+    pub(crate) fn is_busy(&self) -> bool {
+        matches!(self, Self::Checkout { source: CheckoutError::Busy { .. }, .. })
+    }
+
+    /// `error.type` of the span: a closed set.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Self::Pick(_) => "no_endpoint",
+            Self::Client(_) => "request_cut_off",
+            Self::TooLate => "deadline_exceeded",
+            Self::BodyGone => "body_gone",
+            Self::Checkout { .. } => "connect_failed",
+            Self::Refused { .. } => "refused",
+            Self::NotSent { .. } | Self::Lost { .. } => "connection_lost",
+            Self::Timeout { .. } => "timeout",
+            Self::WrongSwitch { .. } => "wrong_protocol",
+        }
+    }
+}
+
+/// Makes one attempt and reports its outcome to the balancer. A cancelled attempt is not reported.
+pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attempted {
+    let began = SystemClock.now();
+    let timeouts = &call.plan.timeouts;
+    let deadline = || timeouts.attempt_deadline(began, &call.body.upload());
+    if deadline().remaining(began).is_none() {
+        not_attempted(call.upstream.name(), Skipped::DeadlineExpired);
+        return Err(AttemptError::TooLate);
+    }
+    let number = kind.number();
+    let in_flight = pick.endpoint.value.begin();
+    let span = AttemptSpan::start(call, &pick.endpoint.key.address, kind);
+    let measured = pick.endpoint.value.peer.begin(&call.head.method);
+    let sent = AtomicBool::new(false);
+    let outcome = {
+        let mut sending = pin!(span.enter(send(call, &pick, number, &sent)));
+        loop {
+            let until = deadline();
+            match tokio::time::timeout_at(until.at().into(), sending.as_mut()).await {
+                Ok(outcome) => break Some(outcome),
+                // The upload has restarted the timeout.
+                Err(_) if deadline() > until => (),
+                Err(_) => break None,
+            }
+        }
+    };
+    let outcome = outcome.unwrap_or_else(|| Err(timed_out(call, &pick, began, sent.load(Relaxed))));
+    match outcome {
+        Ok((mut response, connection)) => {
+            let (status, span) = (response.status(), span.responded());
+            measured.answered(status.as_u16());
+            let endpoint = Arc::clone(&pick.endpoint);
+            let reusable = !has_two_lengths(&response);
+            let mut exchange = Exchange { connection, reusable, endpoint, in_flight, span };
+            let mut peeked = None;
+            if exchange.span.is_recorded() && status.as_u16() >= 400 {
+                let upstream = call.upstream.name();
+                let record = spans::record_error_response(upstream, &mut response, &mut exchange);
+                peeked = Box::pin(record).await;
+            }
+            conclude(call, Responded { pick, number, began }, response, peeked, exchange)
+        }
+        Err(error) => {
+            measured.failed(error.kind());
+            span.fail(call.upstream.name(), &error);
+            tracing::debug!(endpoint = %pick.endpoint.key.address.authority, %error, "attempt failed");
+            Verdict::of_error(call, began, &error).record(call, pick, || chain(&error));
+            Err(error)
+        }
+    }
+}
+
+/// The error for an attempt that started at `began` and has reached its deadline.
+fn timed_out(call: &Call, pick: &Pick, began: Instant, sent: bool) -> AttemptError {
+    let (timeouts, upload) = (&call.plan.timeouts, call.body.upload());
+    AttemptError::Timeout {
+        endpoint: pick.endpoint.key.address.authority.clone(),
+        after: timeouts.attempt_deadline(began, &upload).remaining(began).unwrap_or_default(),
+        sent,
+        is_hang: attribution::is_hang(call, pick, began, sent),
+    }
+}
+
+/// Sends the request on a pooled connection. One that turns out to have died while it was idle
+/// is replaced by a newer one, if the request allows it (P1).
+async fn send(
+    call: &Call,
+    pick: &Pick,
+    number: u32,
+    sent: &AtomicBool,
+) -> Result<(Response<Incoming>, Connection), AttemptError> {
+    let address = &pick.endpoint.key.address;
+    let endpoint = &address.authority;
+    let mut want = Want::Any;
+    loop {
+        let checkout = pick.endpoint.value.pool.checkout(want, SystemClock.now()).await;
+        let mut connection = checkout
+            .map_err(|source| AttemptError::Checkout { endpoint: endpoint.clone(), source })?;
+        if call.plan.timeouts.restarts
+            && call.plan.tell_deadline
+            && call.body.state() == BodyState::Untouched
+        {
+            // Boxed to keep the future of every other request small.
+            Box::pin(call.body.prefetch()).await;
+        }
+        let gone = || call.body.fault().map_or(AttemptError::BodyGone, AttemptError::Client);
+        let body = call.body.attempt().ok_or_else(gone)?;
+        let is_http2 = connection.is_http2();
+        let request = request(call, (address, is_http2), number, body);
+        sent.store(true, Relaxed);
+        let mut failed = match connection.send(request).await {
+            Ok(response) => return Ok((response, connection)),
+            Err(failed) => failed,
+        };
+        if let Some(fault) = call.body.fault() {
+            return Err(AttemptError::Client(fault));
+        }
+        let returned = failed.take_message().is_some();
+        let cause =
+            std::error::Error::source(failed.error()).and_then(|cause| cause.downcast_ref());
+        let refused = cause.and_then(refusal);
+        let unsent = returned || refused.is_some();
+        sent.store(!unsent, Relaxed);
+        let is_narrow = failed.error().is_parse_too_large() && connection.widen();
+        // One stream that is reset says nothing about its connection.
+        let is_over = is_narrow || connection.reused && !cause.is_some_and(h2::Error::is_reset);
+        if is_over && may_resend(call, unsent, want) {
+            want = connection.successor();
+            continue;
+        }
+        let (endpoint, source) = (endpoint.clone(), failed.into_error());
+        return Err(match refused {
+            Some(Reason::REFUSED_STREAM | Reason::NO_ERROR) => {
+                AttemptError::Refused { endpoint, source }
+            }
+            _ if unsent => AttemptError::NotSent { endpoint, source },
+            _ => AttemptError::Lost { endpoint, source },
+        });
+    }
+}
+
+/// Why an endpoint has not begun with a request that was written, if it says so. A `GOAWAY` of the other end is
+/// the error of those streams only that are above the last one that it names (RFC 9113 §6.8).
+fn refusal(error: &h2::Error) -> Option<Reason> {
+    let is_refusal = |reason: &Reason| error.is_go_away() || *reason == Reason::REFUSED_STREAM;
+    error.reason().filter(|reason| error.is_remote() && is_refusal(reason))
+}
+
+fn may_resend(call: &Call, unsent: bool, want: Want) -> bool {
+    match unsent {
+        true => call.body.state() != BodyState::Truncated,
+        false => want == Want::Any && may_replay(call),
+    }
+}
+
+fn may_replay(call: &Call) -> bool {
+    call.plan.repeat == Repeat::Safe
+        && call.body.state() == BodyState::Complete
+        && call.upgrade.is_none()
+}
+
+/// The request of one attempt: the call's header plus what is said anew on every hop.
+fn request(
+    call: &Call,
+    (address, is_http2): (&Address, bool),
+    number: u32,
+    body: OutboundBody,
+) -> Request<OutboundBody> {
+    let mut request = Request::new(body);
+    *request.method_mut() = call.head.method.clone();
+    *request.uri_mut() = call.head.uri.clone();
+    *request.version_mut() = Version::HTTP_11;
+    let mut headers = call.head.headers.clone();
+    if !headers.contains_key(HOST) {
+        headers.insert(HOST, text(&address.authority));
+    }
+    frame(&mut headers, &request, is_http2);
+    headers.insert(NUMBER, HeaderValue::from(number + 1));
+    if call.plan.tell_deadline
+        && let Some(deadline) = call.plan.timeouts.announced(&call.body.upload())
+    {
+        let mut left_ms = deadline.left_ms(SystemClock.now());
+        if left_ms > LONG_DEADLINE_MS && SERVICES.contains(&call.upstream.name()) {
+            left_ms -= SERVICE_MARGIN_MS;
+        }
+        headers.insert(LEFT, HeaderValue::from(left_ms));
+        if is_http2 && let Some(said) = headers.get_mut(GRPC_TIMEOUT) {
+            *said = grpc::timeout(left_ms);
+        }
+    }
+    if let Some(upgrade) = call.upgrade.as_ref().filter(|_| !is_http2) {
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(UPGRADE, upgrade.protocol.clone());
+    }
+    inject_traceparent(&mut headers);
+    *request.headers_mut() = headers;
+    if is_http2 { http2::addressed(request, address) } else { request }
+}
+
+/// Says how long the body is where hyper would guess: it sends none with a GET whose length is not known
+/// (F7). And some servers refuse a POST without a length, even when there is nothing to come.
+fn frame(headers: &mut HeaderMap, request: &Request<OutboundBody>, is_http2: bool) {
+    let takes_body = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
+    match request.body().size_hint().exact() {
+        Some(0) if takes_body => drop(headers.insert(CONTENT_LENGTH, HeaderValue::from(0))),
+        None if !is_http2 => {
+            headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        _ => (),
+    }
+}
+
+/// Framed twice: hyper believes the chunks, and nobody should believe the connection (F4).
+fn has_two_lengths<B>(response: &Response<B>) -> bool {
+    let headers = response.headers();
+    headers.contains_key(CONTENT_LENGTH) && headers.contains_key(TRANSFER_ENCODING)
+}
+
+/// An attempt that has received response headers.
+struct Responded {
+    pick: Pick,
+    number: u32,
+    began: Instant,
+}
+
+/// Reports what was learnt, and makes the client's response.
+fn conclude(
+    call: &Call,
+    Responded { pick, number, began }: Responded,
+    response: Response<Incoming>,
+    peeked: Option<Peeked>,
+    mut exchange: Exchange,
+) -> Attempted {
+    let status = response.status();
+    exchange.span.set("http.response.status_code", status.as_u16());
+    if status == StatusCode::SWITCHING_PROTOCOLS {
+        let endpoint = pick.endpoint.key.address.authority.clone();
+        let switched = upgrade::switch(call.upgrade.as_ref(), response, exchange, call.plan.idle);
+        // An endpoint that speaks out of turn is no healthier than one that hangs up.
+        let report = match &switched {
+            Some(_) => Report::Answered,
+            None => Report::Failed { retry_after: None },
+        };
+        pick.report_once(report, &call.tried);
+        return switched.ok_or(AttemptError::WrongSwitch { endpoint });
+    }
+    exchange.record_grpc_status(response.headers());
+    let (mut head, body) = response.into_parts();
+    let verdict = Verdict::of_response(call, began, status, &head.headers);
+    verdict.record(call, pick, || describe(status, &head.headers));
+    if verdict.is_client_caused(call) {
+        head.extensions.insert(ClientCaused);
+    }
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        head.headers.remove(NODE_STATE);
+    }
+    to_client(&mut head.headers);
+    head.version = Version::HTTP_11;
+    let events = head.headers.get(CONTENT_TYPE).is_some_and(is_event_stream);
+    let draining = events.then(|| {
+        head.extensions.insert(Endless);
+        CancellationToken::clone(&call.plan.draining)
+    });
+    if call.plan.is_logged {
+        head.extensions.insert(Served {
+            service: call.upstream.name().to_owned(),
+            endpoint: exchange.endpoint.key.address.authority.clone(),
+            retries: number,
+        });
+    }
+    let relay = Relay::new(body, peeked, call.plan.idle, exchange);
+    Ok(Response::from_parts(head, relay.until(draining)))
+}
+
+/// Describes an error response for `/v1/upstreams`.
+fn describe(status: StatusCode, headers: &HeaderMap) -> String {
+    match grpc::status_of(headers) {
+        Some(code) => format!("the endpoint returned grpc-status {code}"),
+        None => format!("the endpoint returned {status}"),
+    }
+}
+
+fn is_event_stream(content_type: &HeaderValue) -> bool {
+    content_type.as_bytes().starts_with(EVENT_STREAM.as_bytes())
+}

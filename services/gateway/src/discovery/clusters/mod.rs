@@ -1,0 +1,169 @@
+//! Restricts the coordinator, broker and replica upstreams to one cluster each.
+//!
+//! Registration rejects most conflicts, but an endpoint can also be configured statically or
+//! registered by hand. The gateway therefore asks the endpoints for their identity ([`probe`]) and
+//! excludes those that conflict with the cluster it serves ([`select`]). Excluded endpoints and
+//! rejected nodes are listed in `/v1/upstreams` as ejected.
+
+mod probe;
+mod select;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::gateway::EndpointSource;
+use chassis::{Context, ServiceConfig as _};
+use client::etcd::{ClusterIdentity, ClusterKeys, ClusterRecord, RejectionKind, Snapshot};
+use telemetry::metrics::{Family, Gauge};
+use tokio::sync::watch;
+
+use crate::config::Config;
+use crate::discovery::changed;
+use crate::routing::table::SERVICES;
+use crate::upstream::{EndpointKey, Excluded, Members, Wanted};
+use probe::{Observations, Targets};
+use select::{Candidate, Exclusion};
+
+pub(crate) use probe::Prober;
+
+/// Removes the endpoints of conflicting clusters from the upstreams, and reports them.
+pub(crate) struct ClusterFilter {
+    /// Cluster records and rejections; `None` without a coordinator.
+    keys: Option<watch::Receiver<Arc<Snapshot>>>,
+    targets: watch::Sender<Targets>,
+    observations: watch::Receiver<Observations>,
+    served: BTreeMap<&'static str, Served>,
+    /// Descriptions of the current conflicts.
+    conflicts: watch::Sender<BTreeSet<String>>,
+    gauges: Family<Gauge>,
+}
+
+/// The recipient of a service's traffic after the last update.
+#[derive(Default)]
+struct Served {
+    clusters: Vec<ClusterIdentity>,
+    /// The only endpoint, which was not probed because there was nothing to compare it with.
+    unprobed: Option<EndpointKey>,
+}
+
+impl ClusterFilter {
+    /// Returns the filter and the prober that it depends on, which the caller must run.
+    pub(crate) fn new(
+        keys: Option<watch::Receiver<Arc<Snapshot>>>,
+        context: &Context<Config>,
+    ) -> (Self, Prober) {
+        let targets = watch::Sender::default();
+        let prober = Prober::new(targets.subscribe());
+        let (conflicts, current) = watch::channel(BTreeSet::<String>::new());
+        context.health.notice("clusters", move || {
+            let conflicts: Vec<String> = current.borrow().iter().cloned().collect();
+            if conflicts.is_empty() { Ok(()) } else { Err(conflicts.join("; ")) }
+        });
+        let help =
+            "Nodes that receive no traffic because of a conflicting cluster or a duplicate name";
+        let gauges = context.metrics.gauges("gateway_conflicting_nodes", help, &["upstream"]);
+        let observations = prober.observations();
+        (Self { keys, targets, observations, served: BTreeMap::new(), conflicts, gauges }, prober)
+    }
+
+    /// Waits until [`Self::apply`] may have a different result.
+    pub(crate) async fn changed(&mut self) {
+        tokio::select! {
+            () = changed(self.keys.as_mut()) => (),
+            () = changed(Some(&mut self.observations)) => (),
+        }
+    }
+
+    /// Moves the endpoints that must not receive traffic to [`Members::excluded`].
+    pub(crate) fn apply(&mut self, wanted: &mut Wanted) {
+        let snapshot = self.keys.as_mut().map(|keys| keys.borrow_and_update().clone());
+        let snapshot = snapshot.unwrap_or_default();
+        let mut targets = Targets::new();
+        let mut conflicts = BTreeSet::new();
+        for service in SERVICES.into_iter().chain([Config::SERVICE]) {
+            let Some(members) = wanted.get_mut(service) else {
+                self.gauges.remove(&[service]);
+                continue;
+            };
+            let keys = ClusterKeys::read(service, snapshot.entries.values());
+            let recorded = keys.record.identities().count();
+            if service != Config::SERVICE && members.endpoints.len() + recorded > 1 {
+                targets.extend(members.endpoints.keys().cloned());
+                self.exclude(service, members, &keys);
+            } else if let Some((key, origin)) = members.endpoints.first_key_value() {
+                let unprobed = origin.identity.id().is_none().then(|| key.clone());
+                let clusters = vec![origin.identity.clone()];
+                self.served.insert(service, Served { clusters, unprobed });
+            }
+            for rejection in &keys.rejections {
+                members.excluded.push(Excluded {
+                    endpoint: rejection.url.clone(),
+                    instance: Some(rejection.node.clone()),
+                    source: EndpointSource::Discovered,
+                    reason: rejection.to_string(),
+                    is_conflict: true,
+                });
+            }
+            let conflicting = || members.excluded.iter().filter(|it| it.is_conflict);
+            self.gauges.with(&[service]).set_count(conflicting().count() as u64);
+            let describe = |it: &Excluded| format!("{service} {}: {}", it.endpoint, it.reason);
+            conflicts.extend(conflicting().map(describe));
+        }
+        self.targets.send_if_modified(|old| std::mem::replace(old, targets.clone()) != targets);
+        for conflict in conflicts.difference(&self.conflicts.borrow()) {
+            tracing::error!(conflict, "excluding a node from load balancing");
+        }
+        self.conflicts.send_replace(conflicts);
+    }
+
+    fn exclude(&mut self, service: &'static str, members: &mut Members, keys: &ClusterKeys) {
+        let observations = self.observations.borrow_and_update().clone();
+        let served = self.served.entry(service).or_default();
+        for (key, exclusion) in served.update(members, &keys.record, &observations) {
+            let Some(origin) = members.endpoints.remove(&key) else { continue };
+            let is_conflict = matches!(exclusion, Exclusion::Conflict { .. });
+            let reason = match exclusion {
+                Exclusion::Conflict { own, served } => format!(
+                    "{}: the node belongs to {own}, but the gateway serves {served}",
+                    RejectionKind::ConflictingCluster.title()
+                ),
+                Exclusion::Unidentified => {
+                    let error = observations.get(&key).and_then(|it| it.error.as_deref());
+                    error.unwrap_or("the node has not reported its cluster yet").to_owned()
+                }
+            };
+            let (endpoint, instance) = (key.address.to_string(), origin.instance);
+            let source = origin.source;
+            members.excluded.push(Excluded { endpoint, instance, source, reason, is_conflict });
+        }
+    }
+}
+
+impl Served {
+    /// Selects the clusters to serve, and returns the endpoints to exclude.
+    fn update(
+        &mut self,
+        members: &Members,
+        record: &ClusterRecord,
+        observations: &Observations,
+    ) -> Vec<(EndpointKey, Exclusion)> {
+        if let Some(incumbent) =
+            self.unprobed.take().filter(|it| members.endpoints.contains_key(it))
+        {
+            let Some(observation) = observations.get(&incumbent) else {
+                // New endpoints wait for the first probe of the one that has the traffic.
+                let others = members.endpoints.keys().filter(|key| **key != incumbent);
+                let excluded = others.map(|key| (key.clone(), Exclusion::Unidentified)).collect();
+                self.unprobed = Some(incumbent);
+                return excluded;
+            };
+            self.clusters.extend(observation.identity.clone());
+        }
+        let candidates: Vec<_> = (members.endpoints.iter())
+            .map(|(key, origin)| Candidate::new(key, origin, observations.get(key)))
+            .collect();
+        let selection = select::select(&candidates, record, &self.clusters);
+        self.clusters = selection.served;
+        selection.excluded
+    }
+}

@@ -1,0 +1,13 @@
+//! HTTP message handling that needs no gateway state.
+
+pub(crate) mod body;
+pub(crate) mod compression;
+pub(crate) mod cors;
+pub(crate) mod error_cause;
+pub(crate) mod grpc;
+pub(crate) mod headers;
+pub(crate) mod request_body;
+pub(crate) mod rewrite;
+pub(crate) mod target;
+pub(crate) mod trusted_proxies;
+pub(crate) mod upload;

@@ -1,0 +1,204 @@
+//! A request's content: sent on frame by frame, and kept as far as it may have to be sent again.
+//!
+//! Most requests have none, and for those nothing is allocated.
+
+use std::error::Error;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use resilience::retry::{BodyState, ReplayBody, ReplayError, ReplayHandle};
+
+use crate::message::body::{BoxBody, BoxError, boxed};
+use crate::message::upload::{Upload, UploadTracker};
+
+/// The largest body that [`Content::prefetch`] waits for. It fits in the replay buffer.
+const PREFETCH_MAX_BYTES: u64 = 64 * 1024;
+/// How long [`Content::prefetch`] waits.
+const PREFETCH_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// What a request says besides its head. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Content(Option<Kept>);
+
+#[derive(Clone)]
+struct Kept {
+    body: ReplayHandle<Inbound>,
+    state: Arc<InboundState>,
+}
+
+impl Content {
+    pub(crate) const NOTHING: Self = Self(None);
+
+    /// A body that is already in memory.
+    pub(crate) fn new<B>(body: B) -> Self
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<BoxError>,
+    {
+        Self::with(body, None)
+    }
+
+    /// A body that the client may still be sending.
+    pub(crate) fn uploading<B>(body: B) -> Self
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<BoxError>,
+    {
+        Self::with(body, Some(UploadTracker::new()))
+    }
+
+    fn with<B>(body: B, upload: Option<UploadTracker>) -> Self
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<BoxError>,
+    {
+        if body.is_end_stream() {
+            return Self::NOTHING;
+        }
+        let state = Arc::new(InboundState { fault: OnceLock::new(), upload });
+        let body = Inbound { body: boxed(body), state: Arc::clone(&state) };
+        Self(Some(Kept { body: ReplayHandle::new(body), state }))
+    }
+
+    /// The progress of the client's upload.
+    pub(crate) fn upload(&self) -> Upload {
+        let tracker = self.0.as_ref().and_then(|kept| kept.state.upload.as_ref());
+        tracker.map(UploadTracker::get).unwrap_or_default()
+    }
+
+    /// Waits briefly for a small body of known length and reads it into the replay buffer. Such a
+    /// body usually follows its headers immediately, and the upstream can then be sent a deadline.
+    pub(crate) async fn prefetch(&self) {
+        let Some(mut body) = self.attempt() else { return };
+        if body.size_hint().exact().is_some_and(|len| len <= PREFETCH_MAX_BYTES) {
+            let read = async { while let Some(Ok(_)) = body.frame().await {} };
+            let _ = tokio::time::timeout(PREFETCH_TIMEOUT, read).await;
+        }
+    }
+
+    /// What is kept so far.
+    pub(crate) fn state(&self) -> BodyState {
+        self.0.as_ref().map_or(BodyState::Complete, |kept| kept.body.state())
+    }
+
+    /// For the next attempt; `None` if it cannot be sent again.
+    pub(crate) fn attempt(&self) -> Option<OutboundBody> {
+        match &self.0 {
+            None => Some(OutboundBody(None)),
+            Some(kept) => kept.body.attempt().map(|body| OutboundBody(Some(body))),
+        }
+    }
+
+    /// Why the client's body failed, if it did.
+    pub(crate) fn fault(&self) -> Option<InboundError> {
+        self.0.as_ref().and_then(|kept| kept.state.fault.get().cloned())
+    }
+}
+
+/// What goes upstream in one attempt.
+pub(crate) struct OutboundBody(Option<ReplayBody<Inbound>>);
+
+impl Body for OutboundBody {
+    type Data = Bytes;
+    type Error = ReplayError<InboundError>;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        match &mut self.0 {
+            Some(body) => Pin::new(body).poll_frame(cx),
+            None => Poll::Ready(None),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.as_ref().is_none_or(Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.as_ref().map_or(SizeHint::with_exact(0), Body::size_hint)
+    }
+}
+
+/// The body of a client's request. It remembers why it failed, because the HTTP client that sends
+/// it on reports only that it did. Its size and pauses are bounded by the layers of `chassis`.
+struct Inbound {
+    body: BoxBody,
+    state: Arc<InboundState>,
+}
+
+/// Why a client's body could not be read to its end.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("cannot read the request body")]
+pub(crate) struct InboundError(#[source] Arc<dyn Error + Send + Sync>);
+
+/// The state that an [`Inbound`] body shares with its call.
+struct InboundState {
+    fault: OnceLock<InboundError>,
+    /// `None` if the body is already in memory.
+    upload: Option<UploadTracker>,
+}
+
+impl Body for Inbound {
+    type Data = Bytes;
+    type Error = InboundError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, InboundError>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        if let Some(upload) = &self.state.upload {
+            match &polled {
+                Poll::Pending => upload.pending(),
+                Poll::Ready(Some(Ok(frame))) => {
+                    let len = frame.data_ref().map_or(0, Bytes::len);
+                    upload.advanced(len, frame.is_data() && !self.body.is_end_stream());
+                }
+                Poll::Ready(None) => upload.advanced(0, false),
+                Poll::Ready(Some(Err(_))) => (),
+            }
+        }
+        polled.map_err(|error| {
+            self.state.fault.get_or_init(|| InboundError(Arc::from(error))).clone()
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::{Empty, StreamBody};
+
+    use super::*;
+
+    #[test]
+    fn nothing_is_sent_as_often_as_it_takes() {
+        let nothing = Content::new(Empty::<Bytes>::new());
+        assert_eq!(nothing.state(), BodyState::Complete);
+        assert!((0..3).all(|_| nothing.attempt().is_some_and(|body| body.is_end_stream())));
+    }
+
+    #[tokio::test]
+    async fn a_client_that_hangs_up_leaves_the_reason_behind() {
+        let frames = vec![Err::<Frame<Bytes>, BoxError>("reset".into())];
+        let cut = boxed(StreamBody::new(futures_util::stream::iter(frames)));
+        let content = Content::new(cut);
+        assert!(content.attempt().unwrap().collect().await.is_err());
+        let error = content.fault().unwrap();
+        assert_eq!(error.source().unwrap().to_string(), "reset");
+    }
+}

@@ -1,0 +1,107 @@
+//! What a client is told when nobody else answers it.
+
+use std::error::Error;
+
+use api::problem::Code;
+use chassis::problem::Problem;
+use http::request::Parts;
+use telemetry::trace::redact_path;
+
+use crate::call::CallError;
+use crate::call::attempt::AttemptError;
+use crate::gateway::Gateway;
+use crate::message::target::TargetError;
+use crate::routing::table::owner_of;
+use crate::upstream::pool::CheckoutError;
+
+pub(crate) fn refuse(error: TargetError) -> Problem {
+    Problem::from_error(Code::InvalidRequest, &error)
+}
+
+pub(crate) fn nothing_at(gateway: &Gateway, path: &str) -> Problem {
+    let path: String = path.chars().take(200).collect();
+    if gateway.shared.table.load().is_partial {
+        // The detail of a 5xx is also the span's status message.
+        return not_yet_known(&format!("a route for {}", redact_path(&path)));
+    }
+    let detail = format!(
+        "no route matches {path}; use /coordinator/…, /broker/… or /replica/…, or add a \
+         route with PUT /v1/routes/{{name}}"
+    );
+    Problem::new(Code::RouteNotFound, detail)
+}
+
+fn not_yet_known(what: &str) -> Problem {
+    let detail = format!(
+        "cannot look up {what}: the gateway has not yet loaded its state from the coordinator; \
+         retry shortly, or see GET /v1/routes for the cause"
+    );
+    Problem::new(Code::Unavailable, detail)
+}
+
+pub(crate) fn refuse_loop(gateway: &Gateway, head: &Parts) -> Result<(), Problem> {
+    if !gateway.shared.us.is_in(&head.headers) {
+        return Ok(());
+    }
+    let detail = "routing loop detected: a route or an endpoint points to this gateway; change its \
+                  target";
+    Err(Problem::new(Code::BadGateway, detail))
+}
+
+/// An endpoint that was reached, and with which the gateway cannot talk. To repeat this changes nothing.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot connect to `{service}` ({}); nothing was sent, see GET /v1/upstreams for details",
+    .source.public_cause()
+)]
+struct NoAgreement {
+    service: String,
+    #[source]
+    source: AttemptError,
+}
+
+/// Maps what went wrong on the way to an upstream.
+pub(crate) fn problem(gateway: &Gateway, error: CallError) -> Problem {
+    let code = match error {
+        CallError::Client(error) => {
+            let cause = error.source().unwrap_or(&error);
+            return chassis::extract::unreadable(cause);
+        }
+        CallError::NoEndpoint { ref service } => return no_endpoint(gateway, service, &error),
+        CallError::AllEjected { retry_after, .. } => {
+            return Problem::from_error(Code::BreakerOpen, &error).retry_after(retry_after);
+        }
+        CallError::Unreachable { service, source } => return unreachable(service, source),
+        CallError::Draining { .. } => Code::Unavailable,
+        CallError::DeadlineExceeded { .. } => Code::DeadlineExceeded,
+        CallError::BadAnswer { .. } => Code::BadGateway,
+        CallError::Full { .. } | CallError::Busy { .. } => Code::Overloaded,
+        CallError::Timeout { .. } => Code::UpstreamTimeout,
+        CallError::Indeterminate { .. } => Code::Indeterminate,
+    };
+    Problem::from_error(code, &error)
+}
+
+fn no_endpoint(gateway: &Gateway, service: &str, error: &CallError) -> Problem {
+    if gateway.shared.table.load().is_partial {
+        return not_yet_known(&format!("an endpoint of `{service}`"));
+    }
+    let Some(route) = owner_of(service) else {
+        return Problem::from_error(Code::NoEndpoint, error);
+    };
+    let detail = format!(
+        "the `dns` name of route `{route}` does not resolve to any address; check the name and the \
+         DNS records"
+    );
+    Problem::new(Code::NoEndpoint, detail)
+}
+
+fn unreachable(service: String, source: AttemptError) -> Problem {
+    match &source {
+        AttemptError::Checkout {
+            source: CheckoutError::Tls(_) | CheckoutError::Handshake(_),
+            ..
+        } => Problem::from_error(Code::Unreachable, &NoAgreement { service, source }),
+        _ => Problem::from_error(Code::Unreachable, &CallError::Unreachable { service, source }),
+    }
+}

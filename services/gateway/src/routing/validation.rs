@@ -1,0 +1,466 @@
+//! What a user route must be before it is stored.
+
+use std::collections::BTreeMap;
+
+use api::gateway::{
+    Balance, BreakerSpec, Cors, HeaderChanges, MAX_ENDPOINTS, MAX_FIELDS, MAX_PATH_BYTES,
+    MAX_RETRIES, MAX_SHARES, MAX_TIMEOUT_MS, MAX_WEIGHT, Protocol, RateKey, Redirect, Rewrite,
+    RoutePolicy, RouteSpec,
+};
+use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE};
+use http::{HeaderName, HeaderValue};
+
+use crate::message::target::{TargetError, normal, unambiguous};
+use crate::routing::registry::Document;
+use crate::routing::table::{RESERVED, is_below, own_host};
+use crate::upstream::address::{InvalidEndpoint, address_of, name_of};
+
+/// Why a route cannot be stored.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidRoute {
+    #[error("a route needs exactly one of `service`, `endpoints`, `dns` and `redirect`")]
+    OneTarget,
+    #[error(
+        "endpoints: at most {MAX_ENDPOINTS} are allowed; register more as instances of a service"
+    )]
+    TooManyEndpoints,
+    #[error(transparent)]
+    Endpoint(#[from] InvalidEndpoint),
+    #[error("match needs a `host` or a `path_prefix`; use the prefix `/` to match all requests")]
+    MatchesAll,
+    #[error("match.host must be a host name without a port, optionally starting with `*.`")]
+    Host,
+    #[error("{field} must be `host` or `host:port`")]
+    Authority { field: &'static str },
+    #[error(
+        "{field} must start with `/`, have at most {MAX_PATH_BYTES} bytes, and contain only visible \
+         ASCII characters other than `?`, `#` and `{{`"
+    )]
+    Path { field: &'static str },
+    #[error("{field}: {cause}")]
+    AmbiguousPath { field: &'static str, cause: TargetError },
+    #[error(
+        "match.path_prefix: `{0}` is reserved by the gateway; choose another prefix, or set \
+         match.host to an exact host name"
+    )]
+    Reserved(&'static str),
+    #[error("`{field}` has no effect {why}")]
+    Idle { field: &'static str, why: &'static str },
+    #[error("policy.{field} must be 1 to {MAX_TIMEOUT_MS} ms")]
+    Timeout { field: &'static str },
+    #[error("policy.retries must be 0 to {MAX_RETRIES}")]
+    Retries,
+    #[error("{field}: `{name}` is not a valid header name")]
+    FieldName { field: &'static str, name: String },
+    #[error("{field}: the value of `{name}` is not a valid header value")]
+    FieldValue { field: &'static str, name: String },
+    #[error("{field}: the gateway manages the `{name}` header, so a route cannot change it")]
+    FieldOfConnection { field: &'static str, name: String },
+    #[error("{field}: at most {MAX_FIELDS} headers are allowed")]
+    TooManyFields { field: &'static str },
+    #[error("rewrite.path_prefix and strip_prefix are mutually exclusive; remove one")]
+    TwoPrefixes,
+    #[error("redirect needs a `scheme`, `host` or `path_prefix`; otherwise it would loop")]
+    Circle,
+    #[error("redirect.{0}")]
+    Redirect(&'static str),
+    #[error(
+        "cors.origins must list at least one origin, each `*` or a URL without a path, such as \
+         https://shop.example"
+    )]
+    Origins,
+    #[error("cors.credentials cannot be combined with the origin `*`; list the origins explicitly")]
+    Credentials,
+    #[error(
+        "policy.rate_limit: `requests` and `burst` must be at least 1, and `per_seconds` 1 to 86400"
+    )]
+    Rate,
+    #[error(
+        "policy.breaker requires `endpoints` or `dns`; configure the breakers of named services in \
+         the gateway's [breaker] settings"
+    )]
+    SharedBreaker,
+    #[error("policy.breaker.{field} must be {least} to {most}")]
+    Breaker { field: &'static str, least: u64, most: u64 },
+    #[error("policy.max_in_flight must be at least 1")]
+    InFlight,
+    #[error(
+        "policy.split: at most {MAX_SHARES} services, each with a weight of at most {MAX_WEIGHT}"
+    )]
+    Split,
+    #[error("policy.mirror.percent must be 1 to 100")]
+    Mirror,
+}
+
+impl Document for RouteSpec {
+    fn check(&self) -> Result<(), String> {
+        check(self).map_err(|error| error.to_string())
+    }
+
+    fn check_new(&self) -> Result<(), String> {
+        check(self).and_then(|()| has_effect(self)).map_err(|error| error.to_string())
+    }
+}
+
+/// Refuses what a route would be taken with and not do. Only of new ones: others may have been stored so, and
+/// serve.
+pub(crate) fn has_effect(spec: &RouteSpec) -> Result<(), InvalidRoute> {
+    const SHARED: &str = "without `endpoints` or `dns`; for a named service, set it under [upstreams] or \
+                          in the `meta` of each registered instance";
+    const REDIRECT: &str = "with `redirect`, because redirected requests are not proxied";
+    let (policy, breaker) = (&spec.policy, spec.policy.breaker.unwrap_or_default());
+    let has_own = !spec.endpoints.is_empty() || spec.dns.is_some();
+    let is_redirect = spec.redirect.is_some();
+    let is_hashed = policy.balance == Some(Balance::ConsistentHash);
+    let shortest = breaker.open_min_ms.unwrap_or_default();
+    let idle = [
+        (!has_own && spec.health_path.is_some(), "health_path", SHARED),
+        (!has_own && spec.protocol != Protocol::default(), "protocol", SHARED),
+        (is_redirect && *policy != RoutePolicy::default(), "policy", REDIRECT),
+        (is_redirect && spec.rewrite.is_some(), "rewrite", REDIRECT),
+        (is_redirect && spec.strip_prefix, "strip_prefix", REDIRECT),
+        (is_redirect && spec.compress, "compress", REDIRECT),
+        (
+            policy.hash_header.is_some() && !is_hashed,
+            "policy.hash_header",
+            "without `\"balance\": \"consistent_hash\"`",
+        ),
+        (
+            breaker.open_max_ms.is_some_and(|longest| longest < shortest),
+            "policy.breaker.open_max_ms",
+            "below `open_min_ms`",
+        ),
+    ];
+    match idle.into_iter().find(|(is_idle, ..)| *is_idle) {
+        Some((_, field, why)) => Err(InvalidRoute::Idle { field, why }),
+        None => Ok(()),
+    }
+}
+
+/// Checks what the types cannot say.
+pub(crate) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
+    let targets = [
+        spec.service.is_some(),
+        !spec.endpoints.is_empty(),
+        spec.dns.is_some(),
+        spec.redirect.is_some(),
+    ];
+    if targets.into_iter().filter(|is_one| *is_one).count() != 1 {
+        return Err(InvalidRoute::OneTarget);
+    }
+    if spec.endpoints.len() > MAX_ENDPOINTS {
+        return Err(InvalidRoute::TooManyEndpoints);
+    }
+    for url in &spec.endpoints {
+        address_of(url)?;
+    }
+    spec.dns.as_deref().map_or(Ok(()), |name| name_of(name).map(|_| ()))?;
+    if spec.matches.host.is_none() && spec.matches.path_prefix.is_none() {
+        return Err(InvalidRoute::MatchesAll);
+    }
+    spec.matches.host.as_deref().map_or(Ok(()), host)?;
+    if let Some(prefix) = &spec.matches.path_prefix {
+        path_prefix(prefix, own_host(&spec.matches).is_some())?;
+    }
+    fields("match.headers", &spec.matches.headers)?;
+    spec.health_path.as_deref().map_or(Ok(()), |text| path("health_path", text))?;
+    spec.rewrite.as_ref().map_or(Ok(()), |rewrite| check_rewrite(rewrite, spec.strip_prefix))?;
+    spec.redirect.as_ref().map_or(Ok(()), check_redirect)?;
+    spec.cors.as_ref().map_or(Ok(()), check_cors)?;
+    if let Some(breaker) = &spec.policy.breaker {
+        if spec.endpoints.is_empty() && spec.dns.is_none() {
+            return Err(InvalidRoute::SharedBreaker);
+        }
+        check_breaker(breaker)?;
+    }
+    check_policy(&spec.policy)
+}
+
+fn check_breaker(breaker: &BreakerSpec) -> Result<(), InvalidRoute> {
+    const HOUR_MS: u64 = 3_600_000;
+    let wide = |value: Option<u32>| value.map(u64::from);
+    for (field, value, least, most) in [
+        ("consecutive_failures", wide(breaker.consecutive_failures), 1, u32::MAX.into()),
+        ("failure_percent", wide(breaker.failure_percent), 1, 100),
+        ("slow_after_ms", breaker.slow_after_ms, 1, HOUR_MS),
+        ("slow_percent", wide(breaker.slow_percent), 0, 100),
+        ("open_min_ms", breaker.open_min_ms, 1, HOUR_MS),
+        ("open_max_ms", breaker.open_max_ms, 1, HOUR_MS),
+        ("ramp_ms", breaker.ramp_ms, 0, HOUR_MS),
+    ] {
+        if value.is_some_and(|value| !(least..=most).contains(&value)) {
+            return Err(InvalidRoute::Breaker { field, least, most });
+        }
+    }
+    Ok(())
+}
+
+fn check_policy(policy: &RoutePolicy) -> Result<(), InvalidRoute> {
+    for (field, value) in
+        [("timeout_ms", policy.timeout_ms), ("per_try_timeout_ms", policy.per_try_timeout_ms)]
+    {
+        if value.is_some_and(|ms| !(1..=MAX_TIMEOUT_MS).contains(&ms)) {
+            return Err(InvalidRoute::Timeout { field });
+        }
+    }
+    if policy.retries.is_some_and(|retries| retries > MAX_RETRIES) {
+        return Err(InvalidRoute::Retries);
+    }
+    if let Some(name) = &policy.hash_header {
+        field_name("policy.hash_header", name)?;
+    }
+    if let Some(rate) = &policy.rate_limit {
+        if rate.requests == 0 || rate.burst == Some(0) || !(1..=86_400).contains(&rate.per_seconds)
+        {
+            return Err(InvalidRoute::Rate);
+        }
+        if let RateKey::Header(name) = &rate.by {
+            field_name("policy.rate_limit.by.header", name)?;
+        }
+    }
+    if policy.max_in_flight == Some(0) {
+        return Err(InvalidRoute::InFlight);
+    }
+    let fits = policy.split.iter().all(|share| share.weight <= MAX_WEIGHT);
+    if policy.split.len() > MAX_SHARES || !fits {
+        return Err(InvalidRoute::Split);
+    }
+    match &policy.mirror {
+        Some(mirror) if !(1..=100).contains(&mirror.percent) => Err(InvalidRoute::Mirror),
+        _ => Ok(()),
+    }
+}
+
+fn check_rewrite(rewrite: &Rewrite, strip_prefix: bool) -> Result<(), InvalidRoute> {
+    if let Some(prefix) = &rewrite.path_prefix {
+        if strip_prefix {
+            return Err(InvalidRoute::TwoPrefixes);
+        }
+        path("rewrite.path_prefix", prefix)?;
+    }
+    rewrite.host.as_deref().map_or(Ok(()), |text| authority("rewrite.host", text))?;
+    changes("rewrite.request_headers", &rewrite.request_headers)?;
+    changes("rewrite.response_headers", &rewrite.response_headers)
+}
+
+fn check_redirect(redirect: &Redirect) -> Result<(), InvalidRoute> {
+    let Redirect { scheme, host, path_prefix, status } = redirect;
+    if scheme.is_none() && host.is_none() && path_prefix.is_none() {
+        return Err(InvalidRoute::Circle);
+    }
+    if !matches!(scheme.as_deref(), None | Some("http" | "https")) {
+        return Err(InvalidRoute::Redirect("scheme must be http or https"));
+    }
+    if !matches!(status, None | Some(301..=303 | 307 | 308)) {
+        return Err(InvalidRoute::Redirect("status must be 301, 302, 303, 307 or 308"));
+    }
+    host.as_deref().map_or(Ok(()), |text| authority("redirect.host", text))?;
+    path_prefix.as_deref().map_or(Ok(()), |text| path("redirect.path_prefix", text))
+}
+
+fn check_cors(cors: &Cors) -> Result<(), InvalidRoute> {
+    let is_origin = |origin: &String| {
+        let uri = origin.parse::<http::Uri>();
+        let plain = !origin.ends_with('/') && !origin.contains('@');
+        origin == "*"
+            || plain
+                && uri.is_ok_and(|uri| {
+                    uri.scheme().is_some() && uri.path_and_query().is_none_or(|path| path == "/")
+                })
+    };
+    if cors.origins.is_empty() || !cors.origins.iter().all(is_origin) {
+        return Err(InvalidRoute::Origins);
+    }
+    if cors.credentials && cors.origins.iter().any(|origin| origin == "*") {
+        return Err(InvalidRoute::Credentials);
+    }
+    for (field, names) in [("cors.headers", &cors.headers), ("cors.expose", &cors.expose)] {
+        names.iter().try_for_each(|name| field_name(field, name).map(|_| ()))?;
+    }
+    Ok(())
+}
+
+/// A host with or without a port.
+fn authority(field: &'static str, text: &str) -> Result<(), InvalidRoute> {
+    let parsed = text.parse::<http::uri::Authority>();
+    if parsed.is_ok() && !text.contains('@') {
+        Ok(())
+    } else {
+        Err(InvalidRoute::Authority { field })
+    }
+}
+
+fn changes(field: &'static str, changes: &HeaderChanges) -> Result<(), InvalidRoute> {
+    if changes.remove.len() > MAX_FIELDS {
+        return Err(InvalidRoute::TooManyFields { field });
+    }
+    fields(field, &changes.set)?;
+    for name in changes.remove.iter().chain(changes.set.keys()) {
+        // Framing is the gateway's: with a wrong length the next request would be read as part of this.
+        let framing = [CONNECTION, CONTENT_LENGTH, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE];
+        if framing.contains(&field_name(field, name)?) {
+            return Err(InvalidRoute::FieldOfConnection { field, name: name.clone() });
+        }
+    }
+    Ok(())
+}
+
+fn fields(field: &'static str, fields: &BTreeMap<String, String>) -> Result<(), InvalidRoute> {
+    if fields.len() > MAX_FIELDS {
+        return Err(InvalidRoute::TooManyFields { field });
+    }
+    for (name, value) in fields {
+        field_name(field, name)?;
+        if HeaderValue::from_str(value).is_err() {
+            return Err(InvalidRoute::FieldValue { field, name: name.clone() });
+        }
+    }
+    Ok(())
+}
+
+fn field_name(field: &'static str, name: &str) -> Result<HeaderName, InvalidRoute> {
+    name.parse()
+        .map_err(|_| InvalidRoute::FieldName { field, name: name.chars().take(40).collect() })
+}
+
+fn host(host: &str) -> Result<(), InvalidRoute> {
+    let name = host.strip_prefix("*.").unwrap_or(host);
+    let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'-' | b'[' | b']');
+    let v6 = name.starts_with('[') && name.ends_with(']');
+    let plain = name.bytes().all(|c| allowed(c) || (v6 && c == b':'));
+    let fits = (1..=253).contains(&name.len());
+    if fits && plain { Ok(()) } else { Err(InvalidRoute::Host) }
+}
+
+fn path_prefix(prefix: &str, has_own_host: bool) -> Result<(), InvalidRoute> {
+    let field = "match.path_prefix";
+    path(field, prefix)?;
+    let prefix = normal(prefix).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;
+    match RESERVED.iter().find(|reserved| is_below(&prefix, reserved)) {
+        Some(reserved) if !has_own_host => Err(InvalidRoute::Reserved(reserved)),
+        _ => Ok(()),
+    }
+}
+
+fn path(field: &'static str, path: &str) -> Result<(), InvalidRoute> {
+    let plain = path.bytes().all(|c| c.is_ascii_graphic()) && !path.contains(['?', '#', '{']);
+    if !path.starts_with('/') || path.len() > MAX_PATH_BYTES || !plain {
+        return Err(InvalidRoute::Path { field });
+    }
+    unambiguous(path).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;
+    if path.split('/').any(|segment| matches!(segment, "." | "..")) {
+        return Err(InvalidRoute::AmbiguousPath { field, cause: TargetError::DotSegment });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check_json(json: &str) -> Result<(), InvalidRoute> {
+        check(&serde_json::from_str(json).unwrap())
+    }
+
+    #[test]
+    fn a_route_is_a_match_and_a_target() {
+        for good in [
+            r#"{"match":{"path_prefix":"/shop"},"service":"shop"}"#,
+            r#"{"match":{"host":"*.example.org"},"endpoints":["http://127.0.0.1:1"]}"#,
+            r#"{"match":{"host":"[::1]"},"service":"shop","policy":{"retries":0,"timeout_ms":1}}"#,
+            r#"{"match":{"host":"a"},"redirect":{"host":"b:8080","status":308}}"#,
+            r#"{"match":{"host":"a","path_prefix":"/v1"},"service":"shop"}"#,
+            r#"{"match":{"host":"a"},"dns":"shop.svc:8080","policy":{"breaker":{"slow_percent":0}}}"#,
+            r#"{"match":{"host":"a","headers":{"x-new":"*"}},"service":"s",
+                "rewrite":{"path_prefix":"/v2","host":"b","request_headers":{"set":{"x-a":"1"}}},
+                "cors":{"origins":["https://a.example:8443"],"credentials":true},
+                "policy":{"rate_limit":{"requests":5,"by":{"header":"x-user"}},"hedge":true,
+                "split":[{"service":"t","weight":5}],"mirror":{"service":"u"},"balance":"consistent_hash"}}"#,
+        ] {
+            assert_eq!(check_json(good), Ok(()), "{good}");
+        }
+        for bad in [
+            r#"{"match":{"path_prefix":"/shop"}}"#,
+            r#"{"match":{"path_prefix":"/s"},"service":"s","endpoints":["http://127.0.0.1:1"]}"#,
+            r#"{"match":{},"service":"shop"}"#,
+            r#"{"match":{"path_prefix":"shop"},"service":"shop"}"#,
+            r#"{"match":{"path_prefix":"/a//b"},"service":"shop"}"#,
+            r#"{"match":{"path_prefix":"/a/../b"},"service":"shop"}"#,
+            r#"{"match":{"path_prefix":"/a?b"},"service":"shop"}"#,
+            r#"{"match":{"path_prefix":"/broker/x"},"service":"shop"}"#,
+            r#"{"match":{"path_prefix":"/v1"},"service":"shop"}"#,
+            r#"{"match":{"path_prefix":"/%761"},"service":"shop"}"#,
+            r#"{"match":{"path_prefix":"/v1","host":"*.a"},"service":"shop"}"#,
+            r#"{"match":{"path_prefix":"/v1","host":"localhost"},"service":"shop"}"#,
+            r#"{"match":{"path_prefix":"/v1","host":"[::1]"},"service":"shop"}"#,
+            r#"{"match":{"host":"a:80"},"service":"shop"}"#,
+            r#"{"match":{"host":"a b"},"service":"shop"}"#,
+            r#"{"match":{"host":"a"},"endpoints":["127.0.0.1:1"]}"#,
+            r#"{"match":{"host":"a"},"service":"s","policy":{"timeout_ms":0}}"#,
+            r#"{"match":{"host":"a"},"service":"s","policy":{"retries":6}}"#,
+            r#"{"match":{"host":"a"},"service":"s","redirect":{"host":"b"}}"#,
+            r#"{"match":{"host":"a"},"redirect":{}}"#,
+            r#"{"match":{"host":"a"},"dns":"http://shop.svc:8080"}"#,
+            r#"{"match":{"host":"a"},"redirect":{"host":"b","status":200}}"#,
+            r#"{"match":{"host":"a","headers":{"a b":"1"}},"service":"s"}"#,
+            r#"{"match":{"host":"a"},"service":"s","rewrite":{"path_prefix":"/x"},"strip_prefix":true}"#,
+            r#"{"match":{"host":"a"},"service":"s","rewrite":{"response_headers":{"set":{"a":"\n"}}}}"#,
+            r#"{"match":{"host":"a"},"service":"s","rewrite":{"request_headers":{"remove":["Content-Length"]}}}"#,
+            r#"{"match":{"host":"a"},"service":"s","cors":{"origins":["*"],"credentials":true}}"#,
+            r#"{"match":{"host":"a"},"service":"s","cors":{"origins":["a.example"]}}"#,
+            r#"{"match":{"host":"a"},"service":"s","policy":{"rate_limit":{"requests":0}}}"#,
+            r#"{"match":{"host":"a"},"service":"s","policy":{"max_in_flight":0}}"#,
+            r#"{"match":{"host":"a"},"service":"s","policy":{"breaker":{}}}"#,
+            r#"{"match":{"host":"a"},"dns":"s:1","policy":{"breaker":{"failure_percent":101}}}"#,
+            r#"{"match":{"host":"a"},"dns":"s:1","policy":{"breaker":{"open_min_ms":0}}}"#,
+            r#"{"match":{"host":"a"},"dns":"s:1","policy":{"breaker":{"ramp_ms":3600001}}}"#,
+            r#"{"match":{"host":"a"},"service":"s","policy":{"mirror":{"service":"t","percent":101}}}"#,
+        ] {
+            assert!(check_json(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn invalid_path_or_host_error_names_its_field() {
+        for (rest, field) in [
+            (r#""dns":"s:1","health_path":"healthz""#, "health_path "),
+            (r#""dns":"s""#, "dns: "),
+            (r#""endpoints":["s:1"]"#, "endpoints: "),
+            (r#""service":"s","rewrite":{"path_prefix":"/a//b"}"#, "rewrite.path_prefix: "),
+            (r#""service":"s","rewrite":{"host":"a b"}"#, "rewrite.host "),
+            (r#""redirect":{"path_prefix":"new"}"#, "redirect.path_prefix "),
+            (r#""redirect":{"host":"a@b"}"#, "redirect.host "),
+        ] {
+            let error = check_json(&format!(r#"{{"match":{{"host":"a"}},{rest}}}"#)).unwrap_err();
+            assert!(error.to_string().starts_with(field), "{rest}: {error}");
+        }
+    }
+
+    #[test]
+    fn what_would_have_no_effect_is_named() {
+        for (rest, field) in [
+            (r#""service":"s","health_path":"/h""#, "health_path"),
+            (r#""service":"s","protocol":"http2""#, "protocol"),
+            (r#""service":"s","policy":{"hash_header":"x-user"}"#, "policy.hash_header"),
+            (
+                r#""redirect":{"host":"b"},"policy":{"split":[{"service":"t","weight":5}]}"#,
+                "policy",
+            ),
+            (r#""redirect":{"host":"b"},"strip_prefix":true"#, "strip_prefix"),
+            (
+                r#""dns":"s:1","policy":{"breaker":{"open_min_ms":2,"open_max_ms":1}}"#,
+                "policy.breaker.open_max_ms",
+            ),
+        ] {
+            let spec = format!(r#"{{"match":{{"host":"a"}},{rest}}}"#);
+            assert_eq!(check_json(&spec), Ok(()), "it may be stored already: {rest}");
+            let spec: RouteSpec = serde_json::from_str(&spec).unwrap();
+            let refused = spec.check_new().unwrap_err();
+            assert!(refused.starts_with(&format!("`{field}` has no effect")), "{refused}");
+        }
+        let spec = r#"{"match":{"host":"a"},"dns":"s:1","protocol":"http2","health_path":"/h",
+            "policy":{"balance":"consistent_hash","hash_header":"x-user","breaker":{"open_max_ms":1}}}"#;
+        let spec: RouteSpec = serde_json::from_str(spec).unwrap();
+        assert_eq!(spec.check_new(), Ok(()));
+    }
+}

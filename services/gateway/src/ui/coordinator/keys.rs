@@ -1,0 +1,67 @@
+//! The page of the coordinator's keys.
+
+use api::coordinator::{KeyPage, KeyValue, Text};
+use api::gateway::{METHOD_KEYS, ROUTE_KEYS};
+use axum::response::Response;
+use chassis::problem::Problem;
+use http::Uri;
+use maud::{Markup, html};
+
+use super::{KeyRange, SERVICE, allow_forbidden, key_text};
+use crate::ui::context::Visitor;
+use crate::ui::page::{Ended, live, page as paged};
+use crate::ui::pager::PAGE_ROWS;
+use crate::ui::{format, redact};
+
+pub(in crate::ui) async fn page(
+    visitor: Visitor,
+    uri: Uri,
+    ended: Ended,
+) -> Result<Response, Problem> {
+    let range = KeyRange::of(&uri);
+    let keys = visitor.look::<KeyPage>(SERVICE, &range.request(&range.start, PAGE_ROWS)).await;
+    let content = allow_forbidden(keys.map(|keys| table(&keys, &range)))?;
+    let main = html! {
+        h1 { "Coordinator keys" }
+        (range.filter_form("Key prefix"))
+        (live("keys", "Keys in byte order", &content))
+    };
+    Ok(paged("Keys", &ended, &main))
+}
+
+fn table(keys: &KeyPage, range: &KeyRange) -> Markup {
+    html! {
+        @if keys.kvs.is_empty() { p.quiet { "No matching keys." } } @else {
+            table {
+                thead { tr { th { "Key" } th { "Value" } th.number { "Version" } th.number { "Mod revision" } th.number { "Lease" } } }
+                tbody {
+                    @for entry in &keys.kvs {
+                        @let key = key_text(&entry.key);
+                        tr data-testid="key" {
+                            td.key { (format::unfolding(&format!("key-{key}"), &key)) }
+                            td.wide { (value(&key, entry)) }
+                            td.number { (entry.version) }
+                            td.number { (entry.mod_revision) }
+                            td.number { code { (format::maybe(entry.lease, |lease| lease.to_string())) } }
+                        }
+                    }
+                }
+            }
+        }
+        (range.links(keys.next.as_deref()))
+    }
+}
+
+fn value(key: &str, entry: &KeyValue) -> Markup {
+    let text = match &entry.value {
+        Some(Text::Plain(text)) => text.clone(),
+        Some(Text::Encoded(bytes)) => format!("base64: {}", bytes.base64),
+        None => String::new(),
+    };
+    // Routes and methods can contain credentials in headers and queries.
+    let is_definition = key.starts_with(ROUTE_KEYS) || key.starts_with(METHOD_KEYS);
+    if is_definition || redact::is_secret(key, &text) {
+        return html! { span.quiet { (redact::HIDDEN) } };
+    }
+    format::unfolding(&format!("value-{key}"), &text)
+}

@@ -1,0 +1,69 @@
+//! The page of the coordinator's leases.
+
+use api::coordinator::{Lease, LeaseList};
+use axum::response::Response;
+use chassis::extract::Query;
+use chassis::problem::Problem;
+use futures_util::{StreamExt as _, stream};
+use maud::{Markup, html};
+
+use super::{CONCURRENCY, SERVICE, key_text};
+use crate::ui::context::{Reader, Visitor};
+use crate::ui::format;
+use crate::ui::page::{Ended, live, page as paged};
+use crate::ui::pager::Pager;
+
+/// Number of keys that are shown for a lease.
+const SHOWN_KEYS: usize = 3;
+
+pub(in crate::ui) async fn page(
+    visitor: Visitor,
+    Query(pager): Query<Pager>,
+    ended: Ended,
+) -> Result<Response, Problem> {
+    let coordinator = visitor.reader(SERVICE).await?;
+    let LeaseList { mut leases } = coordinator.get("/v1/leases").await?;
+    // The API sorts by expiry, which changes with every keepalive.
+    leases.sort_by_key(|lease| lease.id);
+    let (leases, links) = pager.select(&leases);
+    let mut reads = Vec::new();
+    for lease in leases {
+        reads.push(row(&coordinator, lease));
+    }
+    let rows: Vec<Markup> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
+    let content = html! {
+        @if rows.is_empty() { p.quiet { "No leases." } } @else {
+            table {
+                thead { tr { th { "Lease" } th.number { "TTL" } th.number { "Remaining" } th { "Keys" } } }
+                tbody { @for row in rows { (row) } }
+            }
+            (links)
+        }
+    };
+    let main = html! { h1 { "Leases" } (live("leases", "Leases by ID", &content)) };
+    Ok(paged("Leases", &ended, &main))
+}
+
+async fn row(coordinator: &Reader<'_>, lease: &Lease) -> Markup {
+    let details = coordinator.get::<Lease>(&format!("/v1/leases/{}", lease.id)).await;
+    let duration = |seconds: u64| format!("{} s", format::count(seconds));
+    html! {
+        tr data-testid="lease" {
+            td { code { (lease.id) } }
+            td.number { (duration(lease.ttl_seconds)) }
+            td.number { (duration(lease.remaining_seconds)) }
+            td.wide {
+                @match details.map(|details| details.keys.unwrap_or_default()) {
+                    Ok(keys) => {
+                        @if keys.is_empty() { "–" }
+                        @for (index, key) in keys.iter().take(SHOWN_KEYS).enumerate() {
+                            div { (format::unfolding(&format!("{}-{index}", lease.id), &key_text(key))) }
+                        }
+                        @if keys.len() > SHOWN_KEYS { span.quiet { "and " (keys.len() - SHOWN_KEYS) " more" } }
+                    }
+                    Err(problem) => span.quiet { (problem.details().detail) },
+                }
+            }
+        }
+    }
+}

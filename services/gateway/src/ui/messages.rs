@@ -1,0 +1,88 @@
+//! Messages as tables show them, with the way to their traces.
+
+use std::collections::BTreeMap;
+
+use api::broker::{DeadLetter, Message, PeekedMessage};
+use api::headers::{TRACEPARENT, TRACESTATE};
+use maud::{Markup, html};
+
+use super::{Dashboard, format};
+
+impl Dashboard {
+    /// Messages of a topic, in the given order.
+    pub(super) fn messages(&self, messages: &[Message]) -> Markup {
+        html! {
+            table {
+                thead { tr { th { "Partition:offset" } th { "Published" } th { "Key" } th { "Data" } th { "Attributes" } th { "Trace" } } }
+                tbody {
+                    @for message in messages {
+                        @let place = format!("{}:{}", message.partition, message.offset);
+                        tr data-testid="message" {
+                            td { (place) }
+                            td { time { (message.published_at) } }
+                            td { (message.key.as_deref().unwrap_or("–")) }
+                            td { (format::payload(&place, message.data.as_deref(), message.data_base64.as_deref())) }
+                            td { (attributes(&message.attributes)) }
+                            td { (self.trace(&message.attributes)) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Messages of a queue, in the order in which they would be delivered.
+    pub(super) fn peeked(&self, messages: &[PeekedMessage]) -> Markup {
+        let are_dead = messages.iter().any(|message| message.dead_letter.is_some());
+        html! {
+            table {
+                thead {
+                    tr {
+                        th { "ID" } th { "Sent" } th.number { "Priority" } th.number { "Deliveries" } th { "Data" } th { "Attributes" }
+                        @if are_dead { th { "Dead-letter reason" } }
+                        th { "Trace" }
+                    }
+                }
+                tbody {
+                    @for message in messages {
+                        tr data-testid="message" {
+                            td { (message.id) }
+                            td { time { (message.published_at) } }
+                            td.number { (message.priority) }
+                            td.number { (message.deliveries) }
+                            td { (format::payload(&message.id, message.data.as_deref(), message.data_base64.as_deref())) }
+                            td { (attributes(&message.attributes)) }
+                            @if are_dead { td { @if let Some(dead) = &message.dead_letter { (reason(dead)) } } }
+                            td { (self.trace(&message.attributes)) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// The link to the trace in which a message was published.
+    fn trace(&self, attributes: &BTreeMap<String, String>) -> Markup {
+        let trace = attributes.get(TRACEPARENT).and_then(|context| context.split('-').nth(1));
+        match trace.filter(|_| !self.jaeger.is_empty()) {
+            Some(trace) => html! { a href={ (self.jaeger) "/trace/" (trace) } { "View trace" } },
+            None => html! { "–" },
+        }
+    }
+}
+
+fn reason(dead: &DeadLetter) -> Markup {
+    let DeadLetter { source, reason, failure, deliveries, moved_at, .. } = dead;
+    html! {
+        (reason) " after " (deliveries) " deliveries from " code { (source) }
+        @if let Some(failure) = failure { ": " (failure) }
+        " · " time { (moved_at) }
+    }
+}
+
+/// Without the context of the trace, which has a column of its own.
+fn attributes(attributes: &BTreeMap<String, String>) -> Markup {
+    let shown =
+        attributes.iter().filter(|(name, _)| ![TRACEPARENT, TRACESTATE].contains(&name.as_str()));
+    html! { @for (name, value) in shown { span.attribute { (name) "=" (value) } " " } }
+}

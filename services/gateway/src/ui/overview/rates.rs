@@ -1,0 +1,89 @@
+//! Request, error and message rates.
+
+use api::broker::{SubscriptionList, TopicList};
+use diagnosis::Survey;
+use futures_util::future::join_all;
+use maud::{Markup, html};
+
+use crate::ui::context::Visitor;
+use crate::ui::history::Course;
+use crate::ui::topics::path_of;
+use crate::ui::traffic::{CLIENT_ERRORS, REQUESTS, SERVER_ERRORS};
+use crate::ui::{NODE_TIMEOUT, chart, format};
+
+/// Each topic with subscriptions costs one request. With more topics, acks and lag are not shown.
+const MAX_SUBSCRIBED_TOPICS: usize = 100;
+
+/// Sums over all topics and queues. A value is `None` unless every part of it could be read.
+#[derive(Default)]
+struct MessageTotals {
+    published: Option<u64>,
+    acked: Option<u64>,
+    backlog: Option<u64>,
+}
+
+pub(super) async fn render(visitor: &Visitor, survey: &Survey) -> Markup {
+    let dashboard = &visitor.dashboard;
+    let (requests, totals) = tokio::join!(dashboard.sample_requests(), totals(visitor, survey));
+    let sample = |name, total: Option<u64>| {
+        Some(dashboard.history.note(name, dashboard.clock.now(), &[total? as f64]))
+    };
+    let (published, acked) = (sample("published", totals.published), sample("acked", totals.acked));
+    let rate = |course: &Option<Course>| format::rate(course.as_ref().and_then(|it| it.rate(0)));
+    let rates = |course: &Option<Course>| course.as_ref().map(|it| it.rates(0)).unwrap_or_default();
+    let errors = requests.rate(SERVER_ERRORS);
+    html! {
+        dl.tiles {
+            (format::fact("Requests", &html! { (format::rate(requests.rate(REQUESTS))) }))
+            (format::fact("Server errors", &html! { span.bad[errors > Some(0.0)] { (format::rate(errors)) } }))
+            (format::fact("Client errors", &html! { (format::rate(requests.rate(CLIENT_ERRORS))) }))
+            (format::fact("Published", &html! { (rate(&published)) }))
+            (format::fact("Acknowledged", &html! { (rate(&acked)) }))
+            (format::fact("Backlog", &html! { (format::maybe(totals.backlog, format::count)) }))
+        }
+        div.charts {
+            (chart::over_time("Requests per second", &[("this gateway", requests.rates(REQUESTS))]))
+            (chart::over_time("Errors per second", &[("4xx", requests.rates(CLIENT_ERRORS)), ("5xx", requests.rates(SERVER_ERRORS))]))
+            (chart::over_time("Messages per second", &[("published", rates(&published)), ("acked", rates(&acked))]))
+        }
+    }
+}
+
+async fn totals(visitor: &Visitor, survey: &Survey) -> MessageTotals {
+    let (Some(Ok(queues)), Some(Ok(topics))) = (&survey.queues, &survey.topics) else {
+        return MessageTotals::default();
+    };
+    let (mut published, mut acked, mut backlog) = (0, 0, 0);
+    for queue in &queues.queues {
+        published += queue.stats.sent;
+        acked += queue.stats.acked;
+        backlog += queue.stats.messages;
+    }
+    published +=
+        topics.topics.iter().flat_map(|it| &it.partition_stats).map(|it| it.next).sum::<u64>();
+    let published = Some(published);
+    let Ok(Some(lists)) = tokio::time::timeout(NODE_TIMEOUT, subscriptions(visitor, topics)).await
+    else {
+        return MessageTotals { published, ..MessageTotals::default() };
+    };
+    for subscription in lists.iter().flat_map(|list| &list.subscriptions) {
+        acked += subscription.stats.acked;
+        backlog += subscription.stats.lag;
+    }
+    MessageTotals { published, acked: Some(acked), backlog: Some(backlog) }
+}
+
+async fn subscriptions(visitor: &Visitor, topics: &TopicList) -> Option<Vec<SubscriptionList>> {
+    let subscribed = topics.topics.iter().filter(|topic| !topic.subscriptions.is_empty());
+    let paths: Vec<_> =
+        subscribed.map(|it| format!("{}/subscriptions", path_of(&it.name))).collect();
+    if paths.len() > MAX_SUBSCRIBED_TOPICS {
+        return None;
+    }
+    let broker = visitor.reader("broker").await.ok()?;
+    let mut reads = Vec::new();
+    for path in &paths {
+        reads.push(broker.get::<SubscriptionList>(path));
+    }
+    join_all(reads).await.into_iter().map(Result::ok).collect()
+}

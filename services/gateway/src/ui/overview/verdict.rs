@@ -1,0 +1,106 @@
+//! The health verdict and the list of problems.
+
+use diagnosis::Finding;
+use maud::{Markup, html};
+
+use super::inventory::{Health, Node};
+use crate::ui::format::{self, Tone};
+
+/// Number of problems that are visible without expanding the list.
+const VISIBLE_PROBLEMS: usize = 6;
+/// Maximum number of listed problems.
+const MAX_PROBLEMS: usize = 200;
+
+/// Renders the findings of `quartet doctor`, and adds the unhealthy nodes that they do not name.
+pub(super) fn render(mut findings: Vec<Finding>, nodes: &[Node<'_>]) -> Markup {
+    let unnamed: Vec<Finding> = nodes.iter().filter_map(|it| of_node(it, &findings)).collect();
+    findings.extend(unnamed);
+    findings.sort_by_key(|finding| (finding.inconclusive, !finding.grave));
+    let skipped = findings.iter().filter(|it| it.inconclusive).count();
+    let errors = findings.iter().filter(|it| it.grave && !it.inconclusive).count();
+    let warnings = findings.len() - errors - skipped;
+    let (tone, title) = match (errors, skipped, warnings) {
+        (1.., ..) => (Tone::Bad, "Unhealthy"),
+        (0, 1.., _) => (Tone::Neutral, "Health unknown"),
+        (0, 0, 1..) => (Tone::Warning, "Healthy, with warnings"),
+        (0, 0, 0) => (Tone::Good, "Healthy"),
+    };
+    let healthy = nodes.iter().filter(|node| node.health == Health::Healthy).count();
+    let mut summary = vec![format!("{healthy} of {} nodes healthy", nodes.len())];
+    for (count, noun) in [(errors, "error"), (warnings, "warning"), (skipped, "skipped check")] {
+        if count > 0 {
+            summary.push(format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
+        }
+    }
+    if findings.is_empty() {
+        summary.push("no problems found".to_owned());
+    }
+    html! {
+        (banner(tone, title, &summary.join(" · ")))
+        @if !findings.is_empty() {
+            ul.findings { @for finding in findings.iter().take(VISIBLE_PROBLEMS) { (item(finding)) } }
+        }
+        @if findings.len() > VISIBLE_PROBLEMS {
+            details id="more-problems" {
+                summary { (findings.len() - VISIBLE_PROBLEMS) " more" }
+                ul.findings { @for finding in findings.iter().take(MAX_PROBLEMS).skip(VISIBLE_PROBLEMS) { (item(finding)) } }
+            }
+        }
+        @if findings.len() > MAX_PROBLEMS {
+            p.quiet { "Run " code { "quartet doctor" } " to see the other " (findings.len() - MAX_PROBLEMS) "." }
+        }
+    }
+}
+
+/// The verdict shown when the visitor lacks permission to run the checks.
+pub(super) fn unknown(reason: &str) -> Markup {
+    banner(Tone::Neutral, "Health unknown", reason)
+}
+
+fn banner(tone: Tone, title: &str, summary: &str) -> Markup {
+    html! { div.verdict.(tone.class()) { strong data-testid="verdict" { (title) } " " span { (summary) } } }
+}
+
+fn item(finding: &Finding) -> Markup {
+    let badge = match finding {
+        Finding { inconclusive: true, .. } => format::badge(Tone::Neutral, "skipped"),
+        Finding { grave: true, .. } => format::badge(Tone::Bad, "error"),
+        Finding { .. } => format::badge(Tone::Warning, "warning"),
+    };
+    html! {
+        li data-testid="problem" {
+            (badge)
+            div {
+                span.what { (finding.what) } " "
+                span.quiet {
+                    // Remedies mark commands with backticks.
+                    @for (index, part) in finding.then.split('`').enumerate() {
+                        @if index % 2 == 1 { code { (part) } } @else { (part) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// `quartet doctor` has no roster and may be unable to reach the nodes, so it reports a node as down
+/// only after the gateway or the node's cluster has noticed.
+fn of_node(node: &Node<'_>, findings: &[Finding]) -> Option<Finding> {
+    let Node { service, name, note, .. } = node;
+    let finding = match node.health {
+        Health::Healthy | Health::Unknown => return None,
+        Health::Down => {
+            Finding::error(format!("{service} {name} is down"), "Start it, or check its log.")
+        }
+        Health::Degraded => Finding::warning(format!("{service} {name}: {note}"), "Check its log."),
+    };
+    let names_node = |other: &Finding| {
+        let mut words = other.what.split([' ', ',']).map(|word| word.trim_end_matches(':'));
+        words.any(|word| word == name || !word.is_empty() && word == node.url())
+            || node.health == Health::Degraded
+                && other.what.contains(note.rsplit(": ").next().unwrap_or(note))
+    };
+    let mut comparable = findings.iter().filter(|other| other.grave || !finding.grave);
+    let is_reported = comparable.any(names_node);
+    (!is_reported).then_some(finding)
+}

@@ -1,0 +1,113 @@
+//! Probes upstream endpoints while a page shows them.
+//!
+//! The balancer learns of a failure from requests and health checks. An idle endpoint without a
+//! health check would therefore look healthy forever.
+
+use std::sync::Arc;
+
+use api::gateway::{EndpointHealth, EndpointView};
+use futures_util::future::join_all;
+use maud::Markup;
+use telemetry::trace::WithContext as _;
+use tokio::net::TcpStream;
+
+use super::NODE_TIMEOUT;
+use super::context::Visitor;
+use super::format::{self, Tone};
+use crate::upstream::Upstream;
+use crate::upstream::address::{address_of, host_and_port};
+
+/// Maximum number of probes for one page.
+const MAX_PROBES: usize = 256;
+
+/// The state of an endpoint, from the balancer and a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EndpointState {
+    /// It passes its health check.
+    Healthy,
+    /// It accepts connections and has no health check.
+    Reachable,
+    /// It has no health check and was not probed.
+    Unchecked,
+    /// It failed the probe, but the balancer has not ejected it.
+    Unreachable,
+    Ejected,
+}
+
+impl EndpointState {
+    pub(super) const fn is_up(self) -> bool {
+        !matches!(self, Self::Unreachable | Self::Ejected)
+    }
+
+    pub(super) fn badge(self) -> Markup {
+        match self {
+            Self::Healthy => format::badge(Tone::Good, "healthy"),
+            Self::Reachable => format::badge(Tone::Good, "reachable"),
+            Self::Unchecked => format::badge(Tone::Neutral, "unchecked"),
+            Self::Unreachable => format::badge(Tone::Bad, "unreachable"),
+            Self::Ejected => format::badge(Tone::Bad, "ejected"),
+        }
+    }
+}
+
+pub(super) struct ProbedEndpoint {
+    pub(super) view: EndpointView,
+    pub(super) state: EndpointState,
+}
+
+pub(super) struct ProbedUpstream {
+    pub(super) service: String,
+    /// Sorted by instance name and URL.
+    pub(super) endpoints: Vec<ProbedEndpoint>,
+}
+
+/// Probes the endpoints of these upstreams concurrently.
+pub(super) async fn probe(visitor: &Visitor, upstreams: Vec<Arc<Upstream>>) -> Vec<ProbedUpstream> {
+    let mut budget = 0..MAX_PROBES;
+    let mut pending = Vec::new();
+    for upstream in upstreams {
+        let view = upstream.view();
+        let is_ours = diagnosis::SERVICES.contains(&view.service.as_str());
+        let checked: Vec<_> =
+            upstream.checked().iter().map(|(it, _)| it.key.address.to_string()).collect();
+        let mut probes = Vec::new();
+        for view in view.endpoints {
+            let (may_probe, has_check) =
+                (budget.next().is_some(), checked.contains(&view.endpoint));
+            probes.push(async move {
+                let state = match view.health {
+                    EndpointHealth::Ejected => EndpointState::Ejected,
+                    _ if may_probe && !responds(visitor, &view.endpoint, is_ours).await => {
+                        EndpointState::Unreachable
+                    }
+                    _ if has_check => EndpointState::Healthy,
+                    _ if may_probe => EndpointState::Reachable,
+                    EndpointHealth::Healthy => EndpointState::Unchecked,
+                };
+                ProbedEndpoint { view, state }
+            });
+        }
+        let service = view.service;
+        pending.push(async move {
+            let mut endpoints = join_all(probes).await;
+            endpoints.sort_by(|a, b| format::natural_order(&label(&a.view), &label(&b.view)));
+            ProbedUpstream { service, endpoints }
+        });
+    }
+    join_all(pending).untraced().await
+}
+
+fn label(view: &EndpointView) -> String {
+    format!("{} {}", view.instance.as_deref().unwrap_or_default(), view.endpoint)
+}
+
+/// A user's service gets only a TCP connection, because no request is known to be harmless to it.
+async fn responds(visitor: &Visitor, url: &str, is_ours: bool) -> bool {
+    if is_ours {
+        return visitor.dashboard.fetcher.responds(url).await;
+    }
+    let Ok(address) = address_of(url) else { return false };
+    let (host, port) = host_and_port(&address.authority);
+    let connect = TcpStream::connect((host.trim_matches(['[', ']']), port));
+    matches!(tokio::time::timeout(NODE_TIMEOUT, connect).await, Ok(Ok(_)))
+}

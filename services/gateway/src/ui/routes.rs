@@ -1,0 +1,227 @@
+//! The pages of routes and RPC methods.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::auth::Role;
+use api::gateway::{Balance, MethodSpec, Redirect, RouteSpec};
+use axum::extract::State;
+use axum::response::Response;
+use chassis::extract::Query;
+use chassis::problem::Problem;
+use maud::{Markup, html};
+
+use super::context::Visitor;
+use super::format::{self, Tone};
+use super::page::{Ended, live, outdated_copy, page};
+use super::pager::Pager;
+use super::reachability::{self, ProbedUpstream};
+use super::redact;
+use super::traffic::{REQUESTS, SERVER_ERRORS};
+use crate::handlers::InFile;
+use crate::routing::registry::{Documents, Registry};
+use crate::routing::table::{Route, own_upstream};
+use crate::rpc::builtin::Builtin;
+
+pub(super) async fn routes(
+    visitor: Visitor,
+    State(registry): State<Registry<RouteSpec>>,
+    State(InFile(file)): State<InFile>,
+    Query(pager): Query<Pager>,
+    ended: Ended,
+) -> Result<Response, Problem> {
+    visitor.caller.may_all(Role::Read)?;
+    let (table, file) = (visitor.gateway.shared.table.load_full(), file.borrow().clone());
+    let (routes, links) = pager.select(table.routes());
+    let names = routes.iter().map(|route| upstream_of(route)).collect();
+    let dashboard = &visitor.dashboard;
+    let (upstreams, requests) = tokio::join!(probe(&visitor, names), dashboard.route_requests());
+    let content = html! {
+        (warnings(&registry.now(), table.is_partial))
+        @if routes.is_empty() { p.quiet { "No routes. Create one with " code { "PUT /v1/routes/NAME" } "." } } @else {
+            table {
+                thead {
+                    tr {
+                        th { "Route" } th { "Match" } th { "Target" } th { "Endpoints" } th.number { "Requests" }
+                        th.number { "Errors" } th { "Policy" } th { "Source" }
+                    }
+                }
+                tbody {
+                    @for route in routes {
+                        @let (name, spec) = (route.name(), route.spec());
+                        @let counts = requests.get(name).copied().unwrap_or_default();
+                        @let course = dashboard.history.note(&format!("route/{name}"), dashboard.clock.now(), &counts);
+                        tr data-testid={ "route-" (name) } {
+                            td { (name) }
+                            td.wide { (conditions(spec)) }
+                            td { (target(spec)) }
+                            td { @if spec.redirect.is_some() { "–" } @else { (endpoints(&upstreams, &upstream_of(route))) } }
+                            td.number { (format::rate(course.rate(REQUESTS))) }
+                            td.number.bad[course.rate(SERVER_ERRORS) > Some(0.0)] { (format::rate(course.rate(SERVER_ERRORS))) }
+                            td.wide { @for feature in features(spec) { span.attribute { (feature) } " " } }
+                            td { (if file.routes.contains_key(name) { "file" } else { "coordinator" }) }
+                        }
+                    }
+                }
+            }
+            (links)
+        }
+    };
+    let main = html! { h1 { "Routes" } (live("routes", "Routes in matching order", &content)) };
+    Ok(page("Routes", &ended, &main))
+}
+
+pub(super) async fn methods(
+    visitor: Visitor,
+    State(registry): State<Registry<MethodSpec>>,
+    Query(pager): Query<Pager>,
+    ended: Ended,
+) -> Result<Response, Problem> {
+    visitor.caller.may_all(Role::Read)?;
+    let documents = registry.now();
+    let mut all: Vec<(&String, &MethodSpec)> = documents.entries.iter().collect();
+    all.sort_by(|a, b| format::natural_order(a.0, b.0));
+    let (methods, links) = pager.select(&all);
+    let names = methods.iter().map(|(_, spec)| spec.service.to_string()).collect();
+    let upstreams = probe(&visitor, names).await;
+    let registered = html! {
+        (warnings(&documents, visitor.gateway.shared.table.load().is_partial))
+        @if methods.is_empty() { p.quiet { "No methods. Register one with " code { "PUT /v1/methods/NAME" } "." } } @else {
+            table {
+                thead { tr { th { "Method" } th { "Service" } th { "Endpoints" } th { "Request" } th.number { "Timeout" } th { "Options" } } }
+                tbody {
+                    @for (name, spec) in methods {
+                        tr data-testid={ "method-" (name) } {
+                            td { (name) }
+                            td { (spec.service.as_str()) }
+                            td { (endpoints(&upstreams, spec.service.as_str())) }
+                            td.wide { code.data { (spec.http_method.as_str()) " " (redact::url(&spec.path)) } }
+                            td.number { (format::count(spec.timeout_ms)) " ms" }
+                            td {
+                                @if let Some(is) = spec.idempotent { span.attribute { @if !is { "not " } "idempotent" } " " }
+                                @if spec.data_schema.is_some() { span.attribute { "schema" } }
+                            }
+                        }
+                    }
+                }
+            }
+            (links)
+        }
+    };
+    let main = html! {
+        h1 { "RPC methods" }
+        (live("methods", "Registered methods", &registered))
+        section {
+            h2 { "Built-in methods" }
+            table {
+                thead { tr { th { "Method" } th { "Service" } th { "Description" } } }
+                tbody {
+                    @for method in Builtin::ALL {
+                        tr { td { (method.name()) } td { (method.service().unwrap_or("gateway")) } td.wide { (method.summary()) } }
+                    }
+                }
+            }
+        }
+    };
+    Ok(page("Methods", &ended, &main))
+}
+
+fn upstream_of(route: &Route) -> String {
+    route.spec().service.as_ref().map_or_else(|| own_upstream(route.name()), ToString::to_string)
+}
+
+async fn probe(visitor: &Visitor, names: BTreeSet<String>) -> Vec<ProbedUpstream> {
+    let upstreams = names.iter().filter_map(|name| visitor.gateway.upstreams().get(name)).collect();
+    reachability::probe(visitor, upstreams).await
+}
+
+fn endpoints(upstreams: &[ProbedUpstream], service: &str) -> Markup {
+    let upstream = upstreams.iter().find(|upstream| upstream.service == service);
+    let all = upstream.map_or(&[][..], |upstream| &upstream.endpoints);
+    let up = all.iter().filter(|endpoint| endpoint.state.is_up()).count();
+    let tone = match up {
+        0 => Tone::Bad,
+        _ if up < all.len() => Tone::Warning,
+        _ => Tone::Good,
+    };
+    format::badge(tone, &format!("{up} of {} up", all.len()))
+}
+
+/// Reports an outdated or missing copy, and stored definitions that are invalid. The validation
+/// errors can quote header values, so only the API returns them.
+fn warnings<T>(documents: &Documents<T>, is_partial: bool) -> Markup {
+    let invalid: &BTreeMap<String, String> = &documents.refused;
+    html! {
+        @if is_partial || documents.revision > 0 && !documents.connected { (outdated_copy()) }
+        @if !invalid.is_empty() {
+            p.problem {
+                "These stored definitions are invalid and have no effect: "
+                @for name in invalid.keys().take(20) { code.data { (name) } " " }
+                "The list in the API has the reasons under " code { "refused" } "."
+            }
+        }
+    }
+}
+
+/// Header values can be credentials, so only the names appear.
+fn conditions(spec: &RouteSpec) -> Markup {
+    let matches = &spec.matches;
+    html! {
+        code.data {
+            @for method in &matches.methods { (method.as_str()) " " }
+            (matches.host.as_deref().unwrap_or_default()) (matches.path_prefix.as_deref().unwrap_or("/"))
+        }
+        @for name in matches.headers.keys() { " " span.attribute { "header " (name) } }
+    }
+}
+
+fn target(spec: &RouteSpec) -> Markup {
+    html! {
+        @if let Some(service) = &spec.service { "service " (service.as_str()) }
+        @if let Some(name) = &spec.dns { "DNS " code { (name) } }
+        @for url in &spec.endpoints { div { code { (redact::url(url)) } } }
+        @if let Some(Redirect { scheme, host, path_prefix, status }) = &spec.redirect {
+            "redirect " (status.unwrap_or(302)) " "
+            code {
+                @if let Some(scheme) = scheme { (scheme) "://" }
+                (host.as_deref().unwrap_or("…")) (path_prefix.as_deref().unwrap_or_default())
+            }
+        }
+    }
+}
+
+/// The settings of a route that differ from the defaults.
+fn features(spec: &RouteSpec) -> Vec<String> {
+    let policy = &spec.policy;
+    let balance = policy.balance.map(|balance| match balance {
+        Balance::RoundRobin => "round robin",
+        Balance::LeastLatency => "least latency",
+        Balance::ConsistentHash => "consistent hash",
+    });
+    let values = [
+        policy.timeout_ms.map(|ms| format!("timeout {ms} ms")),
+        policy.per_try_timeout_ms.map(|ms| format!("per-try timeout {ms} ms")),
+        policy.retries.map(|retries| format!("retries {retries}")),
+        policy
+            .rate_limit
+            .as_ref()
+            .map(|it| format!("limit {} per {} s", it.requests, it.per_seconds)),
+        policy.max_in_flight.map(|max| format!("max {max} in flight")),
+        policy.mirror.as_ref().map(|it| format!("mirror {}% to {}", it.percent, it.service)),
+        balance.map(str::to_owned),
+    ];
+    let splits =
+        policy.split.iter().map(|it| format!("split to {} (weight {})", it.service, it.weight));
+    let flags = [
+        (spec.strip_prefix, "strip prefix"),
+        (spec.rewrite.is_some(), "rewrite"),
+        (spec.cors.is_some(), "CORS"),
+        (spec.compress, "gzip"),
+        (spec.health_path.is_some(), "health check"),
+        (policy.breaker.is_some(), "custom breaker"),
+        (policy.hedge, "hedging"),
+        (policy.throttle, "throttling"),
+        (policy.adaptive_limit, "adaptive limit"),
+    ];
+    let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name.to_owned());
+    values.into_iter().flatten().chain(splits).chain(flags).collect()
+}

@@ -1,0 +1,96 @@
+//! The page of registered service instances.
+
+use std::collections::BTreeSet;
+
+use api::auth::Role;
+use api::coordinator::{Check, InstanceStatus};
+use axum::extract::State;
+use axum::response::Response;
+use chassis::extract::Query;
+use chassis::problem::Problem;
+use client::etcd::Instance;
+use maud::{Markup, html};
+
+use super::context::Visitor;
+use super::format::{self, Tone};
+use super::page::{Ended, live, outdated_copy, page as paged};
+use super::pager::Pager;
+use super::reachability::{self, ProbedUpstream};
+use super::redact;
+use crate::handlers::Registered;
+use crate::upstream::address::address_of;
+
+struct Row<'a> {
+    service: &'a str,
+    name: &'a str,
+    instance: &'a Instance,
+}
+
+pub(super) async fn page(
+    visitor: Visitor,
+    State(Registered(registry)): State<Registered>,
+    Query(pager): Query<Pager>,
+    ended: Ended,
+) -> Result<Response, Problem> {
+    // The same rule as for `/v1/services`.
+    visitor.caller.may_all(Role::Read)?;
+    let known = registry.as_ref().map(|watch| watch.borrow().clone()).unwrap_or_default();
+    let mut all = Vec::new();
+    for (service, instances) in &known.services {
+        all.extend(instances.iter().map(|(name, instance)| Row { service, name, instance }));
+    }
+    all.sort_by(|a, b| {
+        format::natural_order(a.service, b.service).then(format::natural_order(a.name, b.name))
+    });
+    let (rows, links) = pager.select(&all);
+    let services: BTreeSet<&str> = rows.iter().map(|row| row.service).collect();
+    let upstreams = services.iter().filter_map(|it| visitor.gateway.upstreams().get(it)).collect();
+    let upstreams = reachability::probe(&visitor, upstreams).await;
+    let content = html! {
+        @if registry.is_none() { p.quiet { "This gateway has no coordinator. Set " code { "coordinator.endpoints" } "." } }
+        @else if !known.connected { (outdated_copy()) }
+        @if rows.is_empty() { p.quiet { "No registered instances." } } @else {
+            table {
+                thead { tr { th { "Service" } th { "Instance" } th { "State" } th { "Address" } th { "Registry check" } th { "Tags and metadata" } } }
+                tbody { @for row in rows { (render(row, &upstreams)) } }
+            }
+            (links)
+        }
+    };
+    let main = html! { h1 { "Services" } (live("services", "Registered instances", &content)) };
+    Ok(paged("Services", &ended, &main))
+}
+
+fn render(row: &Row<'_>, upstreams: &[ProbedUpstream]) -> Markup {
+    let Instance { value, url, reason, .. } = row.instance;
+    let address = address_of(url.as_str()).map(|it| it.to_string()).unwrap_or_default();
+    let upstream = upstreams.iter().find(|upstream| upstream.service == row.service);
+    let endpoint =
+        upstream.and_then(|it| it.endpoints.iter().find(|it| it.view.endpoint == address));
+    let state = match (value.status, endpoint) {
+        (Some(InstanceStatus::Failing), _) => format::badge(Tone::Bad, "failing"),
+        (_, Some(endpoint)) => endpoint.state.badge(),
+        (_, None) => format::badge(Tone::Neutral, "unchecked"),
+    };
+    html! {
+        tr data-testid={ "instance-" (row.name) } {
+            td { (row.service) }
+            td.name { (row.name) }
+            td { (state) @if let Some(reason) = reason { " " span.quiet { (reason) } } }
+            td { code { (value.address) ":" (value.port) } }
+            td {
+                @match &value.check {
+                    Some(Check { http: Some(path), .. }) => { "HTTP " code.data { (redact::url(path)) } }
+                    Some(Check { ttl_seconds: Some(ttl), .. }) => { "TTL " (ttl) " s" }
+                    _ => "–",
+                }
+            }
+            td.wide {
+                @for tag in &value.tags { span.attribute { (tag) } " " }
+                @for (name, text) in &value.meta {
+                    span.attribute { (name) "=" @if redact::is_secret(name, text) { (redact::HIDDEN) } @else { (text) } } " "
+                }
+            }
+        }
+    }
+}
