@@ -48,20 +48,20 @@ mod mutants;
 pub mod history;
 
 pub mod command;
-pub mod comparison;
 pub mod digest;
+pub mod divergence;
 
 pub mod ack;
 pub mod consistency;
 
 pub mod handshake;
 
+mod catch_up;
+mod counters;
 mod effect;
-mod filling;
+mod leadership_check;
 mod primary;
 mod replica;
-mod rounds;
-mod tokens;
 
 pub mod discarded;
 pub mod promotion;

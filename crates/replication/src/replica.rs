@@ -1,11 +1,11 @@
 //! A member that follows the primary.
 
 use crate::ack::Confirmed;
-use crate::filling::Filling;
+use crate::catch_up::Filling;
+use crate::counters::{Counters, Tokens};
 use crate::handshake::{Hello, Plan, Refusal};
 use crate::mutants::{self, Mutant};
 use crate::promotion::{Mandate, Word};
-use crate::tokens::{Counters, Tokens};
 use crate::wire::FromPrimary;
 use crate::{
     Effect, Entry, Epoch, Epochs, Fault, Hash, Head, Index, IoToken, MemberId, Position, Primary,

@@ -17,12 +17,12 @@
 //! **Invariant:** no wall clock and no operating-system randomness, except the one arbitrary
 //! instant that [`start`] names once per process.
 
-pub mod anything;
 pub mod clock;
 pub mod disk;
 pub mod elections;
 mod events;
 pub mod fencing;
+pub mod fuzz;
 pub mod history;
 pub mod leases;
 pub mod linearizability;

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use crate::ack::{Confirmed, Reached, Waiting, count};
 use crate::command::Command;
+use crate::counters::{Counters, Tokens};
+use crate::leadership_check::Rounds;
 use crate::mutants::{self, Mutant};
-use crate::rounds::Rounds;
-use crate::tokens::{Counters, Tokens};
 use crate::{
     AckLevel, Effect, Entry, Epoch, Epochs, Hash, Head, Index, IoToken, MemberId, Position,
     Replica, Ticket,

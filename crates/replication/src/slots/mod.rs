@@ -19,9 +19,9 @@
 //! **Invariant:** nothing is given away that a quorum of the destination does not have.
 //! **Invariant:** a fence is worth nothing in another epoch than the one it was raised in.
 
-mod course;
 mod fences;
-mod mark;
+mod group_tag;
+mod migration;
 mod plan;
 mod set;
 mod table;
@@ -31,9 +31,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Record, Space};
 
-pub use course::{Course, Next};
 pub use fences::{Fence, Fences};
-pub use mark::{Mark, is_foreign};
+pub use group_tag::{Mark, is_foreign};
+pub use migration::{Course, Next};
 pub use plan::{Holding, balance};
 pub use set::{InvalidSlots, SlotSet};
 pub use table::{Arrival, Fate, InvalidTable, Refused, Table};

@@ -15,8 +15,8 @@ macro_rules! given_anything {
     ($($name:ident: $property:ident, $parts:expr;)*) => {
         $crate::proptest::proptest! {$(
             #[test]
-            fn $name(input in $crate::anything::input($parts)) {
-                $crate::anything::Property::try_with(&$property, &input);
+            fn $name(input in $crate::fuzz::input($parts)) {
+                $crate::fuzz::Property::try_with(&$property, &input);
             }
         )*}
 
@@ -25,7 +25,7 @@ macro_rules! given_anything {
             #[test]
             #[ignore = "for scripts/fuzz"]
             fn $name() {
-                $crate::anything::Property::try_with(&super::$property, &$crate::anything::given());
+                $crate::fuzz::Property::try_with(&super::$property, &$crate::fuzz::given());
             }
         )*}
     };
