@@ -6,8 +6,8 @@ use consensus::{GroupId, NodeId};
 use storage::ReadError;
 use storage::snapshot::SnapshotError;
 
-use crate::machine::RestoreError;
-use crate::members::MemberError;
+use crate::membership::MemberError;
+use crate::state_machine::RestoreError;
 
 /// Why the host of groups did not open.
 #[derive(Debug, thiserror::Error)]

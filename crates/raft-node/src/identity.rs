@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use storage::FileSystem;
 
 use crate::error::OpenError;
-use crate::member::MemberInfo;
+use crate::membership::info::MemberInfo;
 
 const FILE: &str = "node.json";
 

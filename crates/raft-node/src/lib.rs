@@ -44,72 +44,54 @@
 //! **Invariant:** the driver waits for nothing but its next input: neither disk nor network nor
 //! machines hold heartbeats up.
 
-mod alarm;
-mod beginning;
 mod config;
 mod error;
-mod group;
 mod groups;
-mod machine;
-mod member;
 mod metrics;
+mod panic_guard;
+mod state_machine;
 
-mod cluster;
 mod data_dir;
-mod entrance;
-mod join;
-mod members;
-
-mod founding;
-mod renew;
-
-mod addresses;
-mod force;
+mod membership;
+mod startup;
 
 mod driver;
 
 mod apply;
 
-mod background;
-mod fill;
-mod import;
-mod needs;
-mod pace;
-mod replay;
-mod restore;
-mod seed;
-mod snapshot_data;
-mod snapshots;
-mod timed_id;
-mod versions;
+mod from_backup;
 
 mod identity;
+mod inbox;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
+mod snapshots;
 mod transport;
 
-pub use beginning::Beginning;
-pub use cluster::{Cluster, InitialState};
+pub use config::cluster::{Cluster, InitialState};
+pub use config::versions::Commands;
 pub use config::{Adopt, Config};
 pub use data_dir::{ClusterIdSource, DataDir, DataDirGuard, DirectoryError, Owner};
-pub use entrance::{Entrance, EntranceError};
 pub use error::{
     ControlError, Failure, OpenError, ProposeError, QueryError, RemoveError, StartError,
 };
-pub use force::{Fenced, ForceError, ForceRequest, PendingRecovery};
-pub use founding::FoundingError;
-pub use group::{Applied, Group, Leadership, ReadBack};
+pub use from_backup::import::Importer;
+pub use from_backup::timed_id::{assign_timed_id, time_of_id};
+pub use from_backup::{PrepareSnapshot, Seed, SeedError, plant, seed};
+pub use groups::bootstrap::FoundingError;
+pub use groups::group::{Applied, Group, Leadership, ReadBack};
+pub use groups::initial_membership::Beginning;
 pub use groups::{Groups, Host};
-pub use import::Importer;
-pub use join::{JoinError, Joining, join};
-pub use machine::{Encode, RestoreError, StateMachine};
-pub use member::MemberInfo;
-pub use members::{Changed, MemberEntry, MemberError, MemberList, MemberRequest, Members, Removed};
-pub use seed::{PrepareSnapshot, Seed, SeedError, plant, seed};
-pub use snapshot_data::SnapshotData;
+pub use membership::info::MemberInfo;
+pub use membership::{
+    Changed, MemberEntry, MemberError, MemberList, MemberRequest, Members, Removed,
+};
+pub use startup::force::{Fenced, ForceError, ForceRequest, PendingRecovery};
+pub use startup::join::{JoinError, Joining, join};
+pub use startup::{Entrance, EntranceError};
+pub use state_machine::snapshot_data::SnapshotData;
+pub use state_machine::{Encode, RestoreError, StateMachine};
 pub use storage::{Entry, ReadError, WriteError};
-pub use timed_id::{assign_timed_id, time_of_id};
 pub use transport::{BodyError, PeerBody, PeerService};
-pub use versions::Commands;

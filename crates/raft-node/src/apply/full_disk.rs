@@ -10,7 +10,7 @@ use consensus::GroupId;
 use storage::SpaceReserve;
 
 use super::Apply;
-use super::running::Running;
+use super::group::Running;
 use crate::Config;
 
 /// Checks between two attempts to write a snapshot that has failed.

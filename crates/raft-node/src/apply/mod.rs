@@ -1,8 +1,10 @@
 //! The owner of the machines: applies what is committed, answers proposers and readers, and lets a
 //! group be snapshotted when its log has grown.
 
+pub(crate) mod background;
 mod full_disk;
-mod running;
+mod group;
+pub(crate) mod snapshotter;
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,13 +20,13 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::Config;
+use crate::apply::snapshotter::Snapshotter;
 use crate::driver::ReplySender;
-use crate::machine::AnyMachine;
-use crate::needs::Needs;
-use crate::snapshot_data::FetchedSnapshot;
-use crate::snapshots::Snapshotter;
+use crate::snapshots::retained::Needs;
+use crate::state_machine::AnyMachine;
+use crate::state_machine::snapshot_data::FetchedSnapshot;
 use full_disk::FullDisk;
-use running::Running;
+use group::Running;
 
 /// Bytes of entries applied before another group has its turn.
 const TURN_BYTES: usize = 1 << 20;

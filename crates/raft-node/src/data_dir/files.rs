@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use storage::{FileSystem as _, RealFileSystem};
 
 use super::DirectoryError;
-use crate::members::info_of;
+use crate::membership::info_of;
 use crate::transport::{Conflict, Watermark};
 
 const MEMBERSHIP: &str = "membership.json";

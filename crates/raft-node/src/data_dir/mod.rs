@@ -28,9 +28,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use consensus::{GroupId, NodeId};
 use storage::data_dir::Manifest;
 
-use crate::cluster::Cluster;
+use crate::config::cluster::Cluster;
 use crate::groups::Groups;
-use crate::member::MemberInfo;
+use crate::membership::info::MemberInfo;
 use crate::transport::Watermark;
 pub use error::DirectoryError;
 use files::MembershipRecord;

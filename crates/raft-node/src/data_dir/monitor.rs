@@ -167,7 +167,7 @@ impl Monitor {
         if let Some(report) = survey.reports.values().find(|report| report.node == leader) {
             return report.summary.cluster_id.clone();
         }
-        let url = crate::members::info_of(&status.membership, leader).peer_url;
+        let url = crate::membership::info_of(&status.membership, leader).peer_url;
         if leader != self.guard.node() && !survey.outdated.contains(&url) {
             return None;
         }
@@ -229,7 +229,7 @@ impl Monitor {
 /// FNV-1a of the member IDs, in decimal. Members that derive it independently get the same value.
 fn derive_cluster_id(membership: &Membership) -> String {
     let bytes = membership.members().into_iter().flat_map(|node| node.0.to_le_bytes());
-    crate::cluster::fnv1a(bytes).to_string()
+    crate::config::cluster::fnv1a(bytes).to_string()
 }
 
 async fn blocking(

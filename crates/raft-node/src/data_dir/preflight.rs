@@ -8,7 +8,7 @@ use storage::data_dir::DataDirError;
 
 use super::files::io_error;
 use super::{DataDir, DirectoryError};
-use crate::seed::Seed;
+use crate::from_backup::Seed;
 
 pub(super) const WAL: &str = "wal";
 pub(super) const NODE_ID: &str = "node.json";

@@ -16,7 +16,7 @@ use super::files::RecordedMember;
 use super::{DataDirGuard, DirectoryError};
 use crate::driver::Input;
 use crate::groups;
-use crate::members::{Asked, address};
+use crate::membership::{Asked, address};
 use crate::transport::{CallError, Conflict, Watermark, json, problem};
 
 /// Time that a peer has to respond. An unresponsive peer delays a start by this much.

@@ -8,10 +8,10 @@ use storage::data_dir::DataDirError;
 use super::preflight::{SNAPSHOTS, WAL, has_files};
 use super::report::Survey;
 use super::{DataDirGuard, DirectoryError};
-use crate::beginning::Beginning;
 use crate::error::StartError;
-use crate::members::info_of;
-use crate::restore;
+use crate::groups::initial_membership::Beginning;
+use crate::membership::info_of;
+use crate::snapshots::load;
 
 impl DataDirGuard {
     /// Checks the stored membership against the configuration and the reachable peers, and recovers
@@ -51,7 +51,7 @@ impl DataDirGuard {
     pub(super) async fn load_log(&self) -> Result<Option<Restored>, DirectoryError> {
         let (groups, group) = (self.shared.groups.clone(), self.shared.dir.owner.group);
         let load =
-            move || restore::load(groups.wal(), groups.snapshots(), group, &Membership::default());
+            move || load::load(groups.wal(), groups.snapshots(), group, &Membership::default());
         match tokio::task::spawn_blocking(load).await.unwrap_or(Err(StartError::Stopped)) {
             Ok(stored) => Ok(Some(stored.raft)),
             Err(error) if error.is_damage() => Ok(None),

@@ -63,7 +63,7 @@ mod tests {
 
     use super::*;
     use crate::apply::FetchedFile;
-    use crate::snapshot_data::FetchedSnapshot;
+    use crate::state_machine::snapshot_data::FetchedSnapshot;
 
     fn commit(group: u64, through: u64) -> ApplyInput {
         let (group, through) = (GroupId(group), Index(through));

@@ -8,21 +8,20 @@
 //! It never waits for anything but the next input: not for the disk, nor the network, nor the
 //! machines. So a node whose disk hangs still says that it lives, and can hand over what it leads.
 
+mod address_book;
 mod backlog;
-mod carry;
-mod contacts;
 mod disk;
-mod fill;
+mod effects;
 mod forward;
-mod input;
-mod lead;
-mod observe;
+pub(crate) mod install;
+mod leader;
+mod metrics;
 mod positions;
 mod propose;
 mod read;
 mod snapshot;
 mod spans;
-mod way;
+mod step_down;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,27 +36,29 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use crate::apply::{ApplyInput, Waiter};
 use crate::config::Adopt;
 use crate::error::ProposeError;
-use crate::fill::Filler;
-use crate::group::Leadership;
+use crate::groups::group::Leadership;
 use crate::identity::NodeCard;
-use crate::member::MemberInfo;
+pub(crate) use crate::inbox::{
+    Control, Input, PendingRead, Proposal, ReplySender, Snapshotted, Start,
+};
+use crate::membership::info::MemberInfo;
 use crate::metrics::Metrics;
+use crate::snapshots::backfill::Filler;
 use crate::transport::{Incoming, PeerFrame, Transport};
+use address_book::Contacts;
 use backlog::Backlog;
-use carry::Ended;
-use contacts::Contacts;
 use disk::Disk;
-pub(crate) use fill::{Install, Resume};
+use effects::Ended;
 use forward::Forwards;
-pub(crate) use input::{Control, Input, PendingRead, Proposal, ReplySender, Snapshotted, Start};
-pub(crate) use observe::Lags;
-use observe::Observed;
+pub(crate) use install::{Install, Resume};
+pub(crate) use metrics::Lags;
+use metrics::Observed;
 use positions::PeerEpochs;
 use propose::Held;
 use read::Reads;
 use snapshot::Fetched;
 use spans::EntrySpans;
-use way::Way;
+use step_down::Way;
 
 /// Inputs taken from an inbox at a time.
 const BATCH_MAX: usize = 1024;

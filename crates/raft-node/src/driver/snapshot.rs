@@ -7,13 +7,13 @@ use storage::{Entry, ReadError, Write};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Duration;
 
-use super::input::{Control, Snapshotted};
 use super::{Driver, Input};
 use crate::apply::{ApplyInput, FetchedFile};
 use crate::error::RemoveError;
-use crate::members;
-use crate::needs::kept_by;
-use crate::snapshot_data::FetchedSnapshot;
+use crate::inbox::{Control, Snapshotted};
+use crate::membership;
+use crate::snapshots::retained::kept_by;
+use crate::state_machine::snapshot_data::FetchedSnapshot;
 
 /// Entries that could not be read are read again after this time.
 const LOAD_RETRY: Duration = Duration::from_millis(500);
@@ -162,7 +162,7 @@ impl Driver {
             }
             Control::Members(wish, done) => {
                 let (request, asked, rules) = &*wish;
-                drop(done.send(members::begin(raft, request, *asked, *rules)));
+                drop(done.send(membership::begin(raft, request, *asked, *rules)));
             }
             Control::Transfer(to, done) => drop(done.send(raft.transfer(to))),
             Control::Resign => raft.resign(),

@@ -17,7 +17,7 @@ use super::connect::{Address, LinkError, words};
 use super::service::{CLUSTER, HISTORY, IDENTITY, MEMBERS, TO};
 use crate::data_dir::{Query, Report};
 use crate::identity::NodeCard;
-use crate::members::{Envelope, Outcome};
+use crate::membership::{Envelope, Outcome};
 
 /// The longest answer, in bytes.
 const ANSWER_MAX: usize = 256 << 10;

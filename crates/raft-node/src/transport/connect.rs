@@ -26,8 +26,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::backoff::Backoff;
 use super::frame::{Incoming, PeerFrame};
+use super::idle_timeout::heard_within;
 use super::peers::{Peer, Shared};
-use super::silence::heard_within;
 use super::watermarks::{Conflict, Watermarks};
 use super::wire::{self, Hello};
 

@@ -28,11 +28,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Transport;
 use super::connect::{Address, LinkError, words};
+use super::idle_timeout::heard_within;
 use super::peers::Shared;
 use super::respond::{BodyError, PeerBody, problem};
 use super::service;
-use super::silence::heard_within;
-use crate::pace::Pace;
+use crate::transport::throttle::Pace;
 
 const PREFIX: &str = "/peer/v1/entries/";
 /// Ranges in one request.

@@ -16,9 +16,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::backoff::Backoff;
 use super::connect::{Address, LinkError, words};
-use super::silence::heard_within;
+use super::idle_timeout::heard_within;
 use super::{Transport, service, snapshots};
-use crate::snapshot_data::FetchedSnapshot;
+use crate::state_machine::snapshot_data::FetchedSnapshot;
 
 /// Attempts in a row that bring nothing new before the fetch is given up.
 const FRUITLESS_MAX: u32 = 8;

@@ -17,10 +17,10 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::frame::Incoming;
+use super::idle_timeout::heard_within;
 use super::metrics::PeerMetrics;
 use super::peers::Shared;
 use super::respond::{BodyError, PeerBody, problem};
-use super::silence::heard_within;
 use super::watermarks::{Conflict, Watermark};
 use super::wire::{DecodeError, Decoder, FRAME_MAX, HELLO_MAX, Hello, Received, VERSION};
 

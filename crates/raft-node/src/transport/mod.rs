@@ -23,6 +23,7 @@ mod connect;
 mod entries;
 mod fetch;
 mod frame;
+mod idle_timeout;
 mod inbound;
 mod metrics;
 mod outbox;
@@ -30,8 +31,8 @@ mod overrides;
 mod peers;
 mod respond;
 mod service;
-mod silence;
 mod snapshots;
+pub(crate) mod throttle;
 mod watermarks;
 mod wire;
 
@@ -56,7 +57,7 @@ pub(crate) use respond::{json, problem};
 pub use service::PeerService;
 pub(crate) use watermarks::{Conflict, Watermark, Watermarks};
 
-use crate::pace::Pace;
+use crate::transport::throttle::Pace;
 use connect::host;
 use metrics::Metrics;
 use outbox::Outbox;

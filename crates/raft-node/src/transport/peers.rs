@@ -16,7 +16,7 @@ use super::frame::Incoming;
 use super::metrics::{Metrics, PeerMetrics};
 use super::outbox::Outbox;
 use super::watermarks::Watermarks;
-use crate::pace::Pace;
+use crate::transport::throttle::Pace;
 
 /// What all parts of a transport share.
 pub(super) struct Shared {

@@ -14,7 +14,7 @@ use http_body_util::{BodyExt as _, Limited};
 use super::peers::Shared;
 use super::respond::{self, BodyError, PeerBody, problem};
 use super::{connect, entries, inbound, snapshots};
-use crate::members::Asked;
+use crate::membership::Asked;
 
 /// Who describes itself here, as JSON.
 pub(super) const IDENTITY: &str = "/peer/v1/identity";

@@ -21,8 +21,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::fixture::serve;
 use super::journal::{Gate, Journal};
-use super::stand::serve;
 use super::{GROUP, Host, PATIENCE, until};
 
 /// One node of a cluster, on a fixed address.

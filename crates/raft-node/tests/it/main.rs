@@ -1,19 +1,19 @@
 //! The host of groups over the real file system: durable, in order, rebuilt after a restart.
 
 #[cfg(test)]
-mod bodies;
+mod backfill;
 #[cfg(test)]
 mod cluster;
 #[cfg(test)]
+mod fixture;
+#[cfg(test)]
 mod journal;
 #[cfg(test)]
-mod many;
+mod many_groups;
 #[cfg(all(test, feature = "mutants"))]
 mod mutants;
 #[cfg(test)]
-mod renewed;
-#[cfg(test)]
-mod stand;
+mod rebuild;
 
 use std::sync::Arc;
 use std::time::Duration;

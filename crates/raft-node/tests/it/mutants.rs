@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_node::mutants::{Mutant, plant};
 
-use super::bodies;
+use super::backfill;
 
 /// Whether a test fails with this bug.
 fn is_found(mutant: Mutant, test: impl Future<Output = ()>) -> bool {
@@ -19,6 +19,6 @@ fn is_found(mutant: Mutant, test: impl Future<Output = ()>) -> bool {
 #[test]
 fn mutants_are_found() {
     let (early, resumed) = (Mutant::TicketBeforeFilled, Mutant::ResumedAsWhole);
-    assert!(is_found(early, bodies::lagging()), "{early:?} lives");
-    assert!(is_found(resumed, bodies::killed()), "{resumed:?} lives");
+    assert!(is_found(early, backfill::lagging()), "{early:?} lives");
+    assert!(is_found(resumed, backfill::killed()), "{resumed:?} lives");
 }

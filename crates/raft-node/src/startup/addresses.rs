@@ -1,0 +1,197 @@
+//! Recovery from changed peer addresses.
+//!
+//! The membership stores each member's peer URL, and changing it takes a quorum. If every address
+//! has changed, the members first have to find each other:
+//!
+//! 1. A node that cannot connect to a member tries the URL in `cluster.initial_peers` and the URL
+//!    that the member advertises. It uses one only if the node there has the member's node ID.
+//! 2. Once there is a leader, each member that started with a new URL commits that URL.
+//!
+//! A member commits only a URL that differed when it started, and only if the stored URL does not
+//! reach it. Otherwise an outdated configuration would undo an operator's membership update.
+
+use std::fmt;
+use std::time::Duration;
+
+use consensus::{Membership, NodeId, Status};
+use futures_util::future::join_all;
+
+use crate::groups::Groups;
+use crate::membership::{MemberRequest, address, info_of};
+use crate::startup::Entrance;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A member whose configured peer URL differs from the stored one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Mismatch {
+    node: NodeId,
+    name: String,
+    stored: String,
+    configured: String,
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, stored, configured, .. } = self;
+        write!(f, "member {name} is stored as {stored} but configured as {configured}")
+    }
+}
+
+struct AddressMonitor {
+    entrance: Entrance,
+    groups: Groups,
+    /// This node started with a new URL that it has yet to commit. `None` until it is a member.
+    has_moved: Option<bool>,
+    /// The last logged reason why the new URL is not committed.
+    last_error: String,
+}
+
+impl Entrance {
+    /// Finds members whose address has changed and commits this node's new address. The future runs
+    /// until the group stops.
+    ///
+    /// `report` is called whenever the differences between the configured and the stored peer URLs
+    /// change, with their description or with `Ok` once there are none.
+    pub fn monitor_addresses<R>(
+        &self,
+        groups: &Groups,
+        report: R,
+    ) -> impl Future<Output = ()> + Send + use<R>
+    where
+        R: Fn(Result<(), String>) + Send + 'static,
+    {
+        let (entrance, groups) = (self.clone(), groups.clone());
+        let members = groups.members(self.group);
+        let mut monitor =
+            AddressMonitor { entrance, groups, has_moved: None, last_error: String::new() };
+        async move {
+            let mut reported = Vec::new();
+            while let Ok(status) = members.status().await {
+                let mismatches = monitor.mismatches(&status.membership);
+                if mismatches != reported {
+                    log_changes(&reported, &mismatches);
+                    report(describe(&mismatches));
+                    reported = mismatches;
+                }
+                monitor.locate_members(&status.membership).await;
+                monitor.commit_own_url(&status, &reported).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+}
+
+impl AddressMonitor {
+    fn mismatches(&self, membership: &Membership) -> Vec<Mismatch> {
+        let mismatch = |node: NodeId| {
+            let info = info_of(membership, node);
+            let configured = self.configured_url(node, &info.name)?;
+            let matches = info.peer_urls().iter().any(|url| is_same_url(url, configured));
+            (!matches && !info.peer_url.is_empty()).then(|| Mismatch {
+                node,
+                name: info.name,
+                stored: info.peer_url,
+                configured: configured.clone(),
+            })
+        };
+        membership.members().into_iter().filter_map(mismatch).collect()
+    }
+
+    fn configured_url(&self, node: NodeId, name: &str) -> Option<&String> {
+        if node != self.groups.node() {
+            return self.entrance.cluster.initial_peers.get(name);
+        }
+        // A wildcard listen address says nothing about the URL at which peers reach this node.
+        let own = &self.entrance.own().peer_url;
+        address(own).is_ok_and(|(host, _)| host != "0.0.0.0" && host != "[::]").then_some(own)
+    }
+
+    /// Tries the other known URLs of every member to which this node has no connection.
+    async fn locate_members(&self, membership: &Membership) {
+        let transport = self.groups.transport();
+        let unconnected = membership.members().into_iter().filter(|n| !transport.is_connected(*n));
+        let searches = unconnected.map(|node| async move {
+            let Some(dialed) = transport.dialed_url(node) else { return };
+            let info = info_of(membership, node);
+            let mut candidates = transport.known_urls(node);
+            candidates.extend(self.configured_url(node, &info.name).cloned());
+            candidates.push(info.peer_url);
+            candidates.retain(|url| !url.is_empty() && !is_same_url(url, &dialed));
+            candidates.dedup();
+            for url in candidates {
+                // The connection may only be slow to open, so the current URL gets a last try.
+                if self.reaches(&url, node).await && !self.reaches(&dialed, node).await {
+                    let member = info.name;
+                    tracing::warn!(
+                        member,
+                        old = dialed,
+                        new = url,
+                        "found member at a new address"
+                    );
+                    return transport.redirect(node, url);
+                }
+            }
+        });
+        join_all(searches).await;
+    }
+
+    async fn reaches(&self, url: &str, node: NodeId) -> bool {
+        self.groups.transport().identify(url).await.is_ok_and(|card| card.node() == Some(node))
+    }
+
+    async fn commit_own_url(&mut self, status: &Status, mismatches: &[Mismatch]) {
+        let node = self.groups.node();
+        if !status.membership.is_member(node) {
+            return;
+        }
+        // A URL that is derived from `peer_listen` may be unreachable from other hosts.
+        let is_explicit = !self.entrance.cluster.initial_peers.is_empty();
+        let own = mismatches.iter().find(|mismatch| mismatch.node == node);
+        let has_moved = *self.has_moved.get_or_insert(is_explicit && own.is_some());
+        let Some(own) = own.filter(|_| has_moved && status.leader.is_some()) else {
+            // An update that is not committed can still be lost in an election.
+            if own.is_none() && status.membership_index <= status.commit {
+                self.has_moved = Some(false);
+            }
+            return;
+        };
+        if self.reaches(&own.stored, node).await {
+            self.has_moved = Some(false);
+        } else if self.reaches(&own.configured, node).await {
+            let request = MemberRequest::Move { node, peer_urls: vec![own.configured.clone()] };
+            let moved = self.groups.members(self.entrance.group).ask(&request).await;
+            if let Some(error) = moved.err().map(|error| error.to_string())
+                && error != self.last_error
+            {
+                tracing::warn!(error, "cannot store this node's new peer URL yet; retrying");
+                self.last_error = error;
+            }
+        }
+    }
+}
+
+fn is_same_url(left: &str, right: &str) -> bool {
+    left.trim_end_matches('/').eq_ignore_ascii_case(right.trim_end_matches('/'))
+}
+
+fn log_changes(before: &[Mismatch], after: &[Mismatch]) {
+    for Mismatch { name, stored, configured, .. } in after.iter().filter(|m| !before.contains(m)) {
+        tracing::warn!(member = name, stored, configured, "peer URL differs from the membership");
+    }
+    if after.is_empty() {
+        tracing::info!("the configured peer URLs match the membership");
+    }
+}
+
+fn describe(mismatches: &[Mismatch]) -> Result<(), String> {
+    if mismatches.is_empty() {
+        return Ok(());
+    }
+    let list: Vec<String> = mismatches.iter().map(Mismatch::to_string).collect();
+    Err(format!(
+        "peer URL mismatch: {}; list the current URL of every member in cluster.initial_peers on \
+         every node",
+        list.join(", ")
+    ))
+}
