@@ -166,7 +166,7 @@ fn changes(operations: &[Operation], now_ms: u64) -> Result<Vec<Change>, Problem
     }
     let changes: Vec<_> =
         operations.iter().map(|it| change(it, now_ms)).collect::<Result<_, _>>()?;
-    if changes.iter().map(Change::size).sum() > MAX_BATCH_BYTES {
+    if changes.iter().map(Change::size).sum::<usize>() > MAX_BATCH_BYTES {
         let detail = format!(
             "the keys and values of the batch exceed {MAX_BATCH_BYTES} bytes; split the batch"
         );
