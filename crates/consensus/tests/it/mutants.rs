@@ -8,7 +8,7 @@ use sim::mutants::{fails, seed, violation};
 use sim::planted_bugs;
 
 use crate::explore::{Cluster, clusters, explore, explore_whole, smallest};
-use crate::scenario::{bugs, process};
+use crate::scenario::{process, regressions};
 use crate::simulation;
 
 /// How many seeds a simulation gets.
@@ -50,38 +50,38 @@ planted_bugs! { Mutant with plant;
     m07_longer_log_wins: LongerLogWins by simulation(SEEDS);
     m08_truncates_always: TruncatesAlways by simulation(SEEDS);
     m09_match_goes_back: MatchGoesBack
-        by fails(bugs::b14_a_late_confirmation_takes_nothing_back);
+        by fails(regressions::b14_a_late_confirmation_takes_nothing_back);
     m10_old_writes_count: OldWritesCount by simulation(SEEDS);
     m11_membership_late: MembershipLate by simulation(SEEDS);
     m12_membership_kept: MembershipKept by simulation(SEEDS);
     m13_new_majority_only: NewMajorityOnly by simulation(SEEDS);
-    m14_second_change: SecondChange by fails(bugs::b01_one_change_at_a_time);
+    m14_second_change: SecondChange by fails(regressions::b01_one_change_at_a_time);
     m15_half_is_majority: HalfIsMajority by simulation(SEEDS);
     m16_learners_count: LearnersCount by simulation(SEEDS);
     m17_reads_too_early: ReadsTooEarly by simulation(SEEDS);
     m18_any_round_confirms: AnyRoundConfirms by simulation(SEEDS);
-    m20_suffix_kept: SuffixKept by fails(bugs::b13_a_snapshot_drops_what_contradicts_it);
+    m20_suffix_kept: SuffixKept by fails(regressions::b13_a_snapshot_drops_what_contradicts_it);
     m21_old_snapshot_installed: OldSnapshotInstalled by simulation(SEEDS);
     m23_refusal_ignored: RefusalIgnored
-        by fails(bugs::b23_a_lower_term_with_the_better_log_wins);
+        by fails(regressions::b23_a_lower_term_with_the_better_log_wins);
     m24_probes_forever: ProbesForever by simulation(SEEDS);
     m27_votes_twice: VotesTwice by exploration();
     m28_commit_beyond_match: CommitBeyondMatch by simulation(SEEDS);
     m29_reads_unconfirmed: ReadsUnconfirmed by simulation(SEEDS);
     m30_no_check_quorum: NoCheckQuorum by fails(process::a_leader_that_hears_nobody_ends);
     m31_reads_wait_for_the_gone: ReadsWaitForTheGone
-        by fails(bugs::reads_do_not_wait_for_a_voter_that_left);
+        by fails(regressions::reads_do_not_wait_for_a_voter_that_left);
     m32_follows_the_silent: FollowsTheSilent
         by fails(process::a_late_append_of_the_silent_is_not_followed);
     m33_unreachable_kept: UnreachableKept
         by fails(process::a_member_that_comes_back_is_tried_again);
     m34_strangers_ignored: StrangersIgnored by simulation(SEEDS);
     m36_leaving_forgets: LeavingForgets
-        by fails(bugs::who_comes_back_elects_nobody_who_has_less_than_it_had);
+        by fails(regressions::who_comes_back_elects_nobody_who_has_less_than_it_had);
     m37_forgotten_ignored: ForgottenIgnored
-        by fails(bugs::who_comes_back_elects_nobody_who_has_less_than_it_had);
+        by fails(regressions::who_comes_back_elects_nobody_who_has_less_than_it_had);
     m35_removed_keep_quiet: RemovedKeepQuiet
-        by fails(bugs::a_removed_leader_with_the_best_log_begins_once_more);
+        by fails(regressions::a_removed_leader_with_the_best_log_begins_once_more);
 }
 
 /// Both, or neither: what the reductions leave out would not have shown it.

@@ -6,20 +6,20 @@
 
 mod checks;
 mod cluster;
+mod compaction_model;
+mod correlation;
+mod guarantees;
 mod host;
-mod keyed_model;
 mod moves;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod overflow;
 mod partition_model;
 mod plan_model;
-mod promises;
 mod queue_model;
 mod queue_retention;
+mod redrive;
 mod replay;
-mod replies;
 mod simulation;
 mod stream_model;
 mod subscription_drops;
-mod tasks;

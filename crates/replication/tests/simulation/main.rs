@@ -4,9 +4,9 @@
 //! Every run is a function of its seed. `QUARTET_SIM_SEED=17 cargo test -p replication --test
 //! simulation` replays one.
 
-mod ballots;
 mod clocks;
 mod cluster;
+mod elections;
 mod invariants;
 #[cfg(feature = "mutants")]
 mod mutants;

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use replication::command::{Command, Record};
 use replication::digest::{Digest, Sum};
 use replication::discarded;
-use replication::promotion::Mandate;
+use replication::promotion::QuorumGrant;
 use replication::{
     Effect, Entry, Epoch, Epochs, Fault, Hash, Head, Index, IoToken, MemberId, Position, Primary,
     Recovered, Replica,
 };
 
-use crate::ballots::Trouble;
+use crate::elections::Trouble;
 
 pub(crate) const GROUP: &str = "sim";
 
@@ -166,7 +166,7 @@ impl Node {
     /// Whether the mandate still counts for something here.
     pub(crate) fn promote(
         &mut self,
-        mandate: &Mandate,
+        mandate: &QuorumGrant,
         replicas: Vec<MemberId>,
         nonce: u128,
     ) -> bool {

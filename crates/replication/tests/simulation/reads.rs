@@ -2,8 +2,8 @@
 
 use replication::{Head, Ticket};
 
-use crate::ballots::Trouble;
 use crate::cluster::Cluster;
+use crate::elections::Trouble;
 use crate::node::Node;
 
 /// Acknowledged writes that each read looks for: the newest ones.

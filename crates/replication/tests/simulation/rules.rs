@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use replication::ack::Confirmed;
 use replication::handshake::Plan;
-use replication::promotion::{Candidacy, Verdict, Word};
+use replication::promotion::{Candidacy, PromiseReply, Verdict};
 use replication::wire::FromPrimary;
 use replication::{
     AckLevel, Effect, Epoch, Epochs, Head, Index, IoToken, MemberId, Position, Primary, Recovered,
@@ -30,8 +30,8 @@ pub(crate) fn what_is_committed_is_not_dropped_for_anybody() {
 #[test]
 pub(crate) fn a_new_disk_has_no_say_in_what_was_confirmed() {
     let last = Position { epoch: Epoch(1), index: Index(5) };
-    let mut candidacy = Candidacy::new(Epoch(2), Word { last, is_filling: false }, 2);
-    candidacy.promised(MemberId(0), Word::default());
+    let mut candidacy = Candidacy::new(Epoch(2), PromiseReply { last, is_filling: false }, 2);
+    candidacy.promised(MemberId(0), PromiseReply::default());
     assert_eq!(candidacy.verdict(), Verdict::Open, "the third may have more");
 }
 

@@ -8,7 +8,7 @@ use consensus::{
     TermRun, Ticket,
 };
 
-use super::machine::Machine;
+use super::state_machine::Machine;
 
 /// One write of a group, atomic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -44,7 +44,7 @@ impl Disk {
     /// Of a founder, or of a node that will join.
     pub(crate) fn new(founders: Option<&Membership>) -> Self {
         let Some(founders) = founders else { return Self::default() };
-        let (hard_state, first) = Restored::founding(founders);
+        let (hard_state, first) = Restored::bootstrap_records(founders);
         Self { hard_state, log: vec![first], ..Self::default() }
     }
 

@@ -1,15 +1,15 @@
 //! Nodes around real cores, and what has to hold for them at any time.
 
 mod disk;
-mod machine;
 mod oracle;
+mod state_machine;
 mod store;
 
 use bytes::Bytes;
 use consensus::{Membership, NodeId, NodeSet};
 
-pub(crate) use machine::{Command, Machine, REGISTERS, mix};
 pub(crate) use oracle::Oracle;
+pub(crate) use state_machine::{Command, Machine, REGISTERS, mix};
 pub(crate) use store::{Store, Wish};
 
 /// A membership of these voters.

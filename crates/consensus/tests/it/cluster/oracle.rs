@@ -12,7 +12,7 @@ use consensus::{
     RoleName, SnapshotMeta, Term, VoteReply,
 };
 
-use super::machine::content;
+use super::state_machine::content;
 use super::{Store, is_quorum};
 
 /// What is known of an entry with this index and term, wherever it is seen.

@@ -7,7 +7,7 @@ use consensus::{
 };
 
 use super::disk::{Disk, Snapshot};
-use super::machine::Machine;
+use super::state_machine::Machine;
 
 /// What a node wants of others.
 #[derive(Clone, Debug)]

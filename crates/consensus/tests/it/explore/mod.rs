@@ -45,11 +45,11 @@
 //! (some of it: the disk finishes that, then the crash). Not explored: learners, reads of followers,
 //! members that are reported silent or unreachable.
 
-mod fate;
 mod hash;
-mod plain;
 mod reduced;
+mod relevance;
 pub(crate) mod state;
+mod unreduced;
 
 use consensus::{Change, NodeId};
 
@@ -170,7 +170,7 @@ pub(crate) fn smallest() -> Vec<Cluster> {
 /// What the exploration without reductions finds; `None` if it is cut off before.
 #[cfg(feature = "mutants")]
 pub(crate) fn explore_whole(first: State, max_states: usize) -> Option<Result<(), String>> {
-    let found = plain::explore(first, Network::Again, max_states)?;
+    let found = unreduced::explore(first, Network::Again, max_states)?;
     Some(found.map(drop))
 }
 
@@ -178,10 +178,10 @@ pub(crate) fn explore_whole(first: State, max_states: usize) -> Option<Result<()
 fn the_reductions_lose_nothing() {
     for Cluster { name, first, order } in smallest() {
         let reduced = visit(&first, order);
-        let whole = plain::explore(first.clone(), Network::Again, usize::MAX).unwrap().unwrap();
+        let whole = unreduced::explore(first.clone(), Network::Again, usize::MAX).unwrap().unwrap();
         assert_eq!(reduced.len(), whole.len(), "{name}");
         assert!(reduced == whole, "{name}: other nodes or histories");
-        let once = plain::explore(first, Network::Once, usize::MAX).unwrap().unwrap();
+        let once = unreduced::explore(first, Network::Once, usize::MAX).unwrap().unwrap();
         assert!(once.is_subset(&whole), "{name}: messages that arrive once lead elsewhere");
         println!("{name}: {} nodes with histories, {} of them once", whole.len(), once.len());
     }
@@ -193,6 +193,6 @@ fn messages_that_arrive_once_lead_nowhere_else() {
     let name = "an election of three";
     let cluster = exhaustible().into_iter().find(|cluster| cluster.name == name).unwrap();
     let reduced = visit(&cluster.first, cluster.order);
-    let once = plain::explore(cluster.first, Network::Once, usize::MAX).unwrap().unwrap();
+    let once = unreduced::explore(cluster.first, Network::Once, usize::MAX).unwrap().unwrap();
     assert!(once.is_subset(&reduced), "{} of {}", once.len(), reduced.len());
 }

@@ -3,10 +3,10 @@ use std::collections::BinaryHeap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::fate::{Fate, Left};
 use super::hash::{Map, hash_of};
-use super::plain::Visited;
+use super::relevance::{Fate, Left};
 use super::state::{Action, Budget, History, Letter, Node, State};
+use super::unreduced::Visited;
 
 /// The number under which a part of a state is kept.
 type Id = u32;

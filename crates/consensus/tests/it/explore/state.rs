@@ -9,8 +9,8 @@ use consensus::{
     ReadId, Restored, RoleName, Term, Ticket,
 };
 
-use super::fate::{Fate, Left};
 use super::hash::{Quick, hash_of};
+use super::relevance::{Fate, Left};
 use crate::cluster::{Command, Oracle, Store, Wish};
 
 /// How much of everything may happen. What is 0 does not.
@@ -162,7 +162,7 @@ impl State {
             Arc::new(Node { raft, store, fetch: None, hash })
         };
         let nodes = (1..=voters + others).map(node).collect();
-        let oracle = Oracle::new(&Restored::founding(&founders).1);
+        let oracle = Oracle::new(&Restored::bootstrap_records(&founders).1);
         Self {
             nodes,
             letters: Vec::new(),

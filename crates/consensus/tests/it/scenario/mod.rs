@@ -1,9 +1,9 @@
 //! Clusters in which the test decides what happens, step by step. Nodes are 1, 2, 3 …; every step
 //! is checked by the oracle.
 
-pub(crate) mod bugs;
 mod paper;
 pub(crate) mod process;
+pub(crate) mod regressions;
 
 use std::collections::BTreeSet;
 

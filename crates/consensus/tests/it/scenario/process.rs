@@ -21,7 +21,7 @@ impl Process {
         let (heartbeat_ms, election_ms) = (20, ELECTION_MS);
         let mut multi = Multi::new(MultiConfig { node, epoch: 7, heartbeat_ms, election_ms }, 0);
         let config = Config { election_ms, ..Config::new(node) };
-        let restored = Restored::founded(crate::cluster::founders(1..=founders));
+        let restored = Restored::bootstrapped(crate::cluster::founders(1..=founders));
         multi.add(GROUP, Raft::new(config, restored, 0, 7));
         Self { multi, now_ms: 0 }
     }

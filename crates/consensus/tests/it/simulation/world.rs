@@ -115,7 +115,7 @@ impl World {
 
     pub(crate) fn with_plan(plan: Plan, mut rng: Rng) -> Self {
         let founders = founders(1..=plan.founders);
-        let first = Restored::founding(&founders).1;
+        let first = Restored::bootstrap_records(&founders).1;
         let network = Network::new(MAX_NODES, plan.faults.clone(), rng.fork());
         let mut world = Self {
             plan,

@@ -11,7 +11,7 @@ use messaging::queue::{QueueCommand, QueueReply, Why};
 use messaging::subscription::{self, SettleReply};
 
 use super::clients::{Act, CAPACITY, Clients, Handed, Line, MAX_DELIVERIES, line};
-use super::machine::{Reply, bodies};
+use super::state_machine::{Reply, bodies};
 use super::world::Check;
 
 macro_rules! ensure {

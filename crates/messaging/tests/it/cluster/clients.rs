@@ -12,9 +12,9 @@ use messaging::partition::{PartitionCommand, Producer};
 use messaging::queue::{Outgoing, QueueCommand, Source, Why};
 use messaging::subscription::{self, Fed, Settle};
 
+use super::desired_state::wanted;
 use super::host::{Outcome, Tag, Then};
-use super::machine::{Machine, body_of, published, stored};
-use super::wanted::wanted;
+use super::state_machine::{Machine, body_of, published, stored};
 use super::world::{Check, Event, World};
 
 pub(super) const CAPACITY: u64 = 30;

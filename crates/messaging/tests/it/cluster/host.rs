@@ -12,7 +12,7 @@ use messaging::subscription::Delivered;
 
 use super::Bug;
 use super::clients::Handed;
-use super::machine::Reply;
+use super::state_machine::Reply;
 use super::world::{Check, What, Wire, World};
 
 /// A term in which a node leads a group.

@@ -5,7 +5,7 @@ use consensus::{Config, Entry, GroupId, Index, NodeId, Raft, SnapshotMeta, Ticke
 
 use super::Bug;
 use super::disk::{Ranges, Snapshot, Write};
-use super::machine::Machine;
+use super::state_machine::Machine;
 use super::world::{Check, Copy, ELECTION_MS, HEARTBEAT_MS, Job, Node, What, Wire, World};
 
 impl World {

@@ -12,15 +12,15 @@
 mod catalog;
 mod checks;
 mod clients;
+mod desired_state;
 mod disk;
 mod faults;
 mod host;
-mod keeper;
 mod logs;
-mod machine;
+mod maintenance;
+mod outcomes;
 mod seeks;
-mod told;
-mod wanted;
+mod state_machine;
 mod world;
 
 use clients::Done;

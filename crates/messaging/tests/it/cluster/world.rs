@@ -19,8 +19,8 @@ use super::clients::Clients;
 use super::disk::{Disk, Snapshot, Write};
 use super::faults::Plan;
 use super::host::{Led, Tag, Then};
-use super::machine::{Machine, Reply};
 use super::seeks::SEEK_MS;
+use super::state_machine::{Machine, Reply};
 
 pub(super) const ELECTION_MS: u64 = 200;
 pub(super) const HEARTBEAT_MS: u64 = 40;

@@ -6,7 +6,7 @@
 //! every one of them.
 
 mod checks;
-mod toy;
+mod raft_model;
 mod world;
 
 use consensus::{GroupId, NodeId};

@@ -10,7 +10,7 @@ use messaging::placement::{GroupView, PlanLimits, Seen, Step, plan, step};
 use sim::Rng;
 
 use super::Bug;
-use super::toy::{Members, Toy};
+use super::raft_model::{Members, Toy};
 
 pub(super) const LIMITS: PlanLimits = PlanLimits {
     moves: 8,

@@ -6,7 +6,7 @@ use replication::wire::{FromPrimary, FromReplica, Stamp};
 use replication::{Index, MemberId, Primary};
 
 use super::{Bug, Choice, Cluster, Connection};
-use crate::ballots::Trouble;
+use crate::elections::Trouble;
 use crate::node::{Core, GROUP, Node};
 
 impl Cluster {

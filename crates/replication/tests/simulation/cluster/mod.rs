@@ -10,8 +10,8 @@ use replication::wire::{FromPrimary, FromReplica};
 use replication::{AckLevel, Effect, Epoch, Head, Index, MemberId, Primary, Ticket};
 use sim::Rng;
 
-use crate::ballots::{Ballots, Trouble};
 use crate::clocks::{Clock, Time};
+use crate::elections::{Ballots, Trouble};
 use crate::node::{Core, Engine, Node, Op};
 use crate::reads::Reader;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use replication::Epoch;
-use replication::slots::{Course, Fences, Refused, SlotSet, Table};
+use replication::slots::{Fences, Migration, Refused, SlotSet, Table};
 
 use super::{Flight, slot};
 
@@ -69,7 +69,7 @@ pub(crate) struct Copying {
 /// A primary's work on a move to its group.
 pub(crate) struct Mover {
     pub(crate) id: u64,
-    pub(crate) course: Course,
+    pub(crate) course: Migration,
     pub(crate) copying: Option<Copying>,
     pub(crate) token: u64,
     /// It waits for an answer.
@@ -138,7 +138,7 @@ impl Group {
         let expected = self.newest.table.arrivals().first();
         let is_at_work = self.movers.iter().any(|mover| !mover.is_former);
         if let Some(arrival) = expected.filter(|_| !is_at_work) {
-            let course = Course::new(name, arrival.clone());
+            let course = Migration::new(name, arrival.clone());
             let (copying, token, asked) = (None, 0, None);
             self.movers.push(Mover { id, course, copying, token, asked, is_former: false });
         }

@@ -8,7 +8,7 @@ mod group;
 
 use std::collections::BTreeMap;
 
-use replication::slots::{Arrival, Fence, Next, Slot, SlotSet, Table};
+use replication::slots::{Arrival, Fence, MigrationStep, Slot, SlotSet, Table};
 use replication::{Epoch, Index, Position};
 use sim::Rng;
 
@@ -206,21 +206,21 @@ impl World {
         }
         let mover = &self.groups[group].movers[which];
         let slots = mover.course.arrival().slots;
-        let token = if *mover.course.next() == Next::Fence { id } else { mover.token };
+        let token = if *mover.course.next() == MigrationStep::Fence { id } else { mover.token };
         match mover.course.next().clone() {
-            Next::Settle => self.ask(group, which, Says::Settle),
-            Next::Fence => {
+            MigrationStep::Settle => self.ask(group, which, Says::Settle),
+            MigrationStep::Fence => {
                 self.groups[group].movers[which].token = token;
                 self.ask(group, which, Says::Fence { token, slots });
             }
-            Next::Give => self.ask(group, which, Says::Give { token }),
-            Next::Copy { through } => self.copy(group, which, through),
-            Next::Claim { table, at } => {
+            MigrationStep::Give => self.ask(group, which, Says::Give { token }),
+            MigrationStep::Copy { through } => self.copy(group, which, through),
+            MigrationStep::Claim { table, at } => {
                 let id = mover.course.arrival().id;
                 let claimed = self.groups[group].newest.table.claim(id, &table, at);
                 self.groups[group].change(which, claimed);
             }
-            Next::Abandon => {
+            MigrationStep::Abandon => {
                 let id = mover.course.arrival().id;
                 let abandoned = self.groups[group].newest.table.abandon(id);
                 self.groups[group].change(which, abandoned);

@@ -8,7 +8,7 @@ use messaging::queue::QueueCommand;
 
 use super::Bug;
 use super::host::{Report, Tag};
-use super::machine::Machine;
+use super::state_machine::Machine;
 use super::world::{Check, What, World};
 
 impl World {
@@ -62,7 +62,7 @@ impl World {
         let mut letters = Vec::new();
         if led.busy_until < now {
             for (doomed, stored) in queue.doomed(64) {
-                let Some(record) = super::machine::stored(&at.disks[&group], &stored) else {
+                let Some(record) = super::state_machine::stored(&at.disks[&group], &stored) else {
                     return Err(format!("{} lacks message {} of {group}", at.id, doomed.id));
                 };
                 letters.push((doomed, 0, record));
@@ -127,7 +127,8 @@ impl World {
             led.busy_until = now + 3_000;
             let mut found = Vec::new();
             for doomed in doomed {
-                let record = super::machine::published(&at.disks[&group], partition, doomed.id);
+                let record =
+                    super::state_machine::published(&at.disks[&group], partition, doomed.id);
                 let Some(record) = record else {
                     return Err(format!("{} lacks offset {} of {group}", at.id, doomed.id));
                 };

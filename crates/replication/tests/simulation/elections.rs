@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use replication::promotion::{Candidacy, Verdict, Word, recall};
+use replication::promotion::{Candidacy, PromiseReply, Verdict, recall};
 use replication::{Epoch, MemberId};
 
 use crate::cluster::{Bug, Cluster};
@@ -33,7 +33,7 @@ struct Letter {
 enum Says {
     /// Will you promise?
     Call,
-    Promised(Word),
+    Promised(PromiseReply),
     /// No, because of this newer epoch.
     Refused(Epoch),
 }
@@ -244,7 +244,7 @@ impl Cluster {
     }
 
     /// A node's promise is durable.
-    pub(crate) fn promised(&mut self, node: usize, epoch: Epoch, word: Word) {
+    pub(crate) fn promised(&mut self, node: usize, epoch: Epoch, word: PromiseReply) {
         let Some(&(_, candidate)) =
             self.ballots.promises.get(&node).filter(|(promised, _)| *promised == epoch)
         else {

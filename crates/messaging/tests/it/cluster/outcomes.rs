@@ -7,7 +7,7 @@ use messaging::subscription::SettleReply;
 
 use super::clients::{Act, Ask, Numbered, Op};
 use super::host::Outcome;
-use super::machine::Reply;
+use super::state_machine::Reply;
 use super::world::{Check, World};
 
 impl World {
