@@ -1,9 +1,8 @@
-//! What groups cost that have nothing to do: `cargo bench -p consensus --bench idle -- [GROUPS]`.
+//! Benchmark of the cost of idle groups: `cargo bench -p consensus --bench idle -- [GROUPS]`.
 //!
-//! Three nodes, each with 10,000 groups, on a network and disks that are memory; each leads
-//! about a third of the groups. Once all have a leader, time goes on by heartbeats only. Measured is
-//! one node: the time its core needs per second of simulated time, with both of its peers alive,
-//! and the memory that its groups hold. Targets: 1 % of a core, 2 KiB a group.
+//! Three nodes host 10,000 groups on an in-memory network and disk, and each leads about a third.
+//! After the elections, only heartbeats flow. The benchmark measures one node's CPU time per
+//! simulated second and the memory of its groups. Targets: 1% of a core and 2 KiB per group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,7 +14,7 @@ use consensus::{
 };
 use peak_alloc::PeakAlloc;
 
-/// Counts what is allocated.
+/// Tracks heap usage.
 #[global_allocator]
 static HEAP: PeakAlloc = PeakAlloc;
 
@@ -23,7 +22,7 @@ const GROUPS: u64 = 10_000;
 const HEARTBEAT_MS: u64 = 100;
 const ELECTION_MS: u64 = 1_000;
 const COMMAND_BYTES: usize = 256;
-/// How long the nodes are idle, in their own time.
+/// Simulated duration of the idle phase.
 const IDLE_MS: u64 = 1_000_000;
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const MEASURED: NodeId = NODES[0];
@@ -35,11 +34,11 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Nothing is lost, and disks take no time.
+/// A cluster with a lossless network and instant disks.
 struct Cluster {
     nodes: BTreeMap<NodeId, Multi>,
     now_ms: u64,
-    /// What the measured node's core has used.
+    /// CPU time used by the measured node.
     busy: Duration,
 }
 
@@ -49,18 +48,18 @@ impl Cluster {
         Self { nodes: BTreeMap::from(nodes), now_ms: 0, busy: Duration::ZERO }
     }
 
-    /// One input, and the time it takes if it is that of the measured node.
-    fn input<T>(&mut self, node: NodeId, give: impl FnOnce(&mut Multi) -> T) -> T {
-        let multi = self.nodes.get_mut(&node).expect("it is one of three");
-        let begin = now();
-        let result = give(multi);
+    /// Feeds one input to `node`, and times it if that is the measured node.
+    fn input<T>(&mut self, node: NodeId, feed: impl FnOnce(&mut Multi) -> T) -> T {
+        let multi = self.nodes.get_mut(&node).expect("the node exists");
+        let start = now();
+        let result = feed(multi);
         if node == MEASURED {
-            self.busy += begin.elapsed();
+            self.busy += start.elapsed();
         }
         result
     }
 
-    /// Everything that needs no time.
+    /// Executes effects until the cluster is quiescent, without advancing time.
     fn settle(&mut self) {
         let mut waiting = BTreeSet::from(NODES);
         while let Some(from) = waiting.pop_first() {
@@ -74,7 +73,7 @@ impl Cluster {
                 match effect {
                     Effect::Persist(persist) => {
                         let persisted = |multi: &mut Multi| {
-                            let raft = multi.touch(group).expect("it is hosted");
+                            let raft = multi.touch(group).expect("the group is hosted");
                             raft.handle_persisted(persist.ticket);
                         };
                         self.input(from, persisted);
@@ -90,7 +89,7 @@ impl Cluster {
         }
     }
 
-    /// Wakes every node when it wants to be woken.
+    /// Advances time by `ms`, from one deadline to the next.
     fn run(&mut self, ms: u64) {
         let end = self.now_ms + ms;
         loop {
@@ -123,16 +122,16 @@ fn host(node: NodeId, groups: u64) -> Multi {
     let mut multi = Multi::new(config, 0);
     for group in 0..groups {
         let address = |node: NodeId| format!("http://10.0.0.{}:2380", node.0);
-        // Read from its log, every group has a membership of its own.
+        // Each group gets its own copy of the membership, as it would after reading its log.
         let members = Membership::of(NODES.map(|node| (node, Bytes::from(address(node)))));
         let config = Config { election_ms: ELECTION_MS, ..Config::new(node) };
         let seed = node.0 * 7_919 + group;
-        multi.add(GroupId(group), Raft::new(config, Restored::founded(members), 0, seed));
+        multi.add(GroupId(group), Raft::new(config, Restored::bootstrapped(members), 0, seed));
     }
     multi
 }
 
-/// Every group gets these commands, so that there is something it could hold on to.
+/// Commits `commands` entries in every group, to reveal memory that is retained afterwards.
 fn propose(cluster: &mut Cluster, commands: usize) {
     for node in NODES {
         let groups: Vec<GroupId> = cluster.nodes[&node]
@@ -142,22 +141,23 @@ fn propose(cluster: &mut Cluster, commands: usize) {
             .collect();
         for group in groups {
             cluster.input(node, |multi| {
-                let raft = multi.touch(group).expect("it is hosted");
+                let raft = multi.touch(group).expect("the group is hosted");
                 let payload = || Bytes::from(vec![7; COMMAND_BYTES]);
-                raft.propose((0..commands).map(|_| payload()).collect()).expect("it leads");
+                raft.propose((0..commands).map(|_| payload()).collect())
+                    .expect("the node is the leader");
             });
         }
     }
     cluster.settle();
 }
 
-/// Bytes that the measured node's groups hold. What nodes share on this network, such as the
-/// payloads of entries, counts as its own, as it is when they are processes.
+/// Returns the heap bytes per group on the measured node. Data that the simulated nodes share, such
+/// as payloads, is included, as it would be in separate processes.
 fn bytes_per_group(mut cluster: Cluster, groups: u64) -> f64 {
     cluster.nodes.retain(|node, _| *node == MEASURED);
-    let with = HEAP.current_usage();
+    let before = HEAP.current_usage();
     drop(cluster);
-    (with - HEAP.current_usage()) as f64 / groups as f64
+    (before - HEAP.current_usage()) as f64 / groups as f64
 }
 
 fn measure(groups: u64, commands: usize) {
@@ -184,7 +184,7 @@ fn measure(groups: u64, commands: usize) {
 }
 
 fn main() {
-    // `cargo bench` adds a flag of its own.
+    // `cargo bench` passes an extra flag.
     let groups = std::env::args().find_map(|argument| argument.parse().ok()).unwrap_or(GROUPS);
     for commands in [0, 10] {
         measure(groups, commands);

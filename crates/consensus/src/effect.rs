@@ -1,5 +1,6 @@
-//! What a group wants done. The host carries effects out in their order; it may go on stepping
-//! meanwhile.
+//! Effects: the I/O that a Raft group requests from its host.
+//!
+//! The host executes effects in order, and may keep feeding inputs while they are in progress.
 
 use std::sync::Arc;
 
@@ -8,101 +9,102 @@ use crate::ids::{HardState, Index, NodeId, Term};
 use crate::membership::Membership;
 use crate::message::{Message, SnapshotMeta};
 
-/// Names one [`Persist`] or [`Install`](Effect::Install) of a group; rising.
+/// Sequence number of a [`Persist`] or [`Install`](Effect::Install) within one group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// Names one read of the caller.
+/// Caller-chosen identifier of a linearizable read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// What has to become durable, atomically.
+/// A log write that the host must make durable atomically.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Persist {
-    /// Acknowledged by [`Raft::handle_persisted`](crate::Raft::handle_persisted), which may skip
-    /// tickets: one stands for all before it.
+    /// Pass this to [`Raft::handle_persisted`](crate::Raft::handle_persisted) once the write is
+    /// durable. Acknowledgements are cumulative, so the host may skip tickets.
     pub ticket: Ticket,
-    /// The new promise, if it changed.
+    /// The new hard state, if the term or the vote changed.
     pub hard_state: Option<HardState>,
-    /// Drop the entries from here on, before `entries` are added.
+    /// First index to truncate before `entries` are appended.
     pub truncate_from: Option<Index>,
-    /// At the end of the log, without gaps.
+    /// Consecutive entries to append to the log.
     pub entries: Vec<Entry>,
 }
 
-/// One thing to do.
+/// An action for the host to execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// Write to the log, in order with the other persists of the group.
+    /// Write to the log, after the group's earlier writes.
     Persist(Persist),
-    /// The fetched snapshot becomes the state: make it durable, then let the log go on behind it,
-    /// then acknowledge the ticket. The state machine gets it before any later commit.
+    /// Install a fetched snapshot: make it durable, restart the log after it, then acknowledge the
+    /// ticket. The state machine must load it before it applies any later commit.
     Install {
         /// See [`Persist::ticket`].
         ticket: Ticket,
-        /// Which.
+        /// The snapshot to install.
         snapshot: SnapshotMeta,
     },
-    /// Send, now or never: the core never relies on delivery, and it holds back whatever must wait
-    /// for the disk until the ticket was acknowledged.
+    /// Send a message. The host may drop it, because the core never relies on delivery. The core
+    /// itself buffers messages that depend on a pending write until that write is durable.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// Every entry up to here is committed and in the log of this node, durably.
+    /// Apply entries: they are committed, and durable in this node's log.
     Commit {
-        /// Inclusive.
+        /// The last entry to apply.
         through: Index,
     },
-    /// These reads may be served once everything up to `index` is applied.
+    /// Serve these reads once the state machine has applied `index`.
     ReadReady {
-        /// As given to [`Raft::read`](crate::Raft::read).
+        /// The identifiers passed to [`Raft::read`](crate::Raft::read).
         reads: Vec<ReadId>,
-        /// Inclusive.
+        /// The read index.
         index: Index,
     },
-    /// These reads cannot be served here and now; nothing was done.
+    /// Fail these reads. The caller may retry them.
     ReadFailed {
-        /// As given to [`Raft::read`](crate::Raft::read).
+        /// The identifiers passed to [`Raft::read`](crate::Raft::read).
         reads: Vec<ReadId>,
     },
-    /// Entries are needed that are no longer in memory: read them from the log and hand them to
-    /// [`Raft::handle_loaded`](crate::Raft::handle_loaded). One such question is open at a time.
+    /// Read entries that were evicted from memory, and pass them to
+    /// [`Raft::handle_loaded`](crate::Raft::handle_loaded). At most one load is outstanding.
     Load {
-        /// The first.
+        /// The first entry to read.
         from: Index,
-        /// The last one, at most.
+        /// The last entry that may be read.
         through: Index,
-        /// But not more than this, except for one entry.
+        /// Size limit of the result. The first entry may exceed it.
         max_bytes: usize,
     },
-    /// Fetch this snapshot from that node, then call
-    /// [`Raft::handle_fetched`](crate::Raft::handle_fetched). A newer one replaces an older one.
+    /// Download a snapshot, then call [`Raft::handle_fetched`](crate::Raft::handle_fetched). A
+    /// newer request supersedes an older one.
     Fetch {
-        /// From whom.
+        /// The node that has the snapshot.
         from: NodeId,
-        /// Which.
+        /// The snapshot to download.
         snapshot: SnapshotMeta,
     },
-    /// Who leads has changed.
+    /// The term or the leader has changed.
     Leader {
         /// The current term.
         term: Term,
-        /// If known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Who belongs to the group has changed: in force from now on, though maybe not committed.
+    /// The membership has changed. It takes effect immediately, even if it is not committed yet.
     Membership {
-        /// The entry that says so.
+        /// Index of the membership entry.
         index: Index,
-        /// Who.
+        /// The new membership.
         membership: Arc<Membership>,
     },
-    /// The group met what cannot happen and takes part no more. Its data needs a look.
+    /// The group detected an invariant violation and has stopped. An operator must inspect its
+    /// data.
     Poison {
-        /// What.
+        /// The violated invariant.
         reason: &'static str,
     },
 }

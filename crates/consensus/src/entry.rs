@@ -1,25 +1,25 @@
-//! What the log is made of.
+//! Raft log entries.
 
 use bytes::Bytes;
 
 use crate::ids::{Index, Term};
 
-/// What an entry is for.
+/// The type of a log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// For the state machine.
+    /// A command for the state machine.
     #[default]
     Command = 0,
-    /// §8: the first entry of a leader's term. It commits what earlier terms left behind.
+    /// The no-op that starts a leader's term (§8). Committing it commits the entries of earlier
+    /// terms.
     Blank = 1,
-    /// §6: who is a member from here on. The payload is an encoded
-    /// [`Membership`](crate::Membership).
+    /// A configuration change (§6). The payload is an encoded [`Membership`](crate::Membership).
     Membership = 2,
 }
 
 impl EntryKind {
-    /// The kind with this number, as it stands on disk and on the wire.
+    /// Decodes the number that represents a kind on disk and on the wire.
     #[must_use]
     pub const fn from_number(number: u8) -> Option<Self> {
         match number {
@@ -34,29 +34,29 @@ impl EntryKind {
 /// One entry of a group's log. Its payload is opaque.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// The term in which it was proposed; the replica service's epoch.
+    /// The term in which the entry was proposed. The replica service stores its epoch here.
     pub term: Term,
-    /// Its position; the first entry of a group has 1, each next one more.
+    /// Position in the log, starting at 1.
     pub index: Index,
-    /// Who it is for.
+    /// The type of the payload.
     pub kind: EntryKind,
-    /// Shared, never copied, between the log, the network and the state machine.
+    /// The payload. The log, the network and the state machine share it without copying.
     pub payload: Bytes,
 }
 
 impl Entry {
-    /// An entry for the state machine.
+    /// Creates a state machine command.
     #[must_use]
     pub const fn command(term: Term, index: Index, payload: Bytes) -> Self {
         Self { term, index, kind: EntryKind::Command, payload }
     }
 
-    /// Bytes that limits count: the payload and what surrounds it in memory and on the wire.
+    /// Returns the size that counts against byte limits: the payload plus [`Self::OVERHEAD`].
     #[must_use]
     pub const fn cost(&self) -> usize {
         self.payload.len() + Self::OVERHEAD
     }
 
-    /// What an entry costs besides its payload.
+    /// Approximate bytes that an entry takes besides its payload, in memory and on the wire.
     pub const OVERHEAD: usize = 48;
 }

@@ -1,4 +1,4 @@
-//! Names and positions. Each is a newtype, so that an index is never taken for a term.
+//! Identifier newtypes, and the hard state that a node persists for each group.
 
 use std::fmt;
 
@@ -25,17 +25,17 @@ macro_rules! id {
 }
 
 id! {
-    /// One replicated log and its state machine. A recreated queue is a new group: ids are
-    /// never reused, so nobody reads a predecessor's entries.
+    /// Identifies a Raft group: one replicated log and its state machine. IDs are never reused, so
+    /// a re-created queue is a new group and cannot read its predecessor's entries.
     GroupId
 }
 id! {
-    /// A member of a cluster.
+    /// Identifies a cluster member.
     NodeId
 }
 id! {
-    /// §5.1: logical time. At most one leader per term; terms never go back. The replica service
-    /// stores its epochs in the same field.
+    /// A Raft term (§5.1): logical time with at most one leader. The replica service stores its
+    /// epochs in the same field.
     Term
 }
 id! {
@@ -47,7 +47,7 @@ impl Index {
     /// The index before the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// The index after this one.
+    /// Returns the next index.
     ///
     /// # Panics
     ///
@@ -58,26 +58,31 @@ impl Index {
     }
 }
 
-/// What a node has promised its group. §5.1: durable before any answer that depends on it; term
-/// and vote are one record, so a crash cannot keep one without the other.
+/// A node's persistent Raft state (§5.1).
+///
+/// It must be durable before the node sends a reply that depends on it. Term and vote form one
+/// record, so a crash cannot preserve one without the other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HardState {
     /// The newest term this node has seen.
     pub term: Term,
-    /// Whom it voted for in that term.
+    /// The candidate that this node voted for in that term.
     pub voted_for: Option<NodeId>,
-    /// The highest index it knew to be committed. A hint: it may lag, it is never ahead.
+    /// A lower bound of the commit index.
     pub commit: Index,
-    /// Term and index of the last entry that this node had when it let its log go, see
-    /// [`left`](Self::left). (0, 0) if it never did.
+    /// Term and index of the last entry that this node had before it discarded its log (see
+    /// [`left`](Self::left)), or (0, 0) if it never did.
     pub forgotten: (Term, Index),
 }
 
 impl HardState {
-    /// What a node keeps of a group that it leaves and may come back to, when the last entry of its
-    /// log was this one. The entries go; the promise and how far the log had come stay. Members
-    /// that have not heard of its leaving may still count on its vote, and with it on what it has
-    /// confirmed: so it votes for nobody who has less, and does not campaign before it has as much.
+    /// Returns the state to keep when this node leaves a group that it may rejoin. The arguments
+    /// identify the last entry of the discarded log.
+    ///
+    /// Members that have not learned of the removal may still count on this node's vote, and thus
+    /// on the entries that it acknowledged. The node therefore keeps its term and vote, rejects
+    /// candidates whose log ends before that entry, and does not campaign until its own log has
+    /// caught up with it.
     #[must_use]
     pub fn left(self, last_term: Term, last: Index) -> Self {
         if mutants::is(Mutant::LeavingForgets) {
@@ -86,10 +91,12 @@ impl HardState {
         Self { commit: Index::ZERO, forgotten: self.forgotten.max((last_term, last)), ..self }
     }
 
-    /// What `node` goes by that was renewed ([`Change::Renew`](crate::Change::Renew)) by the entry at
-    /// this position, and may not know any more what it had promised and confirmed. It votes for
-    /// nobody in the terms up to that, as if it had had its vote there, and never for anybody who
-    /// lacks that entry, and so maybe one that was committed with its help. (0, 0) changes nothing.
+    /// Returns the state of `node` after the entry at position `by` rebuilt it as a learner
+    /// ([`Change::Renew`](crate::Change::Renew)). A position of (0, 0) changes nothing.
+    ///
+    /// The node may have lost its votes and acknowledged entries. It therefore acts as if it had
+    /// already voted in every term up to that entry's, and rejects candidates that lack the entry,
+    /// because they may also lack one that was committed with this node's acknowledgement.
     #[must_use]
     pub fn renewed(self, by: (Term, Index), node: NodeId) -> Self {
         let forgotten = self.forgotten.max(by);
@@ -105,25 +112,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_entry_follows_the_zero_index() {
+    fn first_index_follows_zero() {
         assert_eq!(Index::ZERO.next(), Index(1));
     }
 
     #[test]
-    fn who_was_renewed_has_voted_in_every_term_up_to_that() {
+    fn renewed_node_counts_as_having_voted_up_to_renewal_term() {
         let (me, other) = (NodeId(3), Some(NodeId(1)));
-        let known = HardState { term: Term(5), voted_for: other, ..HardState::default() };
+        let state = HardState { term: Term(5), voted_for: other, ..HardState::default() };
         let by = (Term(7), Index(20));
-        let renewed = known.renewed(by, me);
+        let renewed = state.renewed(by, me);
         assert_eq!((renewed.term, renewed.voted_for), (Term(7), Some(me)));
         assert_eq!(renewed.forgotten, by);
-        let later = HardState { term: Term(8), ..known }.renewed(by, me);
+        let later = HardState { term: Term(8), ..state }.renewed(by, me);
         assert_eq!((later.term, later.voted_for), (Term(8), other));
-        assert_eq!(known.renewed((Term(0), Index::ZERO), me), known);
+        assert_eq!(state.renewed((Term(0), Index::ZERO), me), state);
     }
 
     #[test]
-    fn ids_are_plain_numbers_on_the_wire() {
+    fn ids_serialize_as_plain_numbers() {
         assert_eq!(serde_json::to_string(&Term(7)).unwrap(), "7");
         assert_eq!(serde_json::from_str::<GroupId>("3").unwrap(), GroupId(3));
     }

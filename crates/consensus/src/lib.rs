@@ -1,34 +1,89 @@
-//! Raft, without I/O: one group ([`Raft`]), and the many groups of a process ([`Multi`]).
+//! Raft without I/O, for one group ([`Raft`]) or all groups of a process ([`Multi`]).
 //!
-//! A *group* is one replicated log with its state machine. An entry is named by (group, term,
-//! index); a node's promise to its group is its [`HardState`]. Section numbers (§) refer to the
-//! extended Raft paper (Ongaro and Ousterhout, 2014).
+//! A *group* is one replicated log with its state machine. Section numbers (§) refer to the
+//! extended Raft paper (Ongaro and Ousterhout, 2014), and "dissertation" to Ongaro's.
 //!
-//! # The caller's contract
+//! # Example
+//!
+//! A group with one voter elects itself and commits a command:
+//!
+//! ```
+//! use bytes::Bytes;
+//! use consensus::{Config, Effect, Index, Membership, NodeId, Raft, Restored};
+//!
+//! /// Executes effects until there are none left, and returns the last index to apply.
+//! fn drive(raft: &mut Raft) -> Option<Index> {
+//!     let mut committed = None;
+//!     loop {
+//!         let mut effects = Vec::new();
+//!         raft.flush(&mut effects);
+//!         if effects.is_empty() {
+//!             return committed;
+//!         }
+//!         for effect in effects {
+//!             match effect {
+//!                 // A real host writes and fsyncs before it reports the ticket.
+//!                 Effect::Persist(write) => raft.handle_persisted(write.ticket),
+//!                 Effect::Commit { through } => committed = Some(through),
+//!                 _ => {} // With peers, it also delivers every `Effect::Send`.
+//!             }
+//!         }
+//!     }
+//! }
+//!
+//! let node = NodeId(1);
+//! let state = Restored::bootstrapped(Membership::of([(node, Bytes::new())]));
+//! let (now_ms, seed) = (0, 42);
+//! let mut raft = Raft::new(Config::new(node), state, now_ms, seed);
+//! raft.tick(now_ms);
+//! drive(&mut raft);
+//! assert!(raft.is_leader());
+//!
+//! let proposed = raft.propose(vec![Bytes::from("x = 1")])?;
+//! assert_eq!(drive(&mut raft), Some(proposed.first));
+//! # Ok::<(), consensus::ProposeRefused>(())
+//! ```
+//!
+//! # Modules
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | `multi` | Multi-Raft: timers and a shared failure detector for many groups |
+//! | `raft` | The protocol: elections, replication, ReadIndex, snapshots, membership changes |
+//! | `log`, `progress` | The in-memory view of the log; the leader's per-follower flow control |
+//! | `effect`, `message` | I/O requested from the host; messages between members |
+//! | `membership`, `quorum` | Voters, learners and joint consensus; majority arithmetic |
+//! | `entry`, `ids`, `node_set` | Log entries; identifiers and the hard state; compact node sets |
+//! | `mutants`, `compat` | Injected bugs for mutation testing; deprecated names |
+//!
+//! # The host's contract
 //!
 //! 1. Feed inputs: [`Raft::tick`], [`Raft::receive`], [`Raft::propose`], [`Raft::change`],
-//!    [`Raft::read`], [`Raft::transfer`], and the `handle_*` methods for what the host has done.
-//! 2. Call [`Raft::flush`] after one input or after many: it appends to a list of [`Effect`]s.
-//! 3. Carry the effects out in their order. Persisting may take its time: go on feeding inputs, and
-//!    tell [`Raft::handle_persisted`] when it is done. Nobody waits for anything else.
+//!    [`Raft::read`], [`Raft::transfer`], and the `handle_*` methods for completed I/O.
+//! 2. Call [`Raft::flush`] after one or more inputs to collect the resulting [`Effect`]s.
+//! 3. Execute the effects in order. Writes are asynchronous: keep feeding inputs, and call
+//!    [`Raft::handle_persisted`] once a write is durable.
 //!
-//! Pre-vote and check-quorum are always on. The leader sends while its own disk writes, and counts
-//! itself like any follower: when it is durable. Whatever promises state leaves only when that
-//! state is durable: the core holds it back, so that no host can get that wrong.
+//! Pre-vote and check-quorum are always on. The leader replicates in parallel with its own disk
+//! write, and counts itself towards the quorum only once that write is durable. The core delays
+//! votes and acknowledgements until the state behind them is durable, so the host cannot send
+//! them too early.
 //!
-//! An idle group costs nothing: a follower whose leader's node is alive has no timer, and a leader
-//! whose followers have everything sends nothing. Liveness is watched per pair of nodes, by
-//! [`Multi`]; safety never rests on it.
+//! Idle groups are quiescent: a follower has no timer while its leader's node is alive, and a
+//! leader sends nothing once its followers have caught up. [`Multi`] detects failures per pair
+//! of nodes. Safety never depends on that detection.
 //!
-//! A [`NodeId`] names one life of a data directory: it is drawn when the directory is made. A node
-//! that lost its disk comes back under another id, as a learner, and whatever still travels to or
-//! from its former life is not for it.
+//! A [`NodeId`] identifies one incarnation of a data directory, and is generated randomly when
+//! the directory is created. A node that lost its disk rejoins as a learner with a new ID, so
+//! messages to or from its previous incarnation do not affect it.
 //!
-//! **Invariant:** nothing in here reads a clock, draws a random number or does I/O: time and seeds
-//! are inputs, and the same inputs give the same effects.
-//! **Invariant:** at most one leader per term; a committed entry never changes; the commit index,
-//! the term and what a follower has confirmed never go back.
-//! **Absent:** forwarding of commands (there is a hint who leads), reads by lease, witnesses.
+//! **Invariant:** this crate reads no clock, has no source of randomness and does no I/O. Time
+//! and seeds are inputs, and the same inputs produce the same effects.
+//!
+//! **Invariant:** a term has at most one leader, and a committed entry never changes. The commit
+//! index, the term and a follower's acknowledged index never decrease.
+//!
+//! **Not implemented:** proposal forwarding (a rejection names the leader), lease reads, witnesses.
 
 mod ids;
 mod node_set;
@@ -45,6 +100,8 @@ mod progress;
 mod raft;
 
 mod multi;
+
+mod compat;
 
 #[cfg(feature = "mutants")]
 pub mod mutants;

@@ -1,7 +1,7 @@
-//! What a member knows of its log: the term of every entry, by runs; the newest entries
-//! themselves; and how much of it is durable.
+//! In-memory view of the Raft log: run-length encoded terms, a cache of recent entries, and the
+//! durable index.
 //!
-//! Older entries stay on disk only. What is not durable yet is always in memory.
+//! Older entries exist only on disk. Entries that are not durable yet are always cached.
 
 use std::collections::VecDeque;
 
@@ -9,44 +9,44 @@ use crate::entry::Entry;
 use crate::ids::{Index, Term};
 use crate::mutants::{self, Mutant};
 
-/// A stretch of entries of one term. It ends where the next run starts.
+/// A run of consecutive entries with the same term. It ends where the next run starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TermRun {
-    /// The first entry.
+    /// Index of the first entry of the run.
     pub first: Index,
-    /// The term of all of them.
+    /// Term of every entry in the run.
     pub term: Term,
 }
 
-/// What [`Log::slice`] found.
+/// Result of [`Log::slice`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Slice {
     Entries(Vec<Entry>),
-    /// On disk only.
+    /// The entries were evicted from the cache and must be read from disk.
     OnDisk,
-    /// Compacted away.
-    Gone,
+    /// The entries were replaced by a snapshot.
+    Compacted,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Log {
-    /// The entry before the first one, and its term: covered by a snapshot.
+    /// Index and term of the last compacted entry.
     base: (Index, Term),
     runs: VecDeque<TermRun>,
     last: Index,
     durable: Index,
-    /// The newest entries; the last of them is `last`.
+    /// Cache of the newest entries, ending at `last`.
     recent: VecDeque<Entry>,
     recent_bytes: usize,
 }
 
 impl Log {
-    /// A log on disk with nothing in memory.
+    /// Creates the view of a fully durable log, with an empty cache.
     pub(crate) fn new(base: (Index, Term), runs: VecDeque<TermRun>, last: Index) -> Self {
         Self { base, runs, last, durable: last, recent: VecDeque::new(), recent_bytes: 0 }
     }
 
-    /// The entry before the first: neither it nor what lies below can be read.
+    /// Returns the index of the last compacted entry.
     pub(crate) fn base(&self) -> Index {
         self.base.0
     }
@@ -63,7 +63,7 @@ impl Log {
         self.durable
     }
 
-    /// The term of an entry; `None` beyond the end and below the base.
+    /// Returns the term of an entry, or `None` if `index` is below the base or past the end.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.0 {
             return Some(self.base.1);
@@ -75,12 +75,13 @@ impl Log {
         Some(self.runs[after - 1].term)
     }
 
-    /// The logs agree here, so they agree on everything before (§5.3, Log Matching).
+    /// Returns true if the log has this entry. By the Log Matching Property (§5.3), it then has all
+    /// preceding entries too.
     pub(crate) fn matches(&self, index: Index, term: Term) -> bool {
         self.term(index) == Some(term)
     }
 
-    /// §5.4.1: whether a candidate with this last entry has all that this log may have committed.
+    /// Returns true if a log with this last entry is at least as up-to-date as this one (§5.4.1).
     pub(crate) fn is_behind_or_equal(&self, last_term: Term, last_index: Index) -> bool {
         if mutants::is(Mutant::LongerLogWins) {
             return (self.last, self.last_term()) <= (last_index, last_term);
@@ -88,9 +89,9 @@ impl Log {
         (self.last_term(), self.last) <= (last_term, last_index)
     }
 
-    /// The highest index up to `at` whose term is at most `term`: where a log that has `term`
-    /// there may still agree.
-    pub(crate) fn agreement(&self, at: Index, term: Term) -> Index {
+    /// Returns the highest index up to `at` whose term is at most `term`. A log that has `term` at
+    /// `at` cannot match this one at any higher index.
+    pub(crate) fn last_possible_match(&self, at: Index, term: Term) -> Index {
         let at = at.min(self.last);
         let after = self.runs.partition_point(|run| run.first <= at && run.term <= term);
         match self.runs.get(after) {
@@ -109,7 +110,7 @@ impl Log {
         self.recent.push_back(entry);
     }
 
-    /// Drops the entries from `from` on.
+    /// Removes the entries from `from` on.
     pub(crate) fn truncate(&mut self, from: Index) {
         while self.recent.back().is_some_and(|entry| from <= entry.index) {
             self.recent_bytes -=
@@ -122,12 +123,12 @@ impl Log {
         self.durable = self.durable.min(self.last);
     }
 
-    /// The entries up to here are on disk.
+    /// Records that the entries up to `through` are durable.
     pub(crate) fn set_durable(&mut self, through: Index) {
         self.durable = self.durable.max(through.min(self.last));
     }
 
-    /// Forgets entries up to `through`, which a snapshot covers.
+    /// Discards the entries up to `through`, which a snapshot covers.
     pub(crate) fn compact(&mut self, through: Index) {
         let Some(term) = self.term(through) else { return };
         if through <= self.base.0 {
@@ -145,20 +146,19 @@ impl Log {
         self.drop_recent_through(through);
     }
 
-    /// The log goes on behind a snapshot; nothing before it is left. Nothing is durable until the
-    /// snapshot is.
+    /// Restarts the log after a snapshot. The durable index is zero until the snapshot is durable.
     pub(crate) fn reset(&mut self, index: Index, term: Term) {
         *self = Self::new((index, term), VecDeque::new(), index);
         self.durable = Index::ZERO;
     }
 
-    /// What the log begins behind is not durable (any more).
-    pub(crate) fn forget_durable(&mut self) {
+    /// Marks the snapshot at the base of the log as not durable.
+    pub(crate) fn clear_durable(&mut self) {
         self.durable = Index::ZERO;
     }
 
-    /// Lets entries go from memory, oldest first, down to `max_bytes`; but none that is not
-    /// durable, and none behind `settled`.
+    /// Evicts the oldest cached entries until at most `max_bytes` remain. Keeps entries that are
+    /// not durable or come after `settled`.
     pub(crate) fn shrink(&mut self, max_bytes: usize, settled: Index) {
         let settled = settled.min(self.durable);
         while self.recent_bytes > max_bytes
@@ -179,10 +179,11 @@ impl Log {
         }
     }
 
-    /// Entries from `from` on: at most `max_bytes` of them, but one at least; none beyond the end.
+    /// Returns up to `max_bytes` of entries starting at `from`. The first entry may exceed the
+    /// limit.
     pub(crate) fn slice(&self, from: Index, max_bytes: usize) -> Slice {
         if from <= self.base.0 {
-            return Slice::Gone;
+            return Slice::Compacted;
         }
         if self.last < from {
             return Slice::Entries(Vec::new());
@@ -204,11 +205,11 @@ impl Log {
     }
 
     #[cfg(test)]
-    pub(crate) fn holds_entries(&self) -> bool {
+    pub(crate) fn has_cached_entries(&self) -> bool {
         !self.recent.is_empty()
     }
 
-    /// Bytes of the entries behind `index` that are in memory.
+    /// Returns the size of the cached entries after `index`.
     pub(crate) fn bytes_after(&self, index: Index) -> usize {
         self.recent.iter().rev().take_while(|entry| index < entry.index).map(Entry::cost).sum()
     }
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_are_kept_by_runs() {
+    fn terms_are_run_length_encoded() {
         let log = log(&[1, 1, 2, 2, 2, 5]);
         assert_eq!(terms(&log), [0, 1, 1, 2, 2, 2, 5]);
         assert_eq!(log.runs.len(), 3);
@@ -241,12 +242,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_compacted_keeps_the_term_at_its_edge() {
+    fn compaction_keeps_term_of_base_entry() {
         for through in 1..=6 {
             let mut log = log(&[1, 1, 2, 2, 2, 5]);
             log.compact(Index(through));
             assert_eq!(terms(&log), [0, 1, 1, 2, 2, 2, 5][through as usize..], "{through}");
-            assert_eq!(log.slice(Index(through), 10), Slice::Gone);
+            assert_eq!(log.slice(Index(through), 10), Slice::Compacted);
             log.push(Entry::command(Term(5), Index(7), Bytes::new()));
             log.push(Entry::command(Term(6), Index(8), Bytes::new()));
             assert_eq!(log.term(Index(8)), Some(Term(6)));
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn truncating_forgets_terms_entries_and_durability() {
+    fn truncation_drops_terms_entries_and_durable_index() {
         let mut log = log(&[1, 1, 2, 3]);
         log.set_durable(Index(4));
         log.truncate(Index(2));
@@ -264,19 +265,23 @@ mod tests {
         assert_eq!(log.durable(), Index(1));
     }
 
-    /// §5.3, the accelerated backtracking: never above an index where the logs may agree.
+    /// Accelerated backtracking (§5.3) must not skip an index at which the logs may match.
     #[test]
-    fn agreement_is_looked_for_by_term() {
+    fn last_possible_match_skips_newer_terms() {
         let log = log(&[1, 1, 2, 2, 5, 5]);
         for (at, term, expected) in
             [(6, 5, 6), (6, 4, 4), (6, 1, 2), (3, 9, 3), (9, 9, 6), (6, 0, 0), (2, 1, 2)]
         {
-            assert_eq!(log.agreement(Index(at), Term(term)), Index(expected), "{at} {term}");
+            assert_eq!(
+                log.last_possible_match(Index(at), Term(term)),
+                Index(expected),
+                "{at} {term}"
+            );
         }
     }
 
     #[test]
-    fn only_what_is_durable_leaves_memory() {
+    fn only_durable_entries_are_evicted() {
         let mut log = log(&[1, 1, 1]);
         log.shrink(0, Index(9));
         assert!(matches!(log.slice(Index(1), 1000), Slice::Entries(entries) if entries.len() == 3));

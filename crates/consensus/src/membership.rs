@@ -1,10 +1,9 @@
-//! Who is a member, and how that changes (§6, with the learners and the joint consensus of the
-//! dissertation, 4.2 and 4.3).
+//! Group membership with learners and joint consensus (§6; dissertation 4.2 and 4.3).
 //!
-//! A change of the voters always passes through a joint configuration, also when only one voter
-//! changes: one rule instead of two, and the rule for single changes is the one that has cost
-//! others committed entries (two leaders that each change one voter). Learners come and go without
-//! it, for they count nowhere.
+//! Every change of the voter set goes through a joint configuration, even if only one voter
+//! changes. That leaves one rule instead of two, and avoids the known bug of single-server changes,
+//! in which two leaders each change one voter and committed entries are lost. Learners count
+//! towards no quorum, so they are added and removed directly.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,106 +16,108 @@ use crate::quorum::{VoteResult, reached_by_majority, tally};
 /// First byte of an encoded membership.
 const VERSION: u8 = 1;
 
-/// Who belongs to a group.
+/// The configuration of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Membership {
-    /// Those whose majority decides; while joint, the new ones.
+    /// The voters. In a joint configuration, the new voters.
     pub voters: NodeSet,
-    /// While joint, the old voters, whose majority decides as well. Else empty.
+    /// The old voters of a joint configuration, whose majority is also required. Otherwise empty.
     pub outgoing: NodeSet,
-    /// They get the log and count nowhere.
+    /// Members that receive the log but count towards no quorum.
     pub learners: NodeSet,
-    /// What the host knows of each member: name, addresses. Opaque here.
+    /// Opaque host data for each member, such as its name and addresses.
     pub info: NodeMap<Bytes>,
 }
 
-/// One wish about one member.
+/// A requested change to one member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
-    /// A new member begins as a learner.
+    /// Adds a new member as a learner.
     AddLearner {
-        /// Who. An id is never used for a second life.
+        /// The new member. An ID is never reused for another incarnation.
         node: NodeId,
         /// See [`Membership::info`].
         info: Bytes,
     },
-    /// A learner that has caught up becomes a voter.
+    /// Promotes a learner that has caught up to voter.
     Promote {
-        /// Who.
+        /// The learner.
         node: NodeId,
     },
-    /// A member leaves.
+    /// Removes a member.
     Remove {
-        /// Who.
+        /// The member.
         node: NodeId,
     },
-    /// A member is reached elsewhere.
+    /// Replaces a member's host data, for example after an address change.
     Update {
-        /// Who.
+        /// The member.
         node: NodeId,
         /// See [`Membership::info`].
         info: Bytes,
     },
-    /// What a member had of the log is of no use any more: it gets everything anew, as a learner. To
-    /// be asked for by the member itself, while it takes no part. The others decide it without what
-    /// it had confirmed, so nothing that is committed depends on it from then on.
+    /// Rebuilds a member whose log is unusable: it becomes a learner and receives the log again.
+    ///
+    /// The member itself requests this while its group is stopped. The other members commit the
+    /// change without its earlier acknowledgements, so no committed entry depends on it afterwards.
     Renew {
-        /// Who.
+        /// The member.
         node: NodeId,
     },
 }
 
-/// A change that makes no sense here.
+/// An invalid membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// It would be a second change before the first is through.
+    /// The previous change has not completed.
     #[error("another membership change is in progress; retry when it has completed")]
     InFlight,
-    /// The node is a member already.
+    /// The node is already a member.
     #[error("node {0} is already a member")]
     Exists(NodeId),
-    /// The node is no member.
+    /// The node is not a member.
     #[error("node {0} is not a member")]
     Unknown(NodeId),
-    /// Only learners are promoted.
+    /// Only learners can be promoted.
     #[error("cannot promote node {0}: it is already a voter")]
     NotLearner(NodeId),
-    /// A group needs one voter.
+    /// A group needs at least one voter.
     #[error("cannot remove node {0}: it is the last voter")]
     LastVoter(NodeId),
 }
 
 impl Membership {
-    /// A group founded by these voters.
+    /// Creates the initial membership of a group with these voters.
     pub fn of(voters: impl IntoIterator<Item = (NodeId, Bytes)>) -> Self {
         let info: NodeMap<_> = voters.into_iter().collect();
         Self { voters: info.keys().collect(), info, ..Self::default() }
     }
 
-    /// Two majorities decide.
+    /// Returns true in a joint configuration, where decisions need a majority of both voter sets.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Its vote counts, in one of the halves at least.
+    /// Returns true if `node` is in the new or the old voter set.
     #[must_use]
     pub fn is_voter(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.outgoing.contains(&node)
     }
 
-    /// It gets the log.
+    /// Returns true if `node` is a voter or a learner.
     #[must_use]
     pub fn is_member(&self, node: NodeId) -> bool {
         self.is_voter(node) || self.learners.contains(&node)
     }
 
-    /// All who get the log, each once, ascending.
+    /// Returns all voters and learners.
     pub fn members(&self) -> NodeSet {
         self.voters.iter().chain(&self.outgoing).chain(&self.learners).copied().collect()
     }
 
-    /// The highest value that was reached by every majority that decides.
+    /// Returns the highest value that a quorum has reached, such as the quorum's match index. A
+    /// joint configuration needs a majority of both voter sets.
     pub fn reached(&self, reached: impl Fn(NodeId) -> u64) -> u64 {
         if mutants::is(Mutant::LearnersCount) {
             let all = self.voters.iter().chain(&self.learners).copied().collect();
@@ -129,7 +130,7 @@ impl Membership {
             .min(reached_by_majority(&self.outgoing, &reached))
     }
 
-    /// How an election stands: while joint, both halves must be for it.
+    /// Counts the votes of an election. A joint configuration needs a majority of both voter sets.
     pub fn tally(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
         if mutants::is(Mutant::NewMajorityOnly) {
             return tally(&self.voters, &vote);
@@ -141,22 +142,23 @@ impl Membership {
         }
     }
 
-    /// The membership after these changes: joint if the voters differ.
+    /// Returns the membership after `changes`. It is joint if the voter set changed.
     ///
     /// # Errors
     ///
-    /// When one of them makes no sense, none is made.
+    /// If any change is invalid. None of them is applied then.
     pub fn change(&self, changes: &[Change]) -> Result<Self, ChangeError> {
-        if self.is_joint() && !mutants::is(Mutant::SecondChange) {
+        let allows_overlap = mutants::is(Mutant::SecondChange);
+        if self.is_joint() && !allows_overlap {
             return Err(ChangeError::InFlight);
         }
         let mut next = self.clone();
         for change in changes {
-            next.make(change)?;
+            next.apply(change)?;
         }
         if next.voters != self.voters {
             next.outgoing.clone_from(&self.voters);
-            // Who leaves is still to be reached until the joint phase is over.
+            // Outgoing voters must stay addressable until the joint phase ends.
             let leaving = self.info.iter().filter(|(node, _)| self.voters.contains(node));
             for (node, info) in leaving {
                 next.info.insert_new(*node, info.clone());
@@ -165,7 +167,7 @@ impl Membership {
         Ok(next)
     }
 
-    fn make(&mut self, change: &Change) -> Result<(), ChangeError> {
+    fn apply(&mut self, change: &Change) -> Result<(), ChangeError> {
         match change {
             Change::AddLearner { node, info } => {
                 if self.is_member(*node) {
@@ -214,7 +216,7 @@ impl Membership {
         Ok(())
     }
 
-    /// The end of the joint phase: the new voters alone decide.
+    /// Returns the membership that ends the joint phase, with only the new voters.
     #[must_use]
     pub fn leave_joint(&self) -> Self {
         let mut next = self.clone();
@@ -224,7 +226,7 @@ impl Membership {
         next
     }
 
-    /// As the payload of an entry or part of a snapshot.
+    /// Encodes the membership for a log entry or a snapshot.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         postcard::to_extend(self, vec![VERSION])
@@ -232,7 +234,7 @@ impl Membership {
             .into()
     }
 
-    /// What [`encode`](Self::encode) has written; `None` if it did not.
+    /// Decodes the output of [`encode`](Self::encode). Returns `None` for any other input.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         match bytes.split_first() {
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_voters_is_joint_and_of_learners_is_not() {
+    fn voter_change_is_joint_and_learner_change_is_not() {
         let info = Bytes::from_static(b"four");
         let added = of(&[1, 2, 3]).change(&[Change::AddLearner { node: NodeId(4), info }]).unwrap();
         assert!(!added.is_joint());
@@ -265,7 +267,7 @@ mod tests {
         let joint = added.change(&changes).unwrap();
         assert_eq!((&joint.voters, &joint.outgoing), (&set(&[2, 3, 4]), &set(&[1, 2, 3])));
         assert_eq!(joint.members(), set(&[1, 2, 3, 4]));
-        assert!(joint.info.contains_key(&NodeId(1)), "who leaves is still reached");
+        assert!(joint.info.contains_key(&NodeId(1)), "an outgoing voter stays addressable");
         assert_eq!(joint.change(&[]), Err(ChangeError::InFlight));
 
         let left = joint.leave_joint();
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_renewed_is_a_member_all_the_time_and_a_voter_no_more() {
+    fn renewed_voter_stays_member_and_becomes_learner() {
         let (one, three) = (NodeId(1), NodeId(3));
         let joint = of(&[1, 2, 3]).change(&[Change::Renew { node: three }]).unwrap();
         assert_eq!((&joint.voters, &joint.outgoing), (&set(&[1, 2]), &set(&[1, 2, 3])));
@@ -283,13 +285,13 @@ mod tests {
         assert_eq!((&after.voters, &after.learners), (&set(&[1, 2]), &set(&[3])));
         assert!(after.info.contains_key(&three));
         let again = after.change(&[Change::Renew { node: three }]).unwrap();
-        assert_eq!(again, after, "it may be asked for more than once");
-        let refused = of(&[1]).change(&[Change::Renew { node: one }]);
-        assert_eq!(refused, Err(ChangeError::LastVoter(one)));
+        assert_eq!(again, after, "renewal is idempotent");
+        let result = of(&[1]).change(&[Change::Renew { node: one }]);
+        assert_eq!(result, Err(ChangeError::LastVoter(one)));
     }
 
     #[test]
-    fn both_halves_of_a_joint_membership_decide() {
+    fn joint_membership_needs_both_majorities() {
         let mut joint = of(&[1, 2, 3]);
         joint.outgoing = set(&[3, 4, 5]);
         let reached = |at: &'static [u64]| move |node: NodeId| at[node.0 as usize - 1];
@@ -301,20 +303,20 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_makes_no_sense_is_refused() {
+    fn invalid_change_is_rejected() {
         let group = of(&[1]);
-        let refusal = |change| group.change(&[change]).unwrap_err();
+        let error_of = |change| group.change(&[change]).unwrap_err();
         let (one, two) = (NodeId(1), NodeId(2));
-        assert_eq!(refusal(Change::Remove { node: one }), ChangeError::LastVoter(one));
-        assert_eq!(refusal(Change::Remove { node: two }), ChangeError::Unknown(two));
-        assert_eq!(refusal(Change::Promote { node: two }), ChangeError::Unknown(two));
-        assert_eq!(refusal(Change::Promote { node: one }), ChangeError::NotLearner(one));
+        assert_eq!(error_of(Change::Remove { node: one }), ChangeError::LastVoter(one));
+        assert_eq!(error_of(Change::Remove { node: two }), ChangeError::Unknown(two));
+        assert_eq!(error_of(Change::Promote { node: two }), ChangeError::Unknown(two));
+        assert_eq!(error_of(Change::Promote { node: one }), ChangeError::NotLearner(one));
         let again = Change::AddLearner { node: one, info: Bytes::new() };
-        assert_eq!(refusal(again), ChangeError::Exists(one));
+        assert_eq!(error_of(again), ChangeError::Exists(one));
     }
 
     #[test]
-    fn it_survives_its_encoding() {
+    fn encoding_round_trips() {
         let mut membership = of(&[1, 2, 3]);
         membership.learners = set(&[7]);
         membership.info.insert(NodeId(7), Bytes::from_static(b"seven"));

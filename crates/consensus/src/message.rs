@@ -1,5 +1,4 @@
-//! What members of a group tell each other. Each message has its own fields: none changes its
-//! meaning with its type.
+//! Raft messages. Each type has its own struct, so no field changes meaning with the message type.
 
 use std::sync::Arc;
 
@@ -7,172 +6,173 @@ use crate::entry::Entry;
 use crate::ids::{Index, Term};
 use crate::membership::Membership;
 
-/// One message. Sender, receiver and group stand on the envelope.
+/// A message between two members. The transport's envelope carries the sender, recipient and group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// Asks for a vote, or whether there would be one.
+    /// Requests a vote or a pre-vote.
     Vote(Vote),
-    /// Answers [`Vote`].
+    /// Reply to [`Vote`].
     VoteReply(VoteReply),
-    /// Entries, a probe, or only the news of a commit.
+    /// Replicates entries, probes the follower's log, or only advances its commit index.
     Append(Append),
-    /// Answers [`Append`].
+    /// Reply to [`Append`].
     AppendReply(AppendReply),
-    /// A snapshot to fetch, for a follower whose next entry the leader no longer has.
+    /// Offers a snapshot to a follower whose next entry the leader has compacted.
     Snapshot(SnapshotOffer),
-    /// Asks whether the sender still leads (§8, read-only requests).
+    /// Requests confirmation that the sender is still the leader (ReadIndex, §8).
     Confirm(Confirm),
-    /// Answers [`Confirm`]: yes.
+    /// Positive reply to [`Confirm`].
     ConfirmReply(Confirm),
-    /// A follower asks up to where it has to apply for a linearizable read.
+    /// Requests a read index from the leader, for linearizable reads on a follower.
     ReadIndex(ReadIndex),
-    /// Answers [`ReadIndex`].
+    /// Reply to [`ReadIndex`].
     ReadIndexReply(ReadIndexReply),
-    /// Asks the receiver to campaign at once.
+    /// Makes the recipient campaign immediately.
     TimeoutNow(TimeoutNow),
-    /// The sender does not lead any more.
+    /// Announces that the sender is no longer the leader.
     StepDown(StepDown),
 }
 
-/// §5.2 RequestVote; the pre-vote of the dissertation, 9.6.
+/// RequestVote (§5.2), or its pre-vote form (dissertation 9.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Vote {
-    /// The term of the election; of a pre-vote, the term it would have.
+    /// The term of the election. In a pre-vote, the term that the election would have.
     pub term: Term,
-    /// The candidate's last entry.
+    /// Index of the candidate's last entry.
     pub last_index: Index,
-    /// Its term.
+    /// Term of the candidate's last entry.
     pub last_term: Term,
-    /// Only asks: nobody's term or vote changes.
+    /// Marks a pre-vote, which changes no node's term or vote.
     pub pre: bool,
-    /// The leader itself wants this election: that it lives does not speak against it.
+    /// Marks a leadership transfer: voters may grant the vote although the leader is alive.
     pub transfer: bool,
 }
 
-/// The answer to a [`Vote`].
+/// Reply to a [`Vote`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct VoteReply {
-    /// If granted, the term asked for; else the voter's own, which the candidate adopts if higher.
+    /// The requested term if the vote is granted. Otherwise the voter's term, which the candidate
+    /// adopts if it is higher.
     pub term: Term,
-    /// Answers a pre-vote.
+    /// Marks the reply to a pre-vote.
     pub pre: bool,
-    /// The voter is for it.
+    /// True if the vote is granted.
     pub granted: bool,
 }
 
-/// §5.3 AppendEntries.
+/// AppendEntries (§5.3).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Append {
-    /// The leader's.
+    /// The leader's term.
     pub term: Term,
-    /// The entry before the first of `entries`.
+    /// Index of the entry that precedes `entries`.
     pub prev_index: Index,
-    /// Its term.
+    /// Term of the entry that precedes `entries`.
     pub prev_term: Term,
-    /// What the leader knows to be committed.
+    /// The leader's commit index.
     pub commit: Index,
-    /// Maybe none.
+    /// The entries to append, possibly none.
     pub entries: Vec<Entry>,
 }
 
-/// The answer to an [`Append`] or to an installed snapshot.
+/// Reply to an [`Append`] or to an installed snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AppendReply {
-    /// The follower's.
+    /// The follower's term.
     pub term: Term,
-    /// How it went.
+    /// The result of the append.
     pub outcome: AppendOutcome,
-    /// What the follower knows to be committed: a leader falls silent only when everybody knows.
+    /// The follower's commit index. A leader goes idle only when every follower's is up to date.
     pub commit: Index,
 }
 
-/// How an append went.
+/// The result of an [`Append`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AppendOutcome {
-    /// Equal to the leader's log up to here, and durable.
+    /// The follower's log matches the leader's, and is durable, up to this index.
     Matched(Index),
-    /// The follower has nothing that fits before the entries.
+    /// The consistency check failed: the follower lacks the preceding entry.
     Rejected {
-        /// The append this answers.
+        /// `prev_index` of the rejected append.
         prev_index: Index,
-        /// The highest index at which the logs may agree.
+        /// The highest index at which the logs may match.
         hint_index: Index,
-        /// The follower's term there.
+        /// The follower's term at `hint_index`.
         hint_term: Term,
     },
 }
 
-/// What a snapshot stands for.
+/// Snapshot metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotMeta {
-    /// The last entry it covers.
+    /// Index of the last entry that the snapshot covers.
     pub index: Index,
-    /// Its term.
+    /// Term of that entry.
     pub term: Term,
     /// The membership as of `index`.
     pub membership: Arc<Membership>,
 }
 
-/// A snapshot that the receiver should fetch from the sender.
+/// Offer of a snapshot, which the recipient should download from the sender.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotOffer {
-    /// The leader's.
+    /// The leader's term.
     pub term: Term,
-    /// Which.
+    /// The offered snapshot.
     pub snapshot: SnapshotMeta,
 }
 
-/// A round that proves leadership.
+/// One round of leadership confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Confirm {
-    /// The leader's; in an answer, the same.
+    /// The leader's term. The reply echoes it.
     pub term: Term,
-    /// Made by the leader, rising within its term: a late answer is never taken for a new one.
+    /// Round number, increasing within a term, so that a late reply cannot confirm a newer round.
     pub round: u64,
 }
 
-/// A follower's reads, as one.
+/// A follower's request for one read index for a batch of reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReadIndex {
-    /// The follower's.
+    /// The follower's term.
     pub term: Term,
-    /// Made by the follower, from a random start in every life: an answer to an earlier life
-    /// answers nothing.
+    /// Batch number. Each process incarnation starts at a random value, so that a reply to an
+    /// earlier incarnation matches no batch.
     pub batch: u64,
 }
 
-/// From where the reads of a [`ReadIndex`] may be served.
+/// Reply to a [`ReadIndex`] request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReadIndexReply {
-    /// The leader's.
+    /// The leader's term.
     pub term: Term,
-    /// Of the question.
+    /// The batch number of the request.
     pub batch: u64,
-    /// Apply up to here, then read.
+    /// The follower may serve the reads once it has applied this index.
     pub index: Index,
 }
 
-/// §3.10 of the dissertation.
+/// The last step of a leadership transfer (dissertation 3.10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TimeoutNow {
-    /// The leader's.
+    /// The leader's term.
     pub term: Term,
-    /// The receiver campaigns only with this entry in its log.
+    /// The recipient campaigns only if its log has this entry.
     pub last_index: Index,
     /// The term of that entry.
     pub last_term: Term,
 }
 
-/// The end of a leadership, told because nobody would notice otherwise: followers watch the
-/// leader's node, not its groups.
+/// Notice that a leader has stepped down. Followers monitor the leader's node, not the individual
+/// group, so they would not notice otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct StepDown {
-    /// In which it led.
+    /// The term in which the sender was the leader.
     pub term: Term,
 }
 
 impl Message {
-    /// The sender's term, or the one it asks for.
+    /// Returns the sender's term, or the proposed term of a pre-vote.
     #[must_use]
     pub const fn term(&self) -> Term {
         match self {
@@ -189,7 +189,7 @@ impl Message {
         }
     }
 
-    /// Bytes that limits count.
+    /// Returns the size that counts against byte limits.
     #[must_use]
     pub fn cost(&self) -> usize {
         let entries = match self {

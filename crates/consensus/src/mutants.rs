@@ -1,76 +1,76 @@
-//! Bugs to plant, to see that the tests would notice: `cargo test -p consensus --features mutants`.
+//! Injected bugs for mutation testing: `cargo test -p consensus --features mutants`.
 //!
-//! Without the feature every question here is answered with a constant `false`.
+//! Without the feature, every switch is a constant `false`.
 
-/// One deliberate bug.
+/// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "mutants"), expect(unreachable_pub, reason = "public with the feature"))]
 pub enum Mutant {
-    /// Entries of earlier terms are committed by counting (B2).
+    /// The leader commits entries of earlier terms by counting replicas.
     CommitsOldTerms,
-    /// A vote leaves before it is durable (B4).
+    /// A vote is sent before it is durable.
     VoteTooEarly,
-    /// Term and vote are two records (B4).
+    /// Term and vote are persisted as two records.
     TwoRecords,
-    /// Stepping down within a term forgets the vote (B4).
+    /// Stepping down within a term clears the vote.
     ForgetsVote,
-    /// Somebody else's vote does not speak against one's own.
+    /// A node votes for a second candidate in the same term.
     VotesTwice,
-    /// A confirmation leaves before the entries are durable (B11).
+    /// A follower acknowledges entries before they are durable.
     ConfirmsTooEarly,
-    /// The leader counts itself before its disk is done (B11, B19).
+    /// The leader counts its own entries before they are durable.
     LeaderCountsEarly,
-    /// The longer log wins an election, whatever its terms (B15).
+    /// The longer log wins an election, regardless of its last term.
     LongerLogWins,
-    /// What follows an append is dropped without a conflict (B14).
+    /// A follower truncates its log on every append, even without a conflict.
     TruncatesAlways,
-    /// What a follower has is set, not raised (B14).
+    /// A late reply lowers a follower's match index.
     MatchGoesBack,
-    /// A write that was overtaken by a truncation counts (B10).
+    /// A write that a truncation has superseded still advances the durable index.
     OldWritesCount,
-    /// A follower takes over the commit index beyond what it has checked.
+    /// A follower advances its commit index past the entries that it has matched.
     CommitBeyondMatch,
-    /// A membership is in force one entry late (B3).
+    /// A membership takes effect only when the next one is appended.
     MembershipLate,
-    /// A truncated membership stays in force (B3).
+    /// A truncated membership stays in effect.
     MembershipKept,
-    /// While joint, the new voters alone decide (B1).
+    /// A joint configuration needs only the majority of the new voters.
     NewMajorityOnly,
-    /// A change may begin before the last one is through (B1).
+    /// A membership change may start before the previous one has completed.
     SecondChange,
-    /// Half is a majority (B16).
+    /// Half of the voters count as a majority.
     HalfIsMajority,
-    /// Learners count (B16).
+    /// Learners count towards the quorum.
     LearnersCount,
-    /// A new leader serves reads before it has committed anything (B7).
+    /// A new leader serves reads before it has committed an entry of its term.
     ReadsTooEarly,
-    /// Any answer confirms the present round of reads (B6).
+    /// A reply to any round confirms the current round of reads.
     AnyRoundConfirms,
-    /// Nobody is asked whether the leader still leads (B7).
+    /// The leader serves reads without confirming its leadership.
     ReadsUnconfirmed,
-    /// A snapshot leaves what contradicts it in the log (B13).
+    /// Installing a snapshot keeps conflicting entries in the log.
     SuffixKept,
-    /// A snapshot that is older than the log replaces it (B13).
+    /// A snapshot replaces a log that is newer.
     OldSnapshotInstalled,
-    /// The term of somebody who refuses a pre-vote is not taken over (B23).
+    /// A candidate ignores the higher term of a rejected pre-vote.
     RefusalIgnored,
-    /// Who needs entries that are gone is asked for older ones forever (B25).
+    /// The leader keeps probing a follower that needs compacted entries.
     ProbesForever,
-    /// A leader without a majority goes on (B24).
+    /// A leader without a quorum does not step down.
     NoCheckQuorum,
-    /// A round of reads waits for a voter that has left.
+    /// A round of reads waits for a removed voter.
     ReadsWaitForTheGone,
-    /// A late message of a node that fell silent makes it the leader again.
+    /// A late message from an unresponsive node makes it the leader again.
     FollowsTheSilent,
-    /// A node that leaves and comes back stays unreachable.
+    /// A node that is removed and added again stays marked unreachable.
     UnreachableKept,
-    /// Who is removed does not campaign, even if only its log can win.
+    /// A removed voter does not campaign, even if only its log can win.
     RemovedKeepQuiet,
-    /// A node does not answer those of whom it does not know that they share a group with it.
+    /// A node ignores heartbeats from nodes that it does not know to share a group with.
     StrangersIgnored,
-    /// A node that leaves a group forgets what it has promised and confirmed there.
+    /// A node that leaves a group forgets its vote and its last log position.
     LeavingForgets,
-    /// Who has let its log go votes like one that has just begun.
+    /// A node that discarded its log votes as if it had never had one.
     ForgottenIgnored,
 }
 

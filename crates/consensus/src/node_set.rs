@@ -1,8 +1,7 @@
-//! Sets and maps of a few nodes: sorted, in one piece, without room to spare.
+//! Compact sets and maps of node IDs, stored as sorted boxed slices.
 //!
-//! Every group holds several, there are tens of thousands of groups, and a cluster has three to
-//! seven nodes: a tree would take ten times the memory. Changing one copies it; reading, which is
-//! all that happens as a rule, allocates nothing.
+//! A process hosts tens of thousands of groups, each with several of these, and a cluster has three
+//! to seven nodes. A B-tree would take ten times the memory. Mutation reallocates, but is rare.
 
 use std::collections::BTreeMap;
 use std::{slice, vec};
@@ -11,50 +10,50 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 
-/// Nodes, each once, ascending. Encoded as a list.
+/// A sorted set of nodes. Serialized as a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "Vec<NodeId>")]
 pub struct NodeSet(Box<[NodeId]>);
 
 impl NodeSet {
-    /// How many.
+    /// Returns the number of nodes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Nobody.
+    /// Returns true if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Ascending.
+    /// Iterates in ascending order.
     pub fn iter(&self) -> slice::Iter<'_, NodeId> {
         self.0.iter()
     }
 
-    /// It is one of them.
+    /// Returns true if `node` is in the set.
     #[must_use]
     pub fn contains(&self, node: &NodeId) -> bool {
         self.0.binary_search(node).is_ok()
     }
 
-    /// False if it was one of them already.
+    /// Adds `node`. Returns false if it was already present.
     pub fn insert(&mut self, node: NodeId) -> bool {
         let Err(at) = self.0.binary_search(&node) else { return false };
         insert(&mut self.0, at, node);
         true
     }
 
-    /// False if it was none of them.
+    /// Removes `node`. Returns false if it was absent.
     pub fn remove(&mut self, node: &NodeId) -> bool {
         let Ok(at) = self.0.binary_search(node) else { return false };
         remove(&mut self.0, at);
         true
     }
 
-    /// Those that are not in `other`.
+    /// Iterates over the nodes that are not in `other`.
     pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a NodeId> {
         self.iter().filter(|node| !other.contains(node))
     }
@@ -92,40 +91,40 @@ impl<'a> IntoIterator for &'a NodeSet {
     }
 }
 
-/// Something about each of some nodes, by node. Encoded as a list of pairs.
+/// A map sorted by node ID. Serialized as a list of pairs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "Vec<(NodeId, V)>")]
 pub struct NodeMap<V>(Box<[(NodeId, V)]>);
 
 impl<V> NodeMap<V> {
-    /// Of how many.
+    /// Returns the number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Of nobody.
+    /// Returns true if the map is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// By node, ascending.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> slice::Iter<'_, (NodeId, V)> {
         self.0.iter()
     }
 
-    /// By node, ascending.
+    /// Iterates over the values in key order.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// By node, ascending, to be changed.
+    /// Iterates mutably over the values in key order.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.0.iter_mut().map(|(_, value)| value)
     }
 
-    /// The nodes, ascending.
+    /// Iterates over the keys in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = NodeId> {
         self.iter().map(|(node, _)| *node)
     }
@@ -134,24 +133,24 @@ impl<V> NodeMap<V> {
         self.0.binary_search_by_key(&node, |(node, _)| *node)
     }
 
-    /// There is something about it.
+    /// Returns true if the map has a value for `node`.
     #[must_use]
     pub fn contains_key(&self, node: &NodeId) -> bool {
         self.find(*node).is_ok()
     }
 
-    /// What there is about it.
+    /// Returns the value for `node`.
     #[must_use]
     pub fn get(&self, node: &NodeId) -> Option<&V> {
         self.find(*node).ok().map(|at| &self.0[at].1)
     }
 
-    /// What there is about it, to be changed.
+    /// Returns the value for `node`, mutably.
     pub fn get_mut(&mut self, node: &NodeId) -> Option<&mut V> {
         self.find(*node).ok().map(|at| &mut self.0[at].1)
     }
 
-    /// Returns what it replaces.
+    /// Inserts a value and returns the previous one.
     pub fn insert(&mut self, node: NodeId, value: V) -> Option<V> {
         match self.find(node) {
             Ok(at) => Some(std::mem::replace(&mut self.0[at].1, value)),
@@ -162,19 +161,19 @@ impl<V> NodeMap<V> {
         }
     }
 
-    /// Keeps what there is about it already.
+    /// Inserts a value unless `node` already has one.
     pub fn insert_new(&mut self, node: NodeId, value: V) {
         if let Err(at) = self.find(node) {
             insert(&mut self.0, at, (node, value));
         }
     }
 
-    /// Returns what there was.
+    /// Removes and returns the value for `node`.
     pub fn remove(&mut self, node: &NodeId) -> Option<V> {
         self.find(*node).ok().map(|at| remove(&mut self.0, at).1)
     }
 
-    /// Keeps those for which `keep` holds.
+    /// Keeps only the entries for which `keep` returns true.
     pub fn retain(&mut self, mut keep: impl FnMut(&NodeId, &V) -> bool) {
         let all = std::mem::take(&mut self.0).into_iter();
         self.0 = all.filter(|(node, value)| keep(node, value)).collect();
@@ -187,7 +186,7 @@ impl<V> Default for NodeMap<V> {
     }
 }
 
-/// Of several about one node the last one stays.
+/// If a node occurs more than once, its last value wins.
 impl<V> From<Vec<(NodeId, V)>> for NodeMap<V> {
     fn from(pairs: Vec<(NodeId, V)>) -> Self {
         pairs.into_iter().collect()
@@ -210,17 +209,17 @@ impl<'a, V> IntoIterator for &'a NodeMap<V> {
 }
 
 fn insert<T>(all: &mut Box<[T]>, at: usize, new: T) {
-    let mut rest = Vec::from(std::mem::take(all));
-    rest.reserve_exact(1);
-    rest.insert(at, new);
-    *all = rest.into();
+    let mut items = Vec::from(std::mem::take(all));
+    items.reserve_exact(1);
+    items.insert(at, new);
+    *all = items.into();
 }
 
 fn remove<T>(all: &mut Box<[T]>, at: usize) -> T {
-    let mut rest = Vec::from(std::mem::take(all));
-    let gone = rest.remove(at);
-    *all = rest.into();
-    gone
+    let mut items = Vec::from(std::mem::take(all));
+    let removed = items.remove(at);
+    *all = items.into();
+    removed
 }
 
 #[cfg(test)]
@@ -232,10 +231,10 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Against the trees of the standard library, encoding included: what they have written is
-        /// read.
+        /// The encodings must match too, so that data written from the standard collections stays
+        /// readable.
         #[test]
-        fn they_are_like_trees(steps in prop::collection::vec((any::<bool>(), 0u64..6, any::<u8>()), 0..40)) {
+        fn set_and_map_match_btree_collections(steps in prop::collection::vec((any::<bool>(), 0u64..6, any::<u8>()), 0..40)) {
             let (mut set, mut set_model) = (NodeSet::default(), BTreeSet::new());
             let (mut map, mut map_model) = (NodeMap::default(), BTreeMap::new());
             for (adds, node, value) in steps {
@@ -259,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn order_and_doubles_of_what_is_read_do_not_matter() {
+    fn decoding_sorts_and_deduplicates() {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
         let bytes = postcard::to_allocvec(&nodes(&[3, 1, 3, 2])).unwrap();
         let set: NodeSet = postcard::from_bytes(&bytes).unwrap();

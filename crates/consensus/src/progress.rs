@@ -1,25 +1,25 @@
-//! What a leader knows of one member.
+//! The leader's replication progress and flow control for one follower.
 
 use std::collections::VecDeque;
 
 use crate::ids::Index;
 use crate::mutants::{self, Mutant};
 
-/// How the leader sends.
+/// Replication mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Mode {
-    /// It does not know where the logs agree: one append at a time.
+    /// The match point is unknown: the leader sends one append at a time.
     Probe,
-    /// It does: appends follow each other without waiting.
+    /// The match point is known: the leader pipelines appends.
     Replicate,
-    /// The member fetches a snapshot up to this index.
+    /// The follower is downloading a snapshot that ends at this index.
     Snapshot(Index),
 }
 
-/// Appends on the way to one member.
+/// Window of unacknowledged appends to one follower.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct InFlight {
-    /// Last index and bytes of each.
+    /// Last index and size of each append.
     appends: VecDeque<(Index, usize)>,
     bytes: usize,
 }
@@ -47,32 +47,33 @@ impl InFlight {
         self.appends.is_empty()
     }
 
-    pub(crate) fn has_room(&self, max_appends: usize, max_bytes: usize) -> bool {
+    pub(crate) fn has_capacity(&self, max_appends: usize, max_bytes: usize) -> bool {
         self.appends.len() < max_appends && self.bytes < max_bytes
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Progress {
-    /// Durable there and equal to the leader's log. Only `Raft::reset_progress` and a renewal lower it.
+    /// The match index: the follower's log equals the leader's, durably, up to here. Only
+    /// `Raft::reset_progress` and a renewal lower it.
     pub(crate) matched: Index,
     /// The next entry to send.
     pub(crate) next: Index,
     pub(crate) mode: Mode,
     pub(crate) in_flight: InFlight,
-    /// In [`Mode::Probe`] and [`Mode::Snapshot`]: one is under way.
+    /// In [`Mode::Probe`] and [`Mode::Snapshot`]: a probe or an offer is awaiting its reply.
     pub(crate) paused: bool,
-    /// The member should hear something, also if there are no entries for it.
-    pub(crate) poke: bool,
-    /// The highest commit index it was sent, and the highest it has confirmed.
+    /// Forces the next append, even if it has no entries.
+    pub(crate) must_send: bool,
+    /// The highest commit index sent to the follower, and the highest that it has acknowledged.
     pub(crate) sent_commit: Index,
     pub(crate) known_commit: Index,
-    /// The host believes that the node answers.
+    /// The host considers the follower's node reachable.
     pub(crate) reachable: bool,
-    /// The last round of leadership it has confirmed.
-    pub(crate) confirmed: u64,
-    /// It was heard in this term, since the last look.
-    pub(crate) heard: bool,
+    /// The last leadership confirmation round that the follower acknowledged.
+    pub(crate) confirmed_round: u64,
+    /// The follower has replied to an append since the retry timer last fired.
+    pub(crate) recently_active: bool,
 }
 
 impl Progress {
@@ -83,29 +84,32 @@ impl Progress {
             mode: Mode::Probe,
             in_flight: InFlight::default(),
             paused: false,
-            poke: true,
+            must_send: true,
             sent_commit: Index::ZERO,
             known_commit: Index::ZERO,
             reachable,
-            confirmed: 0,
-            heard: false,
+            confirmed_round: 0,
+            recently_active: false,
         }
     }
 
-    /// The member is known to have everything up to `matched`. False if that is no news.
+    /// Records that the follower's log matches up to `matched`. Returns true if the match index
+    /// advanced.
     pub(crate) fn handle_matched(&mut self, matched: Index) -> bool {
         self.in_flight.free_through(matched);
-        let news = self.matched < matched;
-        let goes_back = mutants::is(Mutant::MatchGoesBack);
-        self.matched = if goes_back { matched } else { self.matched.max(matched) };
+        let advanced = self.matched < matched;
+        self.matched = self.matched.max(matched);
+        if mutants::is(Mutant::MatchGoesBack) {
+            self.matched = matched;
+        }
         self.next = self.next.max(matched.next());
         match self.mode {
             Mode::Probe => self.replicate(),
-            // Whatever it has fetched, it is past the snapshot now.
+            // The follower has reached the snapshot, whichever one it installed.
             Mode::Snapshot(index) if index <= self.matched => self.replicate(),
             Mode::Snapshot(_) | Mode::Replicate => {}
         }
-        news
+        advanced
     }
 
     fn replicate(&mut self) {
@@ -115,21 +119,21 @@ impl Progress {
         self.next = self.matched.next();
     }
 
-    /// Looks again where the logs agree, from `next` on.
+    /// Restarts probing for the match point at `next`.
     pub(crate) fn probe_from(&mut self, next: Index) {
         self.mode = Mode::Probe;
         self.paused = false;
-        self.poke = true;
+        self.must_send = true;
         self.in_flight.clear();
         self.next = next.max(self.matched.next());
     }
 
-    /// It may be that nothing of what was sent has arrived.
+    /// Resends everything unacknowledged, because it may have been lost.
     pub(crate) fn retry(&mut self) {
         match self.mode {
             Mode::Probe | Mode::Snapshot(_) => {
                 self.paused = false;
-                self.poke = true;
+                self.must_send = true;
             }
             Mode::Replicate => self.probe_from(self.matched.next()),
         }
@@ -141,11 +145,11 @@ impl Progress {
         self.in_flight.clear();
     }
 
-    /// Something was sent that an answer is missing for.
+    /// Returns true if the follower is reachable and has not acknowledged everything.
     pub(crate) fn is_waiting(&self, last: Index, commit: Index) -> bool {
         self.reachable
             && (self.paused
-                || self.poke
+                || self.must_send
                 || !self.in_flight.is_empty()
                 || self.matched < last
                 || self.known_commit < commit)

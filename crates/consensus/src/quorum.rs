@@ -1,24 +1,24 @@
-//! Majorities, and nothing else.
+//! Majority quorum arithmetic.
 //!
-//! Both questions are answered by counting, without sorting or keeping anything between calls:
-//! clusters are small, and an incremental answer is where others went wrong.
+//! Every function recounts from scratch, without sorting or cached state. Clusters are small, and
+//! incremental counting has caused bugs in other implementations.
 
 use crate::ids::NodeId;
 use crate::mutants::{self, Mutant};
 use crate::node_set::NodeSet;
 
-/// How an election stands.
+/// The state of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteResult {
-    /// A majority is for it.
+    /// A majority granted the vote.
     Won,
     /// A majority can no longer be reached.
     Lost,
-    /// It depends on who has not answered.
+    /// The result depends on outstanding votes.
     Pending,
 }
 
-/// The smallest number of nodes that is a majority.
+/// Returns the size of the smallest majority.
 #[must_use]
 pub fn majority(voters: usize) -> usize {
     if mutants::is(Mutant::HalfIsMajority) {
@@ -27,25 +27,26 @@ pub fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The highest value that a majority of the voters has reached. An empty set does not hold anybody
-/// back: `u64::MAX`.
+/// Returns the highest value that a majority of `voters` has reached. An empty set imposes no limit
+/// and yields `u64::MAX`.
 pub fn reached_by_majority(voters: &NodeSet, reached: impl Fn(NodeId) -> u64) -> u64 {
     if voters.is_empty() {
         return u64::MAX;
     }
-    let by = |value: u64| voters.iter().filter(|voter| value <= reached(**voter)).count();
+    let count_at_least =
+        |value: u64| voters.iter().filter(|voter| value <= reached(**voter)).count();
     voters
         .iter()
         .map(|voter| reached(*voter))
-        .filter(|value| majority(voters.len()) <= by(*value))
+        .filter(|value| majority(voters.len()) <= count_at_least(*value))
         .max()
         .unwrap_or(0)
 }
 
-/// Counts votes; `None` has not answered. An empty set is always for it.
+/// Counts votes, where `None` is an outstanding vote. An empty set always yields a win.
 pub fn tally(voters: &NodeSet, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     let needed = if voters.is_empty() { 0 } else { majority(voters.len()) };
-    let count = |wanted| voters.iter().filter(|voter| vote(**voter) == wanted).count();
+    let count = |value| voters.iter().filter(|voter| vote(**voter) == value).count();
     if needed <= count(Some(true)) {
         VoteResult::Won
     } else if count(Some(true)) + count(None) < needed {
@@ -64,15 +65,15 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_more_than_half() {
+    fn majority_is_more_than_half() {
         for (voters, expected) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)] {
             assert_eq!(majority(voters), expected, "{voters} voters");
         }
     }
 
-    /// Against the textbook: sort, take the one in the middle.
+    /// The reference implementation sorts the values and takes the median.
     #[test]
-    fn counting_agrees_with_sorting() {
+    fn counting_matches_sorted_median() {
         let mut seed = 1u64;
         for _ in 0..100_000 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn an_election_is_open_until_a_majority_says_so() {
+    fn election_is_pending_until_majority_decides() {
         let result =
             |votes: [Option<bool>; 4]| tally(&voters(4), |node| votes[node.0 as usize - 1]);
         assert_eq!(result([Some(true), Some(true), None, None]), VoteResult::Pending);
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_set_holds_nobody_back() {
+    fn empty_voter_set_imposes_no_limit() {
         assert_eq!(reached_by_majority(&voters(0), |_| 0), u64::MAX);
         assert_eq!(tally(&voters(0), |_| None), VoteResult::Won);
     }

@@ -1,9 +1,9 @@
-//! Which nodes live, by one heartbeat per pair.
+//! Failure detector, based on one heartbeat per pair of nodes.
 //!
-//! A heartbeat says when it was sent, by the sender's clock, and what the sender has last heard
-//! from the receiver. So each side knows two things: whether it hears the other, and whether the
-//! other hears it. A follower needs the first of its leader; a leader needs both of a majority,
-//! for a leader that nobody hears, or that hears nobody, does not lead.
+//! A heartbeat carries its send time and echoes the last heartbeat received from the peer. Each
+//! node thus knows whether it receives from a peer, and whether the peer receives from it. A
+//! follower only needs to receive from its leader. A leader needs both directions with a majority,
+//! because it cannot make progress across a one-way partition.
 
 use std::collections::BTreeMap;
 
@@ -11,36 +11,37 @@ use super::MultiConfig;
 use crate::ids::NodeId;
 use crate::mutants::{self, Mutant};
 
-/// Tells another node that this one lives.
+/// A node-level heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
-    /// The sender's life.
+    /// The sender's incarnation.
     pub epoch: u64,
-    /// When it was sent, by the sender's clock in milliseconds; 0 is an answer to a stranger, which
-    /// is not answered.
+    /// Send time on the sender's clock, in milliseconds. 0 marks a reply to an untracked node,
+    /// which must not be replied to.
     pub sent_ms: u64,
-    /// The receiver's life that the sender has last heard; 0 is none.
+    /// `epoch` of the last heartbeat received from the recipient, or 0.
     pub echo_epoch: u64,
-    /// And its time.
+    /// `sent_ms` of that heartbeat.
     pub echo_ms: u64,
 }
 
-/// What a node knows of another one.
+/// The liveness of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerState {
-    /// It is heard.
+    /// This node receives the peer's heartbeats.
     pub is_heard: bool,
-    /// It is heard, and it hears.
+    /// Heartbeats arrive in both directions.
     pub is_up: bool,
-    /// Milliseconds from a heartbeat to its echo, half a heartbeat interval on average included;
-    /// 0 before the first.
+    /// Milliseconds from a heartbeat to its echo, or 0 before the first echo. Includes half a
+    /// heartbeat interval on average.
     pub round_trip_ms: u64,
 }
 
-/// What the groups have to know.
+/// A liveness transition to report to the groups: `Up` and `Down` concern both directions, `Silent`
+/// only the inbound one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    Up { node: NodeId, is_new_life: bool },
+    Up { node: NodeId, restarted: bool },
     Down { node: NodeId },
     Silent { node: NodeId },
 }
@@ -57,21 +58,21 @@ impl Change {
 pub(super) struct Liveness {
     config: MultiConfig,
     peers: BTreeMap<NodeId, Peer>,
-    /// For nodes that share a group with this one and are ahead: it does not know yet.
-    answers: BTreeMap<NodeId, Heartbeat>,
-    beat_at_ms: u64,
+    /// Pending replies to untracked nodes, which share a group that this node does not know of yet.
+    pending_replies: BTreeMap<NodeId, Heartbeat>,
+    next_heartbeat_ms: u64,
     now_ms: u64,
 }
 
 #[derive(Clone, Debug)]
 struct Peer {
-    /// Groups shared with it.
+    /// Number of groups shared with the peer.
     groups: usize,
     epoch: u64,
-    /// By its clock, to be echoed.
-    heard_sent_ms: u64,
-    /// By this node's clock. Also set when it is first watched: it gets that much time.
-    heard_ms: u64,
+    /// Send time of its newest heartbeat, on its clock, to be echoed.
+    peer_sent_ms: u64,
+    /// Arrival time of its newest heartbeat. Starts at the time of registration, as a grace period.
+    received_ms: u64,
     echoed_ms: u64,
     round_trip_ms: u64,
     is_heard: bool,
@@ -80,17 +81,17 @@ struct Peer {
 
 impl Liveness {
     pub(super) fn new(config: MultiConfig, now_ms: u64) -> Self {
-        let (peers, answers) = (BTreeMap::new(), BTreeMap::new());
-        Self { config, peers, answers, beat_at_ms: now_ms, now_ms }
+        let (peers, pending_replies) = (BTreeMap::new(), BTreeMap::new());
+        Self { config, peers, pending_replies, next_heartbeat_ms: now_ms, now_ms }
     }
 
-    /// A group shares this node. Until proven otherwise it lives.
+    /// Registers one more group shared with `node`. A new peer is assumed to be up.
     pub(super) fn retain(&mut self, node: NodeId, now_ms: u64) {
         let peer = self.peers.entry(node).or_insert(Peer {
             groups: 0,
             epoch: 0,
-            heard_sent_ms: 0,
-            heard_ms: now_ms,
+            peer_sent_ms: 0,
+            received_ms: now_ms,
             echoed_ms: now_ms,
             round_trip_ms: 0,
             is_heard: true,
@@ -128,30 +129,30 @@ impl Liveness {
     }
 
     pub(super) fn receive(&mut self, from: NodeId, heartbeat: Heartbeat) -> Vec<Change> {
-        let (now_ms, own) = (self.now_ms, self.config.epoch);
-        let is_answer = heartbeat.sent_ms == 0;
+        let (now_ms, own_epoch) = (self.now_ms, self.config.epoch);
+        let is_reply = heartbeat.sent_ms == 0;
         let Some(peer) = self.peers.get_mut(&from) else {
-            // A member that was added counts on it before it knows: without an answer it would be
-            // taken for dead, and never be told.
-            if !is_answer && !mutants::is(Mutant::StrangersIgnored) {
+            // This node may have been added to a group without knowing it yet. Without a reply, the
+            // leader would consider it down and never send it the log.
+            if !is_reply && !mutants::is(Mutant::StrangersIgnored) {
                 let Heartbeat { epoch: echo_epoch, sent_ms: echo_ms, .. } = heartbeat;
-                let answer = Heartbeat { epoch: own, sent_ms: 0, echo_epoch, echo_ms };
-                self.answers.insert(from, answer);
+                let reply = Heartbeat { epoch: own_epoch, sent_ms: 0, echo_epoch, echo_ms };
+                self.pending_replies.insert(from, reply);
             }
             return Vec::new();
         };
-        let is_new_life = peer.epoch != heartbeat.epoch;
-        if !is_new_life && !is_answer && heartbeat.sent_ms < peer.heard_sent_ms {
-            // Overtaken on the way.
+        let restarted = peer.epoch != heartbeat.epoch;
+        if !restarted && !is_reply && heartbeat.sent_ms < peer.peer_sent_ms {
+            // A reordered, older heartbeat.
             return Vec::new();
         }
-        let is_known = peer.epoch != 0;
+        let seen_before = peer.epoch != 0;
         peer.epoch = heartbeat.epoch;
-        peer.heard_sent_ms =
-            if is_new_life { heartbeat.sent_ms } else { heartbeat.sent_ms.max(peer.heard_sent_ms) };
-        peer.heard_ms = now_ms;
+        peer.peer_sent_ms =
+            if restarted { heartbeat.sent_ms } else { heartbeat.sent_ms.max(peer.peer_sent_ms) };
+        peer.received_ms = now_ms;
         peer.is_heard = true;
-        let echoes = heartbeat.echo_epoch == own;
+        let echoes = heartbeat.echo_epoch == own_epoch;
         if echoes {
             peer.echoed_ms = peer.echoed_ms.max(heartbeat.echo_ms.min(now_ms));
             peer.round_trip_ms = now_ms.saturating_sub(heartbeat.echo_ms);
@@ -160,10 +161,10 @@ impl Liveness {
         peer.is_up = now_ms < peer.echoed_ms + self.config.election_ms;
         match (was_up, peer.is_up) {
             (true, false) => vec![Change::Down { node: from }],
-            (false, true) => vec![Change::Up { node: from, is_new_life }],
-            (true, true) if is_new_life && is_known => vec![Change::Up { node: from, is_new_life }],
-            // What it led, it does not lead any more.
-            (false, false) if is_new_life && is_known => vec![Change::Silent { node: from }],
+            (false, true) => vec![Change::Up { node: from, restarted }],
+            (true, true) if restarted && seen_before => vec![Change::Up { node: from, restarted }],
+            // The peer restarted, so it has lost its leaderships.
+            (false, false) if restarted && seen_before => vec![Change::Silent { node: from }],
             _ => Vec::new(),
         }
     }
@@ -184,7 +185,7 @@ impl Liveness {
         self.now_ms = now_ms;
         let mut changes = Vec::new();
         for (node, peer) in &mut self.peers {
-            if peer.is_heard && peer.heard_ms + self.config.election_ms <= now_ms {
+            if peer.is_heard && peer.received_ms + self.config.election_ms <= now_ms {
                 peer.is_heard = false;
                 changes.push(Change::Silent { node: *node });
             }
@@ -197,23 +198,23 @@ impl Liveness {
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        (!self.peers.is_empty()).then_some(self.beat_at_ms)
+        (!self.peers.is_empty()).then_some(self.next_heartbeat_ms)
     }
 
     pub(super) fn flush(&mut self, now_ms: u64, heartbeats: &mut Vec<(NodeId, Heartbeat)>) {
-        heartbeats.extend(std::mem::take(&mut self.answers));
-        if now_ms < self.beat_at_ms || self.peers.is_empty() {
+        heartbeats.extend(std::mem::take(&mut self.pending_replies));
+        if now_ms < self.next_heartbeat_ms || self.peers.is_empty() {
             return;
         }
-        // A fixed grid, also when a beat comes late.
-        let missed = (now_ms - self.beat_at_ms) / self.config.heartbeat_ms;
-        self.beat_at_ms += (missed + 1) * self.config.heartbeat_ms;
+        // Stay on a fixed schedule, even after a late heartbeat.
+        let missed = (now_ms - self.next_heartbeat_ms) / self.config.heartbeat_ms;
+        self.next_heartbeat_ms += (missed + 1) * self.config.heartbeat_ms;
         for (node, peer) in &self.peers {
             let heartbeat = Heartbeat {
                 epoch: self.config.epoch,
                 sent_ms: now_ms,
                 echo_epoch: peer.epoch,
-                echo_ms: peer.heard_sent_ms,
+                echo_ms: peer.peer_sent_ms,
             };
             heartbeats.push((*node, heartbeat));
         }

@@ -1,10 +1,10 @@
-//! The groups of one process.
+//! Multi-Raft: all groups of one process, with coalesced heartbeats.
 //!
-//! Groups share what would be wasteful for each: one heartbeat per pair of nodes tells whether a
-//! node lives, and the groups that depend on it are told only when that changes. A group without
-//! a timer and without inputs is not touched. So the cost of an idle group is its memory.
+//! One heartbeat per pair of nodes detects failures for all groups, and a group is notified only
+//! when the liveness of one of its members changes. A group without a timer or an input is never
+//! visited, so an idle group costs only memory.
 //!
-//! **Invariant:** liveness decides who campaigns and who counts on whom, never what is committed.
+//! **Invariant:** liveness affects elections and check-quorum, never which entries are committed.
 
 mod liveness;
 #[cfg(test)]
@@ -22,43 +22,43 @@ use crate::mutants::{self, Mutant};
 use crate::node_set::NodeSet;
 use crate::raft::Raft;
 
-/// Settings of a process. Times are in milliseconds.
+/// Settings shared by all groups of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct MultiConfig {
     /// This node.
     pub node: NodeId,
-    /// A random number that is new in every life of the process.
+    /// A random number that identifies this incarnation of the process.
     pub epoch: u64,
-    /// How often nodes tell each other that they live.
+    /// Heartbeat interval, in milliseconds.
     pub heartbeat_ms: u64,
-    /// A node that was not heard for this long is down.
+    /// A node is considered down after this many milliseconds without a heartbeat.
     pub election_ms: u64,
 }
 
-/// What a group wants done.
+/// An effect, tagged with its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupEffect {
-    /// Which.
+    /// The group that produced the effect.
     pub group: GroupId,
-    /// What.
+    /// The effect.
     pub effect: Effect,
 }
 
-/// What is to be done, in order.
+/// The output of [`Multi::flush`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Output {
-    /// For the groups.
+    /// Group effects, to be executed in order.
     pub effects: Vec<GroupEffect>,
-    /// For other nodes. They may overtake, and be overtaken by, messages of groups.
+    /// Heartbeats to send, with their recipients. They need no ordering relative to group messages.
     pub heartbeats: Vec<(NodeId, Heartbeat)>,
 }
 
-/// The groups of one process. Time is given by [`tick`](Self::tick).
+/// The Raft groups of one process. The host advances time with [`tick`](Self::tick).
 #[derive(Clone, Debug)]
 pub struct Multi {
     config: MultiConfig,
-    groups: BTreeMap<GroupId, Hosted>,
-    /// Groups to call when their time has come.
+    groups: BTreeMap<GroupId, HostedGroup>,
+    /// Group timers, ordered by deadline.
     timers: BTreeSet<(u64, GroupId)>,
     /// Groups that had an input since the last flush.
     touched: BTreeSet<GroupId>,
@@ -68,17 +68,17 @@ pub struct Multi {
 }
 
 #[derive(Clone, Debug)]
-struct Hosted {
-    /// Boxed: the nodes of the tree are half empty.
+struct HostedGroup {
+    /// Boxed, because B-tree nodes are half empty on average.
     raft: Box<Raft>,
-    /// As it stands in `timers`.
+    /// This group's key in `timers`.
     deadline_ms: Option<u64>,
-    /// Those members of it are watched.
+    /// The members that this group has registered with the failure detector.
     watched: NodeSet,
 }
 
 impl Multi {
-    /// No groups yet.
+    /// Creates a host without groups.
     #[must_use]
     pub fn new(config: MultiConfig, now_ms: u64) -> Self {
         Self {
@@ -92,25 +92,26 @@ impl Multi {
         }
     }
 
-    /// This node.
+    /// Returns this node's ID.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.config.node
     }
 
-    /// Takes a group in. One of the same id is replaced.
+    /// Adds a group, replacing any group with the same ID.
     pub fn add(&mut self, group: GroupId, mut raft: Raft) {
         self.remove(group);
         for node in self.liveness.down() {
             raft.handle_node_down(node);
         }
         let raft = Box::new(raft);
-        self.groups.insert(group, Hosted { raft, deadline_ms: None, watched: NodeSet::default() });
+        self.groups
+            .insert(group, HostedGroup { raft, deadline_ms: None, watched: NodeSet::default() });
         self.touched.insert(group);
         self.watch_members(group);
     }
 
-    /// Lets a group go.
+    /// Removes a group and returns it.
     pub fn remove(&mut self, group: GroupId) -> Option<Raft> {
         let hosted = self.groups.remove(&group)?;
         if let Some(deadline_ms) = hosted.deadline_ms {
@@ -123,18 +124,18 @@ impl Multi {
         Some(*hosted.raft)
     }
 
-    /// A group, to look at.
+    /// Returns a group for inspection.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<&Raft> {
         Some(&self.groups.get(&group)?.raft)
     }
 
-    /// All of them, ascending.
+    /// Iterates over all groups in ID order.
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, &Raft)> {
         self.groups.iter().map(|(group, hosted)| (*group, &*hosted.raft))
     }
 
-    /// A group, to give it inputs; it is flushed with the next [`flush`](Self::flush).
+    /// Returns a group for input, and includes it in the next [`flush`](Self::flush).
     pub fn touch(&mut self, group: GroupId) -> Option<&mut Raft> {
         let hosted = self.groups.get_mut(&group)?;
         self.touched.insert(group);
@@ -142,27 +143,28 @@ impl Multi {
         Some(&mut hosted.raft)
     }
 
-    /// A message from another node. False if the group is not here.
+    /// Delivers a message from another node. Returns false if the group is not hosted here.
     pub fn receive(&mut self, from: NodeId, group: GroupId, message: Message) -> bool {
         let Some(raft) = self.touch(group) else { return false };
         raft.receive(from, message);
         true
     }
 
-    /// A heartbeat from another node.
+    /// Delivers a heartbeat from another node.
     pub fn receive_heartbeat(&mut self, from: NodeId, heartbeat: Heartbeat) {
         let changes = self.liveness.receive(from, heartbeat);
         self.apply_changes(changes);
     }
 
-    /// The host knows that a process is gone, such as by a refused connection: nobody needs to
-    /// wait for the silence.
+    /// Marks a node as down without waiting for the timeout. The host calls this when it knows that
+    /// the process is gone, for example after a refused connection.
     pub fn handle_refused(&mut self, node: NodeId) {
         let changes = self.liveness.handle_refused(node);
         self.apply_changes(changes);
     }
 
-    /// The host can send to this node again: what it sent before may be lost.
+    /// Reports that the connection to `node` was re-established. Earlier messages may have been
+    /// lost.
     pub fn handle_connected(&mut self, node: NodeId) {
         for (group, hosted) in &mut self.groups {
             if hosted.raft.is_leader() && hosted.raft.knows(node) {
@@ -172,7 +174,7 @@ impl Multi {
         }
     }
 
-    /// Time passes.
+    /// Advances time and fires expired timers.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         let changes = self.liveness.tick(self.now_ms);
@@ -185,19 +187,19 @@ impl Multi {
             if let Some(hosted) = self.groups.get_mut(&group) {
                 hosted.deadline_ms = None;
             }
-            // Touching ticks.
+            // `touch` ticks the group.
             self.touch(group);
         }
     }
 
-    /// When [`tick`](Self::tick) is needed next.
+    /// Returns the time at which [`tick`](Self::tick) must be called next.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<u64> {
         let timer = self.timers.first().map(|(deadline_ms, _)| *deadline_ms);
         [timer, self.liveness.deadline_ms()].into_iter().flatten().min()
     }
 
-    /// Appends what is to be done after inputs.
+    /// Appends the effects of all inputs since the last flush, and any due heartbeats, to `output`.
     pub fn flush(&mut self, output: &mut Output) {
         while let Some(group) = self.touched.pop_first() {
             self.flush_group(group, output);
@@ -205,7 +207,7 @@ impl Multi {
         self.liveness.flush(self.now_ms, &mut output.heartbeats);
     }
 
-    /// Nodes that share a group with this one, and what is known of them.
+    /// Returns the liveness of every node that shares a group with this one.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, PeerState)> {
         self.liveness.peers()
     }
@@ -213,8 +215,9 @@ impl Multi {
     fn flush_group(&mut self, group: GroupId, output: &mut Output) {
         let Some(hosted) = self.groups.get_mut(&group) else { return };
         hosted.raft.flush(&mut self.scratch);
-        // A late message of a node that is silent already: nobody would say so again, and a
-        // follower of the dead keeps others from being elected.
+        // A late message may have made the group follow a node that has already timed out. The
+        // failure detector will not report that node again, and a follower with a leader rejects
+        // votes.
         if let Some(leader) = hosted.raft.leader()
             && leader != self.config.node
             && !self.liveness.is_heard(leader)
@@ -230,23 +233,23 @@ impl Multi {
             }
             self.timers.extend(deadline_ms.map(|deadline_ms| (deadline_ms, group)));
         }
-        let is_changed =
+        let membership_changed =
             self.scratch.iter().any(|effect| matches!(effect, Effect::Membership { .. }));
         let effects = self.scratch.drain(..).map(|effect| GroupEffect { group, effect });
         output.effects.extend(effects);
-        if is_changed {
+        if membership_changed {
             self.watch_members(group);
         }
     }
 
-    /// Heartbeats go to whoever shares a group with this node.
+    /// Registers the group's current members with the failure detector.
     fn watch_members(&mut self, group: GroupId) {
         let Some(hosted) = self.groups.get_mut(&group) else { return };
         let mut members = hosted.raft.status().membership.members();
         members.remove(&self.config.node);
         for node in members.difference(&hosted.watched) {
             self.liveness.retain(*node, self.now_ms);
-            // The group may have known it before, and not have been told since.
+            // A former member may have changed state while the group did not track it.
             if mutants::is(Mutant::UnreachableKept) {
                 continue;
             }
@@ -270,9 +273,7 @@ impl Multi {
                 }
                 hosted.raft.tick(self.now_ms);
                 match change {
-                    Change::Up { node, is_new_life } => {
-                        hosted.raft.handle_node_up(node, is_new_life)
-                    }
+                    Change::Up { node, restarted } => hosted.raft.handle_node_up(node, restarted),
                     Change::Down { node } => hosted.raft.handle_node_down(node),
                     Change::Silent { node } => hosted.raft.handle_node_silent(node),
                 }

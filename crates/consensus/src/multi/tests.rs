@@ -1,4 +1,4 @@
-//! Nodes with groups, on a network that loses nothing.
+//! Tests of [`Multi`] on a lossless network.
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const HEARTBEAT_MS: u64 = 100;
 const ELECTION_MS: u64 = 500;
 
-/// Nodes on a network and disks that lose nothing; a dead one is not stepped.
+/// A cluster with a lossless network and instant disks. Dead nodes get no inputs.
 struct Cluster {
     nodes: BTreeMap<NodeId, Multi>,
     dead: BTreeSet<NodeId>,
@@ -34,7 +34,7 @@ impl Cluster {
             for group in 0..groups {
                 let config =
                     Config { election_ms: ELECTION_MS, first_in_turn: group, ..Config::new(node) };
-                let restored = Restored::founded(members.clone());
+                let restored = Restored::bootstrapped(members.clone());
                 let raft = Raft::new(config, restored, 0, id * 7919 + group);
                 multi.add(GroupId(GROUP.0 + group), raft);
             }
@@ -49,7 +49,7 @@ impl Cluster {
         }
     }
 
-    /// Lets everything happen that needs no time.
+    /// Executes effects until the cluster is quiescent, without advancing time.
     fn settle(&mut self) {
         loop {
             let mut busy = false;
@@ -65,7 +65,7 @@ impl Cluster {
                     }
                 }
                 for GroupEffect { group, effect } in output.effects {
-                    self.carry_out(from, group, effect);
+                    self.execute(from, group, effect);
                 }
             }
             if !busy {
@@ -74,7 +74,7 @@ impl Cluster {
         }
     }
 
-    fn carry_out(&mut self, from: NodeId, group: GroupId, effect: Effect) {
+    fn execute(&mut self, from: NodeId, group: GroupId, effect: Effect) {
         match &effect {
             Effect::Persist(persist) => {
                 let raft = self.nodes.get_mut(&from).unwrap().touch(group).unwrap();
@@ -132,20 +132,20 @@ impl Cluster {
 }
 
 #[test]
-fn one_voter_commits_what_its_disk_has() {
+fn single_voter_commits_durable_entries() {
     let mut cluster = Cluster::of(1, 1);
     cluster.run(2 * ELECTION_MS);
-    let node = cluster.leader().expect("it leads");
+    let node = cluster.leader().expect("a leader is elected");
     let index = cluster.propose(node, b"alone");
     assert_eq!(cluster.raft(node).status().commit, index);
     assert_eq!(cluster.read(node), Some(index));
 }
 
 #[test]
-fn three_voters_elect_replicate_read_and_fall_silent() {
+fn three_voters_elect_replicate_read_and_go_idle() {
     let mut cluster = Cluster::of(3, 1);
     cluster.run(3 * ELECTION_MS);
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader is elected");
     let index = cluster.propose(leader, b"all");
     for node in cluster.nodes.keys() {
         assert_eq!(cluster.raft(*node).status().commit, index, "{node}");
@@ -160,37 +160,37 @@ fn three_voters_elect_replicate_read_and_fall_silent() {
 }
 
 #[test]
-fn founders_that_hurry_have_a_leader_before_an_election_timeout() {
+fn expedited_first_election_finishes_within_election_timeout() {
     let first = NodeId(2);
     let mut cluster = Cluster::of(3, 1);
-    let hurry = |cluster: &mut Cluster, node: NodeId| {
+    let expedite = |cluster: &mut Cluster, node: NodeId| {
         let raft = cluster.nodes.get_mut(&node).unwrap().touch(GROUP).unwrap();
-        raft.hurry(node == first);
+        raft.expedite_election(node == first);
     };
-    NODES.into_iter().for_each(|node| hurry(&mut cluster, node));
+    NODES.into_iter().for_each(|node| expedite(&mut cluster, node));
     cluster.run(HEARTBEAT_MS);
     assert_eq!(cluster.leader(), Some(first));
     let term = cluster.raft(first).term();
-    // Once there has been a leader, nothing is hurried.
-    NODES.into_iter().for_each(|node| hurry(&mut cluster, node));
+    // Expediting has no effect once the group has had a leader.
+    NODES.into_iter().for_each(|node| expedite(&mut cluster, node));
     cluster.run(2 * ELECTION_MS);
     assert_eq!((cluster.leader(), cluster.raft(first).term()), (Some(first), term));
 
-    // Without the first one, the others do not wait for long either.
+    // Without the preferred member, the others still elect a leader early.
     let mut cluster = Cluster::of(3, 1);
     cluster.dead.insert(first);
-    NODES.into_iter().filter(|node| *node != first).for_each(|node| hurry(&mut cluster, node));
+    NODES.into_iter().filter(|node| *node != first).for_each(|node| expedite(&mut cluster, node));
     cluster.run(ELECTION_MS - HEARTBEAT_MS);
     assert!(cluster.leader().is_some());
 }
 
 #[test]
-fn groups_whose_leader_is_known_to_be_gone_have_another_at_once_and_not_all_the_same() {
+fn refused_connection_triggers_fast_and_balanced_failover() {
     const GROUPS: u64 = 500;
     for size in [3, 5] {
         let mut cluster = Cluster::of(size, GROUPS);
         cluster.run(3 * ELECTION_MS);
-        let old = cluster.leader().expect("somebody leads");
+        let old = cluster.leader().expect("a leader is elected");
         cluster.dead.insert(old);
         cluster.nodes.remove(&old);
         cluster.nodes.values_mut().for_each(|survivor| survivor.handle_refused(old));
@@ -207,15 +207,19 @@ fn groups_whose_leader_is_known_to_be_gone_have_another_at_once_and_not_all_the_
 }
 
 #[test]
-fn a_dead_leader_is_replaced_and_comes_back_as_a_follower() {
+fn dead_leader_is_replaced_and_rejoins_as_follower() {
     let mut cluster = Cluster::of(3, 1);
     cluster.run(3 * ELECTION_MS);
-    let old = cluster.leader().expect("somebody leads");
+    let old = cluster.leader().expect("a leader is elected");
     let kept = cluster.propose(old, b"kept");
     cluster.dead.insert(old);
     cluster.run(3 * ELECTION_MS);
     let new = cluster.leader().expect("a successor");
-    assert_eq!(cluster.raft(new).status().commit, kept.next(), "and its blank entry");
+    assert_eq!(
+        cluster.raft(new).status().commit,
+        kept.next(),
+        "the new leader's no-op is committed"
+    );
     let more = cluster.propose(new, b"more");
     cluster.dead.clear();
     cluster.run(3 * ELECTION_MS);
@@ -224,20 +228,20 @@ fn a_dead_leader_is_replaced_and_comes_back_as_a_follower() {
 }
 
 #[test]
-fn a_leader_without_a_majority_steps_down() {
+fn leader_without_quorum_steps_down() {
     let mut cluster = Cluster::of(3, 1);
     cluster.run(3 * ELECTION_MS);
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader is elected");
     cluster.dead.extend((1..=3).map(NodeId).filter(|node| *node != leader));
     cluster.run(3 * ELECTION_MS);
     assert_eq!(cluster.leader(), None);
 }
 
 #[test]
-fn leadership_goes_where_it_is_asked_to() {
+fn leadership_transfer_elects_target() {
     let mut cluster = Cluster::of(3, 1);
     cluster.run(3 * ELECTION_MS);
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader is elected");
     let to = NodeId(leader.0 % 3 + 1);
     cluster.nodes.get_mut(&leader).unwrap().touch(GROUP).unwrap().transfer(to).unwrap();
     cluster.settle();
@@ -245,29 +249,30 @@ fn leadership_goes_where_it_is_asked_to() {
 }
 
 #[test]
-fn whoever_follows_a_leader_that_its_host_lets_go_is_told() {
+fn removing_leader_group_notifies_followers() {
     let mut cluster = Cluster::of(3, 1);
     cluster.run(3 * ELECTION_MS);
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader is elected");
     let term = cluster.raft(leader).term();
-    let ended = cluster.nodes.get_mut(&leader).unwrap().remove(GROUP).expect("it is there");
-    for (to, message) in ended.end() {
+    let removed =
+        cluster.nodes.get_mut(&leader).unwrap().remove(GROUP).expect("the group is hosted");
+    for (to, message) in removed.end() {
         assert_eq!(message, Message::StepDown(StepDown { term }));
         cluster.nodes.get_mut(&to).unwrap().receive(leader, GROUP, message);
     }
     let others = NODES.into_iter().filter(|node| *node != leader);
     assert!(others.clone().all(|node| cluster.raft(node).leader().is_none()));
-    // They share no other group with it, but it lives.
+    // The old leader's node stays up, but shares no other group with the followers.
     cluster.dead.insert(leader);
     cluster.run(3 * ELECTION_MS);
     assert!(cluster.leader().is_some_and(|successor| successor != leader));
 }
 
 #[test]
-fn reads_of_a_follower_end_with_it() {
+fn poisoned_follower_fails_pending_reads() {
     let mut cluster = Cluster::of(3, 1);
     cluster.run(3 * ELECTION_MS);
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader is elected");
     let last = cluster.propose(leader, b"committed");
     let term = cluster.raft(leader).term();
     let follower = NODES.into_iter().find(|node| *node != leader).unwrap();
@@ -276,7 +281,7 @@ fn reads_of_a_follower_end_with_it() {
     let mut effects = Vec::new();
     raft.flush(&mut effects);
     raft.read(ReadId(2));
-    // What cannot be: another entry in the place of one that is committed.
+    // An invariant violation: the append conflicts with a committed entry.
     let (prev_index, prev_term, commit) = (last, Term(term.0 + 7), last);
     let append = Append { term, prev_index, prev_term, commit, entries: Vec::new() };
     raft.receive(leader, Message::Append(append));
@@ -293,32 +298,32 @@ fn reads_of_a_follower_end_with_it() {
 }
 
 #[test]
-fn entries_stay_in_memory_only_while_a_member_lacks_them() {
+fn entries_stay_cached_only_while_member_lacks_them() {
     let mut cluster = Cluster::of(3, 1);
     cluster.run(3 * ELECTION_MS);
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader is elected");
     let holders = |cluster: &Cluster| -> Vec<NodeId> {
-        NODES.into_iter().filter(|node| cluster.raft(*node).holds_entries()).collect()
+        NODES.into_iter().filter(|node| cluster.raft(*node).has_cached_entries()).collect()
     };
-    cluster.propose(leader, b"everybody has it");
+    cluster.propose(leader, b"on all members");
     assert_eq!(holders(&cluster), []);
-    let away = NODES.into_iter().find(|node| *node != leader).unwrap();
-    cluster.dead.insert(away);
+    let lagging = NODES.into_iter().find(|node| *node != leader).unwrap();
+    cluster.dead.insert(lagging);
     let last = cluster.propose(leader, b"one lacks it");
     assert_eq!(holders(&cluster), [leader]);
     cluster.dead.clear();
     cluster.run(3 * ELECTION_MS);
-    assert_eq!(cluster.raft(away).status().commit, last);
+    assert_eq!(cluster.raft(lagging).status().commit, last);
     assert_eq!(holders(&cluster), []);
 }
 
 #[test]
-fn many_groups_share_their_heartbeats() {
+fn idle_groups_share_heartbeats_and_have_no_timers() {
     let mut cluster = Cluster::of(3, 200);
     cluster.run(4 * ELECTION_MS);
     let messages = cluster.messages;
     cluster.run(20 * ELECTION_MS);
     assert_eq!(cluster.messages, messages, "idle groups send nothing");
     let timers: usize = cluster.nodes.values().map(|multi| multi.timers.len()).sum();
-    assert_eq!(timers, 0, "and wait for nothing");
+    assert_eq!(timers, 0, "idle groups have no timers");
 }

@@ -1,14 +1,13 @@
-//! For the exhaustive exploration of small clusters only: what time and counting alone make
-//! different is made equal.
+//! Hooks for the model checker. They normalize states that differ only in clocks and counters.
 
 use super::{Raft, Role};
-use crate::effect::Ticket;
+
 use crate::ids::{Index, NodeId};
 
 impl Raft {
-    /// Moves the clock back to its start, deadlines to the next moment, random numbers to their
-    /// seed and tickets to 0. Returns by how much tickets were moved: whoever holds some has to do
-    /// the same. Never for a group that runs: its timers would all be due.
+    /// Resets the clock and the random state, makes every timer due at the next tick, and renumbers
+    /// tickets from 0. Returns the offset that the caller must subtract from its own tickets. Never
+    /// call it in production: all timers would fire.
     #[doc(hidden)]
     pub fn forget_time(&mut self) -> u64 {
         self.now_ms = 0;
@@ -19,19 +18,14 @@ impl Raft {
         {
             transfer.forget_time();
         }
-        self.pending.forget_count()
+        self.pending.renumber_tickets()
     }
 
-    /// What a leader knows of a member: what it has, and what it knows to be committed.
+    /// Returns a follower's match index and acknowledged commit index, if this node is the leader.
     #[doc(hidden)]
     #[must_use]
     pub fn known_of(&self, node: NodeId) -> Option<(Index, Index)> {
         let Role::Leader(leader) = &self.role else { return None };
         leader.progress(node).map(|progress| (progress.matched, progress.known_commit))
     }
-}
-
-/// A ticket as it would be if counting had begun later.
-pub(super) fn earlier(ticket: Ticket, by: u64) -> Ticket {
-    Ticket(ticket.0 - by)
 }

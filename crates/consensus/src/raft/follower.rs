@@ -1,4 +1,5 @@
-//! §5.3, the follower's side: take what fits, say what does not, confirm what is durable.
+//! Log replication on the follower (§5.3): the consistency check, conflict resolution and
+//! acknowledgements.
 
 use super::Raft;
 use crate::entry::{Entry, EntryKind};
@@ -6,13 +7,14 @@ use crate::ids::{Index, NodeId, Term};
 use crate::message::{Append, AppendOutcome, AppendReply, Message};
 use crate::mutants::{self, Mutant};
 
-/// What a follower knows to equal its leader's log, and what it has said of it.
+/// A follower's acknowledgement state: how far its log matches the leader's, and how far it has
+/// acknowledged that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Ack {
     leader: NodeId,
     matched: Index,
-    said: Index,
-    /// The leader waits for an answer, also without news.
+    sent: Index,
+    /// The leader expects a reply, even if the acknowledged index has not advanced.
     due: bool,
 }
 
@@ -32,18 +34,20 @@ impl Raft {
             return self.reject(from, prev_index, prev_term);
         }
         let matched = Index(prev_index.0 + entries.len() as u64);
-        if self.take_entries(entries) {
-            let known =
-                if mutants::is(Mutant::CommitBeyondMatch) { self.log.last() } else { matched };
-            self.learn_commit(commit.min(known));
-            // What was appended is confirmed when it is durable.
+        if self.append_entries(entries) {
+            // Entries past `matched` may differ from the leader's, so they must not be committed.
+            self.learn_commit(commit.min(matched));
+            if mutants::is(Mutant::CommitBeyondMatch) {
+                self.learn_commit(commit.min(self.log.last()));
+            }
+            // New entries are acknowledged later, when they are durable.
             let due = !has_entries || matched <= self.log.durable();
             self.acknowledge(from, matched, due);
         }
     }
 
-    /// What is committed here is committed there, so it is equal; the log may not even have it any
-    /// more. What is left starts behind it. `None` if it was not equal.
+    /// Strips the already committed prefix from an append. Committed entries must match the
+    /// leader's, and may have been compacted. Stops the group and returns `None` if they conflict.
     fn skip_committed(
         &mut self,
         prev_index: Index,
@@ -51,34 +55,33 @@ impl Raft {
         mut entries: Vec<Entry>,
     ) -> Option<(Index, Term, Vec<Entry>)> {
         let commit = self.commit();
-        let known_term = self.log.term(commit).expect("the log contains the commit index");
+        let commit_term = self.log.term(commit).expect("the log contains the commit index");
         if commit < prev_index {
             return Some((prev_index, prev_term, entries));
         }
-        let known = entries.partition_point(|entry| entry.index <= commit);
+        let committed = entries.partition_point(|entry| entry.index <= commit);
         let differs =
             |entry: &Entry| self.log.term(entry.index).is_some_and(|term| term != entry.term);
-        let prev_differs = commit == prev_index && prev_term != known_term;
-        if prev_differs || entries[..known].iter().any(differs) {
+        let prev_differs = commit == prev_index && prev_term != commit_term;
+        if prev_differs || entries[..committed].iter().any(differs) {
             self.poison("the leader's log conflicts with committed entries");
             return None;
         }
-        entries.drain(..known);
-        Some((commit, known_term, entries))
+        entries.drain(..committed);
+        Some((commit, commit_term, entries))
     }
 
-    /// Appends what is new. False if that would rewrite what is committed.
-    fn take_entries(&mut self, entries: Vec<Entry>) -> bool {
+    /// Appends the entries that the log lacks. Returns false if the group had to stop.
+    fn append_entries(&mut self, entries: Vec<Entry>) -> bool {
+        let truncates_always = mutants::is(Mutant::TruncatesAlways);
         for entry in entries {
             match self.log.term(entry.index) {
-                Some(term) if term == entry.term && !mutants::is(Mutant::TruncatesAlways) => {
-                    continue;
-                }
+                Some(term) if term == entry.term && !truncates_always => continue,
                 Some(_) if entry.index <= self.commit() => {
                     self.poison("the leader's log conflicts with committed entries");
                     return false;
                 }
-                // §5.3: a conflict, and only a conflict, drops what follows.
+                // Only a conflict truncates the log (§5.3).
                 Some(_) => self.truncate(entry.index),
                 None => {}
             }
@@ -89,9 +92,10 @@ impl Raft {
         true
     }
 
-    /// The next entry of the log. A membership is in force from here on. False if the group ended.
+    /// Appends one entry. A membership takes effect immediately. Returns false if the group had to
+    /// stop.
     pub(super) fn push(&mut self, entry: Entry) -> bool {
-        if entry.kind == EntryKind::Membership && !self.take_membership(&entry) {
+        if entry.kind == EntryKind::Membership && !self.activate_membership(&entry) {
             return false;
         }
         self.log.push(entry);
@@ -100,40 +104,42 @@ impl Raft {
 
     fn reject(&mut self, from: NodeId, prev_index: Index, prev_term: Term) {
         let at = Index(prev_index.0 - 1);
-        let hint_index = self.log.agreement(at, prev_term).max(self.commit());
+        let hint_index = self.log.last_possible_match(at, prev_term).max(self.commit());
         let hint_term = self.log.term(hint_index).expect("the log contains the hint index");
         let outcome = AppendOutcome::Rejected { prev_index, hint_index, hint_term };
         let reply = AppendReply { term: self.term(), outcome, commit: self.commit() };
-        self.send_after_promise(from, Message::AppendReply(reply));
+        self.send_after_term_change(from, Message::AppendReply(reply));
     }
 
     pub(super) fn learn_commit(&mut self, commit: Index) {
         self.hard_state.commit = self.commit().max(commit);
     }
 
-    /// The log equals the leader's up to `matched`. It is told when that is durable.
+    /// Records that the log matches the leader's up to `matched`. `flush_ack` sends the
+    /// acknowledgement.
     pub(super) fn acknowledge(&mut self, leader: NodeId, matched: Index, due: bool) {
-        let fresh = Ack { leader, matched, said: Index::ZERO, due };
+        let fresh = Ack { leader, matched, sent: Index::ZERO, due };
         let ack = self.ack.get_or_insert(fresh);
         ack.matched = ack.matched.max(matched);
         ack.due |= due;
     }
 
+    /// Acknowledges the entries that match the leader's log and are durable.
     pub(super) fn flush_ack(&mut self) {
         let durable = self.log.durable();
         let Some(ack) = &mut self.ack else { return };
-        let sayable = match mutants::is(Mutant::ConfirmsTooEarly) {
-            true => ack.matched,
-            false => ack.matched.min(durable),
-        };
-        if sayable <= ack.said && !ack.due {
+        let mut ack_index = ack.matched.min(durable);
+        if mutants::is(Mutant::ConfirmsTooEarly) {
+            ack_index = ack.matched;
+        }
+        if ack_index <= ack.sent && !ack.due {
             return;
         }
-        ack.said = sayable;
+        ack.sent = ack_index;
         ack.due = false;
         let to = ack.leader;
-        let outcome = AppendOutcome::Matched(sayable);
+        let outcome = AppendOutcome::Matched(ack_index);
         let reply = AppendReply { term: self.term(), outcome, commit: self.commit() };
-        self.send_after_promise(to, Message::AppendReply(reply));
+        self.send_after_term_change(to, Message::AppendReply(reply));
     }
 }

@@ -7,6 +7,7 @@
 //! new history.
 
 use super::Raft;
+use super::election::Campaign;
 use crate::entry::EntryKind;
 use crate::ids::Term;
 use crate::membership::Membership;
@@ -52,7 +53,7 @@ impl Raft {
             self.append_own(EntryKind::Command, command);
         }
         self.append_own(EntryKind::Membership, Membership::of([(node, info)]).encode());
-        self.campaign_first();
+        self.campaign(Campaign::PreVote);
     }
 }
 
@@ -71,7 +72,7 @@ mod tests {
             learners: set(learners),
             ..Membership::default()
         };
-        let mut raft = Raft::new(Config::new(SURVIVOR), Restored::founded(membership), 0, 1);
+        let mut raft = Raft::new(Config::new(SURVIVOR), Restored::bootstrapped(membership), 0, 1);
         raft.force_sole_voter(0);
         raft
     }

@@ -1,5 +1,4 @@
-//! What a leader does besides sending: takes proposals, counts, commits, and notices when a
-//! majority is gone.
+//! Leader state: proposals, the commit rule, append replies and check-quorum.
 
 use bytes::Bytes;
 
@@ -19,37 +18,39 @@ use crate::quorum::VoteResult;
 pub(super) struct Leader {
     /// The first entry of the term.
     pub(super) term_start: Index,
-    /// All members but this node.
+    /// Replication progress of every other member.
     pub(super) peers: NodeMap<Progress>,
     pub(super) reads: Reads,
     pub(super) transfer: Option<Transfer>,
-    /// An open [`Effect::Load`](crate::Effect::Load), and what it has brought.
+    /// First index of the outstanding [`Effect::Load`](crate::Effect::Load). `loaded` holds its
+    /// result until the next flush.
     pub(super) loading: Option<Index>,
     pub(super) loaded: Vec<Entry>,
 }
 
-/// Where proposals stand in the log.
+/// The log position of accepted proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proposed {
-    /// Of all of them. An entry of another term at one of these indexes is not the proposal.
+    /// Term of the entries. If another term is committed at one of their indexes, that proposal was
+    /// lost.
     pub term: Term,
-    /// Of the first; the others follow.
+    /// Index of the first entry. The others follow consecutively.
     pub first: Index,
 }
 
-/// A proposal that was not taken: nothing was done.
+/// A rejected proposal. Nothing was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeRefused {
-    /// Only the leader takes proposals.
+    /// Only the leader accepts proposals.
     #[error("this node is not the leader; send the request to the leader")]
     NotLeader {
-        /// If known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Leadership is being handed over.
+    /// A leadership transfer is in progress.
     #[error("a leadership transfer is in progress; retry shortly")]
     Transferring,
-    /// Too much is not committed yet.
+    /// The limit on uncommitted bytes is reached.
     #[error("too many proposals are waiting to be committed; retry later")]
     Overloaded,
 }
@@ -63,15 +64,15 @@ impl Leader {
         self.peers.get(&node)
     }
 
-    /// This member should hear something soon.
-    pub(super) fn poke(&mut self, node: NodeId) {
+    /// Marks `node` as reachable and forces an append to it.
+    pub(super) fn force_append(&mut self, node: NodeId) {
         if let Some(progress) = self.peer(node) {
             progress.reachable = true;
             progress.retry();
         }
     }
 
-    /// What this member was sent may not have arrived.
+    /// Retransmits to `node`, if it is reachable.
     pub(super) fn retry(&mut self, node: NodeId) {
         if let Some(progress) = self.peer(node).filter(|progress| progress.reachable) {
             progress.retry();
@@ -86,7 +87,7 @@ impl Leader {
 }
 
 impl Raft {
-    /// §5.2, §8: leads from here on, beginning with a blank entry.
+    /// Becomes the leader and appends the no-op entry that starts its term (§5.2, §8).
     pub(super) fn become_leader(&mut self) {
         let me = self.node();
         let term_start = self.log.last().next();
@@ -132,28 +133,43 @@ impl Raft {
         Ok(proposed)
     }
 
-    /// The next entry of this leader's term.
+    /// Appends an entry in the current term.
     pub(super) fn append_own(&mut self, kind: EntryKind, payload: Bytes) {
         let entry = Entry { term: self.term(), index: self.log.last().next(), kind, payload };
         self.push(entry);
     }
 
-    /// §5.3, §5.4.2: what a majority has on disk is committed, if it is of this term; and with it
-    /// everything before.
+    /// The commit rule (§5.3, §5.4.2): an entry of the current term is committed, with all entries
+    /// before it, once it is durable on a quorum.
     pub(super) fn advance_commit(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
-        let (me, durable) = (self.node(), self.log.durable());
-        let reached = self.membership().reached(|voter| match voter == me {
-            true if mutants::is(Mutant::LeaderCountsEarly) => self.log.last().0,
-            true => durable.0,
-            false => leader.progress(voter).map_or(0, |progress| progress.matched.0),
-        });
-        let reached = Index(reached.min(self.log.last().0));
-        let is_own = self.log.term(reached) == Some(self.term());
-        if self.commit() < reached && (is_own || mutants::is(Mutant::CommitsOldTerms)) {
-            self.hard_state.commit = reached;
+        let index = self.quorum_index(leader);
+        if index > self.commit() && self.may_commit_by_counting(index) {
+            self.hard_state.commit = index;
             self.handle_membership_committed();
         }
+    }
+
+    /// Returns the highest index that is durable on a quorum. The leader's own log counts like a
+    /// follower's: only as far as it is durable.
+    fn quorum_index(&self, leader: &Leader) -> Index {
+        let mut own = self.log.durable();
+        if mutants::is(Mutant::LeaderCountsEarly) {
+            own = self.log.last();
+        }
+        let reached = self.membership().reached(|voter| match voter == self.node() {
+            true => own.0,
+            false => leader.progress(voter).map_or(0, |progress| progress.matched.0),
+        });
+        Index(reached).min(self.log.last())
+    }
+
+    /// Counting replicas commits only entries of the current term (§5.4.2, figure 8).
+    fn may_commit_by_counting(&self, index: Index) -> bool {
+        if mutants::is(Mutant::CommitsOldTerms) {
+            return true;
+        }
+        self.log.term(index) == Some(self.term())
     }
 
     pub(super) fn handle_append_reply(&mut self, from: NodeId, reply: AppendReply) {
@@ -161,70 +177,72 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peer(from) else { return };
         progress.reachable = true;
-        progress.heard = true;
+        progress.recently_active = true;
         progress.known_commit = progress.known_commit.max(reply.commit);
         match reply.outcome {
             AppendOutcome::Matched(matched) if last < matched => {
                 self.poison("a follower acknowledged entries that the leader does not have");
             }
             AppendOutcome::Matched(matched) => {
-                let news = progress.handle_matched(matched);
-                // It has heard something after it missed the last news: tell it again.
+                let advanced = progress.handle_matched(matched);
+                // The follower missed the last commit index, so send it again.
                 if progress.known_commit < commit.min(matched) {
                     progress.sent_commit = progress.known_commit;
                 }
-                if news {
+                if advanced {
                     self.advance_commit();
                 }
             }
             AppendOutcome::Rejected { prev_index, hint_index, hint_term } => {
-                // An answer to something that was overtaken says nothing.
-                let is_news = match progress.mode {
+                // Ignore a rejection of an append that has been superseded.
+                let is_current = match progress.mode {
                     Mode::Probe => progress.next == prev_index.next(),
                     Mode::Replicate => progress.matched < prev_index,
                     Mode::Snapshot(_) => false,
                 };
-                if is_news {
-                    // Below the base nobody can agree: the next is one that is gone, which means
-                    // the snapshot (B25).
-                    let agreed =
-                        match hint_index < self.log.base() && !mutants::is(Mutant::ProbesForever) {
-                            true => hint_index,
-                            false => self.log.agreement(hint_index, hint_term),
-                        };
-                    progress.probe_from(agreed.next());
+                if is_current {
+                    // A hint below the base means that the follower needs compacted entries.
+                    // Probing there makes the leader offer its snapshot.
+                    let ignores_base = mutants::is(Mutant::ProbesForever);
+                    let possible_match = match hint_index < self.log.base() && !ignores_base {
+                        true => hint_index,
+                        false => self.log.last_possible_match(hint_index, hint_term),
+                    };
+                    progress.probe_from(possible_match.next());
                 }
             }
         }
     }
 
-    /// §6.2 of the dissertation: a leader that cannot reach a majority does not lead.
+    /// Check-quorum (dissertation 6.2): the leader steps down if it cannot reach a quorum.
     pub(super) fn check_quorum(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let me = self.node();
-        let reaches = |voter| {
+        let is_reachable = |voter| {
             Some(voter == me || leader.progress(voter).is_some_and(|progress| progress.reachable))
         };
-        let is_lost = self.membership().tally(reaches) != VoteResult::Won;
-        if is_lost && !mutants::is(Mutant::NoCheckQuorum) {
+        if mutants::is(Mutant::NoCheckQuorum) {
+            return;
+        }
+        if self.membership().tally(is_reachable) != VoteResult::Won {
             self.step_down();
         }
     }
 
-    /// Gives leadership up and says so. Does nothing to others.
+    /// Steps down and notifies the followers. Has no effect unless this node is the leader.
     pub fn step_down(&mut self) {
         if self.is_leader() {
             self.become_follower(self.term(), None);
         }
     }
 
-    /// What a leader leaves behind.
+    /// Drops the leader state, notifies the followers and fails pending reads.
     pub(super) fn end_leadership(&mut self) {
         let Role::Leader(leader) = std::mem::replace(&mut self.role, Role::Follower) else {
             return;
         };
-        // Followers watch the node, and the node lives: it has to say that it ended. A leader's
-        // last entry is always of its term.
+        // Followers monitor only the node, which is still alive, so they need an explicit notice. A
+        // leader's last entry always has its term.
         let term = self.log.last_term();
         for (node, progress) in &leader.peers {
             if progress.reachable {
@@ -238,19 +256,19 @@ impl Raft {
     /// that node may have lost entries. It has no effect unless this node is the leader.
     pub fn reset_progress(&mut self, node: NodeId) {
         if matches!(&self.role, Role::Leader(leader) if leader.progress(node).is_some()) {
-            self.forget_progress(node);
+            self.clear_progress(node);
         }
     }
 
-    /// What this member had confirmed is gone there.
-    pub(super) fn forget_progress(&mut self, node: NodeId) {
+    /// Resets the progress of a member that has lost acknowledged entries.
+    pub(super) fn clear_progress(&mut self, node: NodeId) {
         let (next, reachable) = (self.log.last().next(), !self.unreachable.contains(&node));
         let Role::Leader(leader) = &mut self.role else { return };
         leader.peers.insert(node, Progress::new(next, reachable));
     }
 
-    /// A change of the membership changes who is sent to.
-    pub(super) fn follow_membership(&mut self, membership: &Membership) {
+    /// Adds and removes peers to match a new membership.
+    pub(super) fn sync_peers(&mut self, membership: &Membership) {
         let (me, next) = (self.node(), self.log.last().next());
         let unreachable = &self.unreachable;
         let Role::Leader(leader) = &mut self.role else { return };

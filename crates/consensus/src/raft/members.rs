@@ -1,4 +1,4 @@
-//! §6: the membership in force is the newest one in the log, committed or not.
+//! Membership changes (§6). The newest membership in the log is in effect, committed or not.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use crate::membership::{Change, ChangeError, Membership};
 use crate::message::{Message, TimeoutNow};
 use crate::mutants::{self, Mutant};
 
-/// Every membership that may still matter: the one at the log's base, and those behind it.
+/// The membership at the log's base and all later ones, each with the index of its entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Memberships(Vec<(Index, Arc<Membership>)>);
 
 impl Memberships {
-    pub(super) fn new(mut known: Vec<(Index, Arc<Membership>)>) -> Self {
-        if known.is_empty() {
-            known.push((Index::ZERO, Arc::default()));
+    pub(super) fn new(mut history: Vec<(Index, Arc<Membership>)>) -> Self {
+        if history.is_empty() {
+            history.push((Index::ZERO, Arc::default()));
         }
-        Self(known)
+        Self(history)
     }
 
     fn newest(&self) -> &(Index, Arc<Membership>) {
@@ -33,34 +33,28 @@ impl Memberships {
         &self.newest().1
     }
 
-    /// The entry that put the current one in force.
+    /// Returns the index of the current membership's entry.
     pub(super) fn current_index(&self) -> Index {
         self.newest().0
     }
 
-    /// The one in force at an index, and all that came after it.
+    /// Iterates over the membership in effect at `index` and all later ones.
     fn since(&self, index: Index) -> impl Iterator<Item = &Arc<Membership>> {
         let after = self.0.partition_point(|(since, _)| *since <= index);
         self.0[after.max(1) - 1..].iter().map(|(_, membership)| membership)
     }
 
-    /// The one in force at an index.
-    pub(super) fn at(&self, index: Index) -> &Arc<Membership> {
+    /// Returns the membership in effect at `index`, with the index of its entry.
+    pub(super) fn at(&self, index: Index) -> &(Index, Arc<Membership>) {
         let after = self.0.partition_point(|(since, _)| *since <= index);
-        &self.0[after.max(1) - 1].1
-    }
-
-    /// The same, and since which entry.
-    pub(super) fn settled(&self, index: Index) -> (Index, Arc<Membership>) {
-        let after = self.0.partition_point(|(since, _)| *since <= index);
-        self.0[after.max(1) - 1].clone()
+        &self.0[after.max(1) - 1]
     }
 
     fn push(&mut self, index: Index, membership: Arc<Membership>) {
         self.0.push((index, membership));
     }
 
-    /// True if that changed who is in force.
+    /// Drops the memberships from index `from` on. Returns true if the current one changed.
     fn truncate(&mut self, from: Index) -> bool {
         let keep = self.0.partition_point(|(since, _)| *since < from).max(1);
         let changed = keep < self.0.len();
@@ -78,73 +72,76 @@ impl Memberships {
     }
 }
 
-/// A membership change that was not taken: nothing was done.
+/// A rejected membership change. Nothing was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefused {
-    /// Only the leader takes changes.
+    /// Only the leader accepts changes.
     #[error("this node is not the leader; send the request to the leader")]
     NotLeader {
-        /// If known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The leader is new, or handing over.
+    /// The leader has not committed an entry of its term yet, or is transferring leadership.
     #[error("the leader is not ready for membership changes yet; retry shortly")]
     NotReady,
-    /// A learner that lags would cost the group its majority.
+    /// The learner has not caught up. Promoting it could leave the group without a working quorum.
     #[error(
         "node {node} has replicated {matched} of {needed} log entries; promote it when it has \
          caught up"
     )]
     Behind {
-        /// Who.
+        /// The learner.
         node: NodeId,
-        /// What it has.
+        /// Its match index.
         matched: Index,
-        /// What it needs.
+        /// The index that it must reach.
         needed: Index,
     },
-    /// It makes no sense.
+    /// The change is invalid for the current membership.
     #[error("{0}")]
     Invalid(#[from] ChangeError),
 }
 
 impl Raft {
-    /// Changes the membership, all changes as one. It is in force at once, and through when the
-    /// last [`Effect::Membership`] is not joint and committed. Returns the entry.
+    /// Proposes `changes` as one membership change, and returns the index of its entry.
+    ///
+    /// The change takes effect immediately. It is complete when the last [`Effect::Membership`] is
+    /// committed and not joint.
     ///
     /// # Errors
     ///
-    /// When this node does not lead, another change is under way, or it would do harm.
+    /// If this node is not the leader, another change is in progress, or the change is invalid or
+    /// unsafe.
     pub fn change(&mut self, changes: &[Change]) -> Result<Index, ChangeRefused> {
         self.change_since(changes, self.commit())
     }
 
-    /// Like [`change`](Self::change), for a wish that was uttered when `asked` was the commit index
-    /// and may be repeated: whoever has what was committed then is promoted. While writes go on,
-    /// nobody but the leader ever has what is committed now.
+    /// Like [`change`](Self::change), for a request that is being retried. A learner may be
+    /// promoted once it has reached `commit_at_request`, the commit index at the first attempt.
+    /// Under continuous writes, it might never reach the current commit index.
     ///
     /// # Errors
     ///
-    /// As [`change`](Self::change).
+    /// As for [`change`](Self::change).
     pub fn change_since(
         &mut self,
         changes: &[Change],
-        asked: Index,
+        commit_at_request: Index,
     ) -> Result<Index, ChangeRefused> {
         let leader = self.leader;
         let Role::Leader(role) = &self.role else {
             return Err(ChangeRefused::NotLeader { leader });
         };
-        // Thesis 4.1 and raft-dev 2015: not before an entry of this term is committed.
+        // The leader must first commit an entry of its term (dissertation 4.1; raft-dev, 2015).
         if role.transfer.is_some() || self.commit() < role.term_start {
             return Err(ChangeRefused::NotReady);
         }
-        let is_through = self.memberships.current_index() <= self.commit();
-        if !is_through && !mutants::is(Mutant::SecondChange) {
+        let allows_overlap = mutants::is(Mutant::SecondChange);
+        if self.memberships.current_index() > self.commit() && !allows_overlap {
             return Err(ChangeError::InFlight.into());
         }
         let next = self.membership().change(changes)?;
-        let needed = asked.min(self.commit());
+        let needed = commit_at_request.min(self.commit());
         for change in changes {
             let Change::Promote { node } = *change else { continue };
             let matched = role.progress(node).filter(|progress| progress.reachable);
@@ -156,16 +153,18 @@ impl Raft {
         self.append_own(EntryKind::Membership, next.encode());
         for change in changes {
             if let Change::Renew { node } = change {
-                self.forget_progress(*node);
+                self.clear_progress(*node);
             }
         }
         Ok(self.log.last())
     }
 
-    /// Dissertation, 4.2.2: who is removed may have the only log that can win, until its removal is
-    /// committed. It campaigns for the others then, and its own vote does not count.
+    /// Returns true if this node may start an election.
+    ///
+    /// Until its removal is committed, a removed voter may have the only log that can win. It
+    /// therefore still campaigns, without counting its own vote (dissertation 4.2.2).
     pub(super) fn may_campaign(&self) -> bool {
-        if !self.has_forgotten_no_more_than(self.log.last_term(), self.log.last()) {
+        if !self.covers_discarded_log(self.log.last_term(), self.log.last()) {
             return false;
         }
         if mutants::is(Mutant::RemovedKeepQuiet) {
@@ -174,31 +173,35 @@ impl Raft {
         self.memberships.since(self.commit()).any(|membership| membership.is_voter(self.node()))
     }
 
-    /// An entry that is about to become the last one. False if it cannot be read.
-    pub(super) fn take_membership(&mut self, entry: &Entry) -> bool {
+    /// Activates the membership in an entry that is about to be appended. Stops the group and
+    /// returns false if it cannot be decoded.
+    pub(super) fn activate_membership(&mut self, entry: &Entry) -> bool {
         let Some(membership) = Membership::decode(&entry.payload) else {
             self.poison("cannot decode a membership entry in the log");
             return false;
         };
         self.memberships.push(entry.index, Arc::new(membership));
-        self.tell_membership();
+        self.announce_membership();
         true
     }
 
     pub(super) fn truncate_memberships(&mut self, from: Index) {
-        if !mutants::is(Mutant::MembershipKept) && self.memberships.truncate(from) {
-            self.tell_membership();
+        if mutants::is(Mutant::MembershipKept) {
+            return;
+        }
+        if self.memberships.truncate(from) {
+            self.announce_membership();
         }
     }
 
-    pub(super) fn tell_membership(&mut self) {
-        let (index, membership) =
-            (self.memberships.current_index(), self.memberships.current().clone());
-        self.follow_membership(&membership);
+    pub(super) fn announce_membership(&mut self) {
+        let index = self.memberships.current_index();
+        let membership = self.memberships.current().clone();
+        self.sync_peers(&membership);
         self.effects.push(Effect::Membership { index, membership });
     }
 
-    /// The commit index of a leader has moved, maybe past the membership in force.
+    /// Continues a membership change once the leader has committed its entry.
     pub(super) fn handle_membership_committed(&mut self) {
         if self.commit() < self.memberships.current_index() || !self.is_leader() {
             return;
@@ -211,8 +214,8 @@ impl Raft {
         }
     }
 
-    /// §6: a leader that is no member any more ends when that is committed. It tells the others
-    /// the commit, and the best of them that it may begin at once.
+    /// Steps down after this leader's removal is committed (§6). It first sends the commit index to
+    /// the followers, and TimeoutNow to the most up-to-date voter.
     fn retire(&mut self) {
         self.flush_persist();
         self.flush_appends();

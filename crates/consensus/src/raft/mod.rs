@@ -1,7 +1,8 @@
-//! One group, as one node sees it.
+//! The Raft state machine of one group on one node.
 //!
-//! `mod` holds the state, the inputs of the host, and the flush that turns what has changed into
-//! effects; `term` sorts incoming messages by their term, then each concern has its file.
+//! This file holds the state, the host's inputs and [`Raft::flush`], which turns state changes into
+//! effects. `term` applies the term rules to each incoming message and dispatches it. Every other
+//! file implements one part of the protocol.
 
 mod bootstrap;
 mod election;
@@ -30,13 +31,13 @@ use crate::log::{Log, TermRun};
 use crate::membership::Membership;
 use crate::message::{Message, SnapshotMeta};
 use crate::node_set::NodeSet;
-use election::Candidate;
+use election::{Campaign, Candidate};
 use follower::Ack;
 use leader::Leader;
 pub use leader::{ProposeRefused, Proposed};
 pub use members::ChangeRefused;
 use members::Memberships;
-use persist::Pending;
+use persist::PendingWrites;
 use read::RemoteReads;
 pub use status::{PeerStatus, RoleName, Status};
 pub use transfer::TransferRefused;
@@ -46,28 +47,28 @@ pub use transfer::TransferRefused;
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// §5.2: a follower without a leader campaigns after one to two of these.
+    /// Election timeout (§5.2). A follower without a leader campaigns after one to two timeouts.
     pub election_ms: u64,
-    /// Which voter looks first for the successor of a lost leader: a number that all members of the
-    /// group share, and other groups do not, so that not all choose the same node.
+    /// Selects the voter that campaigns first after a leader failure. All members of a group must
+    /// use the same value. Different values per group spread the new leaders across nodes.
     pub first_in_turn: u64,
-    /// What was not answered for this long is sent again.
+    /// Retransmission timeout for unacknowledged messages.
     pub retry_ms: u64,
-    /// Bytes of entries in one append; one entry may be more.
+    /// Size limit of the entries in one append. A single entry may exceed it.
     pub max_append_bytes: usize,
-    /// Appends and bytes on the way to one follower.
+    /// Maximum number of unacknowledged appends per follower.
     pub max_in_flight_appends: usize,
-    /// See [`max_in_flight_appends`](Self::max_in_flight_appends).
+    /// Maximum size of the unacknowledged appends per follower.
     pub max_in_flight_bytes: usize,
-    /// Entries kept in memory after they are settled, while a member may ask for them.
+    /// Size limit of the cache of committed, durable entries kept for lagging followers.
     pub recent_bytes: usize,
-    /// Proposals that are not committed yet; more are refused.
+    /// Backpressure limit: proposals are rejected while this many bytes are uncommitted.
     pub max_uncommitted_bytes: usize,
 }
 
 impl Config {
-    /// The defaults for a node: elections after 1 to 2 s, appends of 1 MiB, 256 of them or 16 MiB
-    /// on the way to each follower, 64 MiB not committed, 4 MiB of settled entries in memory.
+    /// Returns the defaults: a 1 s election timeout, 1 MiB per append, 256 appends or 16 MiB in
+    /// flight per follower, 64 MiB of uncommitted entries and a 4 MiB entry cache.
     #[must_use]
     pub const fn new(node: NodeId) -> Self {
         Self {
@@ -84,51 +85,54 @@ impl Config {
     }
 }
 
-/// What the disk holds of a group when its node starts. The default is a group that is new here.
+/// A group's state as recovered from disk. The default is the state of a group that is new to this
+/// node.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
-    /// The promise.
+    /// The persisted term, vote and commit index.
     pub hard_state: HardState,
     /// The newest snapshot.
     pub snapshot: Option<SnapshotMeta>,
-    /// The last entry that cannot be read any more, and its term: at most the snapshot's.
+    /// Index and term of the last compacted entry. Never past the snapshot.
     pub base: (Index, Term),
-    /// The terms of the entries behind `base`.
+    /// The terms of the entries after `base`.
     pub runs: VecDeque<TermRun>,
-    /// The last entry.
+    /// Index of the last entry.
     pub last: Index,
-    /// Every membership entry of the log, and before them the one in force at `base`.
+    /// The membership in effect at `base`, followed by every membership entry in the log.
     pub memberships: Vec<(Index, Arc<Membership>)>,
 }
 
 impl Restored {
-    /// The first entry of a group that these members found. Each of them writes it to its empty
-    /// log, durably, with a promise of the same term, before it starts: so it is committed from
-    /// the beginning, and whoever joins later gets it like any other entry.
+    /// Returns the hard state and the first log entry that bootstrap a group.
+    ///
+    /// Every initial member writes both durably to its empty log before it starts. The entry is
+    /// therefore committed from the start, and later members receive it through normal replication.
     #[must_use]
-    pub fn founding(founders: &Membership) -> (HardState, Entry) {
+    pub fn bootstrap_records(members: &Membership) -> (HardState, Entry) {
         let (term, index) = (Term(1), Index(1));
-        let payload = founders.encode();
+        let payload = members.encode();
         let entry = Entry { term, index, kind: EntryKind::Membership, payload };
         (HardState { term, commit: index, ..HardState::default() }, entry)
     }
 
-    /// What the disk holds after [`founding`](Self::founding).
+    /// Returns the state of a log that holds only the
+    /// [`bootstrap_records`](Self::bootstrap_records).
     #[must_use]
-    pub fn founded(founders: Membership) -> Self {
-        let (hard_state, entry) = Self::founding(&founders);
+    pub fn bootstrapped(members: Membership) -> Self {
+        let (hard_state, entry) = Self::bootstrap_records(&members);
         let first = TermRun { first: entry.index, term: entry.term };
         Self {
             hard_state,
             runs: VecDeque::from([first]),
             last: entry.index,
-            memberships: vec![(entry.index, Arc::new(founders))],
+            memberships: vec![(entry.index, Arc::new(members))],
             ..Self::default()
         }
     }
 }
 
-/// A group, as one node sees it. See the [crate] for how to drive it.
+/// One member of a Raft group. The [crate] documentation explains how to drive it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Raft {
     config: Config,
@@ -138,23 +142,24 @@ pub struct Raft {
     snapshot: Option<SnapshotMeta>,
     role: Role,
     leader: Option<NodeId>,
-    /// Nodes that the host does not hear.
+    /// Nodes that the host reports as down.
     unreachable: NodeSet,
     now_ms: u64,
-    /// When to act unless something happens: to campaign, to send again, to give reads up.
+    /// The group's only timer. Depending on the role, it starts an election, retransmits, or fails
+    /// forwarded reads.
     deadline_ms: Option<u64>,
     random: u64,
-    /// What waits for the disk.
-    pending: Pending,
-    /// What a follower owes its leader.
+    /// Writes in progress, and the messages that wait for them.
+    pending: PendingWrites,
+    /// A follower's acknowledgement state for its current leader.
     ack: Option<Ack>,
-    /// Reads passed on to the leader.
+    /// A follower's reads that wait for a read index from the leader.
     remote_reads: RemoteReads,
-    /// The last commit and leader the host was told.
-    told_commit: Index,
-    /// While a founded group waits for its first leader: until it asks again.
-    hurry_ms: Option<u64>,
-    told_leader: (Term, Option<NodeId>),
+    /// The commit index last reported to the host.
+    reported_commit: Index,
+    /// Delay before the next pre-vote, while the first election is expedited.
+    bootstrap_delay_ms: Option<u64>,
+    reported_leader: (Term, Option<NodeId>),
     poisoned: bool,
     effects: Vec<Effect>,
 }
@@ -167,16 +172,17 @@ enum Role {
 }
 
 impl Raft {
-    /// A group from what the disk holds. `seed` is random, and new in every life of the process.
+    /// Creates a member from its recovered state. `seed` must be random and differ for every
+    /// incarnation of the process.
     #[must_use]
     pub fn new(config: Config, restored: Restored, now_ms: u64, seed: u64) -> Self {
         let Restored { mut hard_state, snapshot, base, runs, last, memberships } = restored;
         let snapshotted = snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.index);
-        // The hint may point behind what a cut tail has left.
+        // The persisted commit index may point past a truncated tail.
         hard_state.commit = hard_state.commit.min(last).max(snapshotted);
         let log = Log::new(base, runs, last);
         if hard_state.term < log.last_term() {
-            // A log that was not written by this group's own life: a restored backup.
+            // The log was restored from a backup, without its hard state.
             hard_state.term = log.last_term();
             hard_state.voted_for = None;
         }
@@ -192,27 +198,27 @@ impl Raft {
             now_ms,
             deadline_ms: None,
             random: seed,
-            pending: Pending::new(last),
+            pending: PendingWrites::new(last),
             ack: None,
             remote_reads: RemoteReads::new(seed),
-            told_commit: snapshotted,
-            hurry_ms: None,
-            told_leader: (hard_state.term, None),
+            reported_commit: snapshotted,
+            bootstrap_delay_ms: None,
+            reported_leader: (hard_state.term, None),
             poisoned: false,
             effects: Vec::new(),
         };
         let membership = raft.membership();
-        let is_alone = membership.voters.len() == 1 && !membership.is_joint();
-        match is_alone && membership.is_voter(raft.node()) {
-            // There is nobody to wait for.
+        let has_one_voter = membership.voters.len() == 1 && !membership.is_joint();
+        match has_one_voter && membership.is_voter(raft.node()) {
+            // A sole voter has no leader to wait for.
             true => raft.deadline_ms = Some(now_ms),
             false => raft.arm_election(),
         }
         raft
     }
 
-    /// Time passes. Needed when [`deadline_ms`](Self::deadline_ms) has come, harmless else. It
-    /// never goes back.
+    /// Advances time, which never goes backwards. Required when [`deadline_ms`](Self::deadline_ms)
+    /// is reached, and harmless at any other time.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         if self.poisoned || self.deadline_ms.is_none_or(|deadline| self.now_ms < deadline) {
@@ -220,37 +226,39 @@ impl Raft {
         }
         self.deadline_ms = None;
         match &self.role {
-            Role::Leader(_) => self.handle_retry_time(),
+            Role::Leader(_) => self.handle_retry_timeout(),
             Role::Follower if self.leader.is_some() => self.fail_remote_reads(),
-            Role::Follower | Role::Candidate(_) => self.campaign_first(),
+            Role::Follower | Role::Candidate(_) => self.campaign(Campaign::PreVote),
         }
     }
 
-    /// When [`tick`](Self::tick) is needed next; `None` for an idle group.
+    /// Returns the time at which [`tick`](Self::tick) must be called next, or `None` if the group
+    /// is idle.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<u64> {
         self.deadline_ms
     }
 
-    /// This node and that one hear each other, after a silence or in a new life of it: what it was
-    /// sent before may be lost, and what it led before it may not lead any more.
-    pub fn handle_node_up(&mut self, node: NodeId, is_new_life: bool) {
+    /// Reports that `node` is reachable in both directions again, or has restarted. Earlier
+    /// messages to it may have been lost. If it restarted, it is no longer the leader.
+    pub fn handle_node_up(&mut self, node: NodeId, restarted: bool) {
         self.unreachable.remove(&node);
         match &mut self.role {
-            Role::Leader(leader) => leader.poke(node),
-            _ if is_new_life && self.leader == Some(node) => self.lose_leader(),
+            Role::Leader(leader) => leader.force_append(node),
+            _ if restarted && self.leader == Some(node) => self.lose_leader(),
             _ => {}
         }
     }
 
-    /// What was sent to that node lately may be lost.
+    /// Reports a new connection to `node`. Recent messages to it may have been lost.
     pub fn handle_connected(&mut self, node: NodeId) {
         if let Role::Leader(leader) = &mut self.role {
             leader.retry(node);
         }
     }
 
-    /// That node has not answered for an election timeout: whoever leads must not count on it.
+    /// Reports that `node` has not echoed a heartbeat for an election timeout. A leader stops
+    /// counting it for check-quorum.
     pub fn handle_node_down(&mut self, node: NodeId) {
         self.unreachable.insert(node);
         if let Role::Leader(leader) = &mut self.role {
@@ -259,16 +267,16 @@ impl Raft {
         }
     }
 
-    /// Nothing was heard of that node for an election timeout: whoever follows it must look for
-    /// another leader.
+    /// Reports that nothing was received from `node` for an election timeout. If it is the leader,
+    /// this follower schedules an election.
     pub fn handle_node_silent(&mut self, node: NodeId) {
         if self.leader == Some(node) && !self.is_leader() {
             self.lose_leader();
         }
     }
 
-    /// Appends what is to be done. Call it after inputs, once for many of them: what they changed
-    /// is written and sent together.
+    /// Appends the effects of all inputs since the last flush. Flushing once after many inputs
+    /// batches their writes and messages.
     pub fn flush(&mut self, effects: &mut Vec<Effect>) {
         if !self.poisoned {
             self.start_reads();
@@ -283,68 +291,69 @@ impl Raft {
         }
         self.flush_leader();
         effects.append(&mut self.effects);
-        // An idle group holds on to nothing.
+        // Free the buffer, to keep idle groups small.
         self.effects = Vec::new();
     }
 
-    /// Takes `payloads` as the next entries, in order.
+    /// Appends `payloads` to the log as consecutive commands.
     ///
     /// # Errors
     ///
-    /// When this node does not lead, is handing leadership over, or too much waits already.
+    /// If this node is not the leader, is transferring leadership, or has too many uncommitted
+    /// bytes.
     pub fn propose(&mut self, payloads: Vec<Bytes>) -> Result<Proposed, ProposeRefused> {
         self.propose_entries(payloads)
     }
 
-    /// Asks from which index on a read is linearizable, on any member; the answer is
-    /// [`Effect::ReadReady`] or [`Effect::ReadFailed`].
+    /// Starts a linearizable read on any member. The result is [`Effect::ReadReady`] or
+    /// [`Effect::ReadFailed`].
     pub fn read(&mut self, read: ReadId) {
-        self.take_read(read);
+        self.enqueue_read(read);
     }
 
     fn node(&self) -> NodeId {
         self.config.node
     }
 
-    /// The newest term that this node knows.
+    /// Returns the current term.
     #[must_use]
     pub fn term(&self) -> Term {
         self.hard_state.term
     }
 
-    /// As far as this node knows.
+    /// Returns this node's commit index.
     #[must_use]
     pub fn commit(&self) -> Index {
         self.hard_state.commit
     }
 
-    /// This node leads.
+    /// Returns true if this node is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// Who belongs to the group: the newest that this node has of it, committed or not.
+    /// Returns the newest membership in this node's log, committed or not.
     #[must_use]
     pub fn membership(&self) -> &Arc<Membership> {
         self.memberships.current()
     }
 
-    /// Up to here nothing can change any more and nothing needs it in memory for its safety.
+    /// Returns the highest index that is both committed and locally durable.
     fn settled(&self) -> Index {
         self.commit().min(self.log.durable())
     }
 
-    /// Nobody will ask for entries that every member has, or that a follower has settled: whoever
-    /// leads next reads them from its disk, if a member should lack one.
+    /// Evicts cached entries. The cache is emptied once all entries are settled and, on a leader,
+    /// replicated to every member. A later leader reads them from disk if a member lacks them.
     fn shrink_log(&mut self) {
         let (last, settled) = (self.log.last(), self.settled());
-        let all_have_it = match &self.role {
+        let fully_replicated = match &self.role {
             Role::Leader(leader) => leader.peers.values().all(|peer| peer.matched == last),
             Role::Follower | Role::Candidate(_) => true,
         };
-        let is_at_rest = settled == last && all_have_it;
-        self.log.shrink(if is_at_rest { 0 } else { self.config.recent_bytes }, settled);
+        let is_idle = settled == last && fully_replicated;
+        self.log.shrink(if is_idle { 0 } else { self.config.recent_bytes }, settled);
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
@@ -353,22 +362,22 @@ impl Raft {
 
     fn flush_commit(&mut self) {
         let through = self.settled();
-        if self.told_commit < through {
-            self.told_commit = through;
+        if self.reported_commit < through {
+            self.reported_commit = through;
             self.effects.push(Effect::Commit { through });
         }
     }
 
     fn flush_leader(&mut self) {
         let now = (self.term(), self.leader);
-        if self.told_leader != now {
-            self.told_leader = now;
+        if self.reported_leader != now {
+            self.reported_leader = now;
             self.effects.push(Effect::Leader { term: now.0, leader: now.1 });
         }
     }
 
-    /// The host lets the group go: what those who follow have to be told, for they would follow
-    /// this node for as long as it lives.
+    /// Shuts the group down and returns the messages to send. Without them, followers would keep
+    /// following this node for as long as its process is alive.
     #[must_use]
     pub fn end(mut self) -> Vec<(NodeId, Message)> {
         self.step_down();
@@ -379,17 +388,17 @@ impl Raft {
         sends.collect()
     }
 
-    /// What cannot happen has happened: taking part would spread it.
+    /// Stops the group after an invariant violation, so that the corruption cannot spread.
     fn poison(&mut self, reason: &'static str) {
         self.step_down();
-        self.forget_leader();
+        self.clear_leader();
         self.poisoned = true;
         self.deadline_ms = None;
         self.effects.push(Effect::Poison { reason });
     }
 
-    /// A number below `bound`, from the seed (splitmix64).
-    fn draw(&mut self, bound: u64) -> u64 {
+    /// Returns a pseudorandom number below `bound` (splitmix64).
+    fn random_below(&mut self, bound: u64) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,9 +1,9 @@
-//! What waits for the disk: promises, entries, and the messages that depend on them.
+//! Asynchronous persistence: tracks writes in progress and delays the messages that depend on them.
 
 use std::collections::VecDeque;
 
 use super::Raft;
-use super::explore::earlier;
+
 use crate::effect::{Effect, Persist, Ticket};
 use crate::ids::{HardState, Index, NodeId, Term};
 use crate::log::Slice;
@@ -11,29 +11,29 @@ use crate::message::Message;
 use crate::mutants::{self, Mutant};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Pending {
-    /// The last ticket that was given out, and the last that is durable.
+pub(super) struct PendingWrites {
+    /// The newest issued ticket, and the newest durable one.
     issued: Ticket,
     durable: Ticket,
-    /// Tickets under way, each with the last entry that it makes durable.
+    /// Writes in progress, each with the last index that it makes durable.
     writes: VecDeque<(Ticket, Index)>,
-    /// Messages that wait for their ticket, in order.
-    held: VecDeque<(Ticket, NodeId, Message)>,
-    /// What the next persist has to say.
-    promise_changed: bool,
+    /// Messages that wait for a ticket to become durable, in order.
+    delayed: VecDeque<(Ticket, NodeId, Message)>,
+    /// The next write must include the hard state.
+    hard_state_dirty: bool,
     truncate_from: Option<Index>,
-    /// The last entry that was handed to the disk.
+    /// The last index submitted to the disk.
     submitted: Index,
 }
 
-impl Pending {
+impl PendingWrites {
     pub(super) fn new(last: Index) -> Self {
         Self {
             issued: Ticket(0),
             durable: Ticket(0),
             writes: VecDeque::new(),
-            held: VecDeque::new(),
-            promise_changed: false,
+            delayed: VecDeque::new(),
+            hard_state_dirty: false,
             truncate_from: None,
             submitted: last,
         }
@@ -45,46 +45,47 @@ impl Pending {
         self.issued
     }
 
-    /// The room of empty queues, which an idle group would keep.
-    fn let_go(&mut self) {
+    /// Frees empty queues, to keep idle groups small.
+    fn free_empty_queues(&mut self) {
         if self.writes.is_empty() {
             self.writes = VecDeque::new();
         }
-        if self.held.is_empty() {
-            self.held = VecDeque::new();
+        if self.delayed.is_empty() {
+            self.delayed = VecDeque::new();
         }
     }
 
-    /// See [`Raft::forget_time`].
-    pub(super) fn forget_count(&mut self) -> u64 {
-        let by = self.durable.0;
-        self.issued = earlier(self.issued, by);
-        self.durable = earlier(self.durable, by);
+    /// Renumbers tickets and deduplicates delayed messages for [`Raft::forget_time`].
+    pub(super) fn renumber_tickets(&mut self) -> u64 {
+        let offset = self.durable.0;
+        self.issued.0 -= offset;
+        self.durable.0 -= offset;
         for (ticket, _) in &mut self.writes {
-            *ticket = earlier(*ticket, by);
+            ticket.0 -= offset;
         }
-        for (ticket, _, _) in &mut self.held {
-            *ticket = earlier(*ticket, by);
+        for (ticket, _, _) in &mut self.delayed {
+            ticket.0 -= offset;
         }
-        let mut held: VecDeque<(Ticket, NodeId, Message)> = VecDeque::new();
-        for (ticket, to, message) in std::mem::take(&mut self.held) {
-            if !held.iter().any(|(_, other, earlier)| (*other, earlier) == (to, &message)) {
-                held.push_back((ticket, to, message));
+        let mut delayed: VecDeque<(Ticket, NodeId, Message)> = VecDeque::new();
+        for (ticket, to, message) in std::mem::take(&mut self.delayed) {
+            if !delayed.iter().any(|(_, other, earlier)| (*other, earlier) == (to, &message)) {
+                delayed.push_back((ticket, to, message));
             }
         }
-        self.held = held;
-        by
+        self.delayed = delayed;
+        offset
     }
 
-    /// The ticket after which everything up to now is durable.
+    /// Returns the ticket whose completion makes the current hard state durable.
     fn next_durable(&self) -> Ticket {
-        match self.promise_changed {
+        match self.hard_state_dirty {
             true => Ticket(self.issued.0 + 1),
             false => self.issued,
         }
     }
 
-    /// Nothing of the log before `from` waits, nothing from it on is on its way any more.
+    /// Records a truncation at `from`. Writes in progress no longer make any entry from there on
+    /// durable.
     fn truncate(&mut self, from: Index) {
         if !mutants::is(Mutant::OldWritesCount) {
             for (_, last) in &mut self.writes {
@@ -100,21 +101,23 @@ impl Pending {
 }
 
 impl Raft {
-    /// Everything up to this ticket is durable. Tickets may come late and out of order.
+    /// Reports that all writes up to `ticket` are durable. Tickets may arrive late or out of order.
     pub fn handle_persisted(&mut self, ticket: Ticket) {
         if self.poisoned || ticket <= self.pending.durable {
             return;
         }
         self.pending.durable = ticket;
-        while let Some((_, last)) = self.pending.writes.pop_front_if(|(of, _)| *of <= ticket) {
+        while let Some((_, last)) =
+            self.pending.writes.pop_front_if(|(awaited_ticket, _)| *awaited_ticket <= ticket)
+        {
             self.log.set_durable(last);
         }
         while let Some((_, to, message)) =
-            self.pending.held.pop_front_if(|(of, _, _)| *of <= ticket)
+            self.pending.delayed.pop_front_if(|(awaited_ticket, _, _)| *awaited_ticket <= ticket)
         {
             self.release(to, message);
         }
-        self.pending.let_go();
+        self.pending.free_empty_queues();
         if self.is_leader() {
             self.advance_commit();
         }
@@ -128,34 +131,36 @@ impl Raft {
         }
     }
 
-    /// Sends when everything that was promised so far is durable.
+    /// Sends a message once the current term and vote are durable.
     pub(super) fn send_durably(&mut self, to: NodeId, message: Message) {
         let ticket = self.pending.next_durable();
         if ticket <= self.pending.durable {
             self.release(to, message);
         } else {
-            self.pending.held.push_back((ticket, to, message));
+            self.pending.delayed.push_back((ticket, to, message));
         }
     }
 
-    /// Sends at once, unless the term or the vote it may speak of is still to be written.
-    pub(super) fn send_after_promise(&mut self, to: NodeId, message: Message) {
-        match self.pending.promise_changed {
+    /// Sends a message immediately, unless a term or vote change has yet to be submitted to the
+    /// disk. In that case the message waits until the change is durable.
+    pub(super) fn send_after_term_change(&mut self, to: NodeId, message: Message) {
+        match self.pending.hard_state_dirty {
             true => self.send_durably(to, message),
             false => self.send(to, message),
         }
     }
 
-    /// §5.1, §5.2: one record, so that a crash cannot keep the term without the vote.
-    pub(super) fn promise(&mut self, term: Term, voted_for: Option<NodeId>) {
+    /// Updates the term and the vote. They are persisted as one record, so that a crash cannot
+    /// preserve one without the other (§5.1, §5.2).
+    pub(super) fn set_term_and_vote(&mut self, term: Term, voted_for: Option<NodeId>) {
         if (self.hard_state.term, self.hard_state.voted_for) != (term, voted_for) {
             self.hard_state.term = term;
             self.hard_state.voted_for = voted_for;
-            self.pending.promise_changed = true;
+            self.pending.hard_state_dirty = true;
         }
     }
 
-    /// Drops the entries from `from` on, which are not the leader's.
+    /// Truncates the entries from `from` on, which conflict with the leader's log.
     pub(super) fn truncate(&mut self, from: Index) {
         self.log.truncate(from);
         self.pending.truncate(from);
@@ -165,31 +170,37 @@ impl Raft {
     pub(super) fn flush_persist(&mut self) {
         let pending = &mut self.pending;
         let has_entries = pending.submitted < self.log.last();
-        if !has_entries && !pending.promise_changed && pending.truncate_from.is_none() {
+        if !has_entries && !pending.hard_state_dirty && pending.truncate_from.is_none() {
             return;
         }
         let entries = match self.log.slice(pending.submitted.next(), usize::MAX) {
             Slice::Entries(entries) => entries,
-            Slice::OnDisk | Slice::Gone => unreachable!("unpersisted entries are in memory"),
+            Slice::OnDisk | Slice::Compacted => unreachable!("unpersisted entries are in memory"),
         };
-        if pending.promise_changed && mutants::is(Mutant::TwoRecords) {
-            let ticket = pending.issue(Index::ZERO);
-            let hard_state =
-                Some(HardState { voted_for: Some(self.config.node), ..self.hard_state });
-            let (truncate_from, entries) = (None, Vec::new());
-            let persist = Persist { ticket, hard_state, truncate_from, entries };
-            self.effects.push(Effect::Persist(persist));
+        if mutants::is(Mutant::TwoRecords) {
+            self.inject_torn_hard_state();
         }
         let pending = &mut self.pending;
-        let hard_state = pending.promise_changed.then_some(self.hard_state);
+        let hard_state = pending.hard_state_dirty.then_some(self.hard_state);
         let truncate_from = pending.truncate_from.take();
-        pending.promise_changed = false;
+        pending.hard_state_dirty = false;
         pending.submitted = self.log.last();
         let ticket = pending.issue(self.log.last());
         self.effects.push(Effect::Persist(Persist { ticket, hard_state, truncate_from, entries }));
     }
 
-    /// The log is replaced by a snapshot: what was on its way to the disk no longer counts.
+    /// [`Mutant::TwoRecords`]: writes the new term with a wrong vote ahead of the real record.
+    fn inject_torn_hard_state(&mut self) {
+        if self.pending.hard_state_dirty {
+            let ticket = self.pending.issue(Index::ZERO);
+            let hard_state = Some(HardState { voted_for: Some(self.node()), ..self.hard_state });
+            let persist = Persist { ticket, hard_state, truncate_from: None, entries: Vec::new() };
+            self.effects.push(Effect::Persist(persist));
+        }
+    }
+
+    /// Issues the ticket for a snapshot that replaces the log. Earlier writes no longer advance the
+    /// durable index.
     pub(super) fn persist_reset(&mut self, index: Index) -> Ticket {
         for (_, last) in &mut self.pending.writes {
             *last = Index::ZERO;

@@ -1,8 +1,9 @@
-//! §8, linearizable reads without a log entry: the leader notes its commit index, proves that it
-//! still leads, and everything applied up to that index may be read.
+//! Linearizable reads with ReadIndex (§8; dissertation 6.4).
 //!
-//! One round is under way at a time and confirms every read that came before it; reads that come
-//! meanwhile share the next one. Followers pass theirs on the same way, as one question.
+//! The leader records its commit index and confirms with a quorum that it is still the leader. The
+//! reads may be served once that index is applied. One confirmation round is in flight at a time,
+//! and reads that arrive meanwhile share the next one. Followers batch their reads in the same way,
+//! and request one read index per batch from the leader.
 
 use std::collections::VecDeque;
 
@@ -12,56 +13,56 @@ use crate::ids::{Index, NodeId};
 use crate::message::{Confirm, Message, ReadIndex, ReadIndexReply, StepDown};
 use crate::mutants::{self, Mutant};
 
-/// The leader's reads.
+/// The leader's pending reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Reads {
-    /// They wait for the next round.
-    waiting: Origins,
+    /// Reads that wait for the next round.
+    waiting: ReadBatch,
     round: u64,
-    /// The round under way: its number is `round`.
-    under_way: Option<(Index, Origins)>,
+    /// Read index and reads of round `round`, while it is in flight.
+    in_flight: Option<(Index, ReadBatch)>,
 }
 
-/// Who asked.
+/// The reads that share a confirmation round.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Origins {
-    own: Vec<ReadId>,
-    /// Members, and their names for their batches.
-    others: Vec<(NodeId, u64)>,
+struct ReadBatch {
+    local: Vec<ReadId>,
+    /// Followers' requests, each with its batch number.
+    remote: Vec<(NodeId, u64)>,
 }
 
-impl Origins {
+impl ReadBatch {
     fn is_empty(&self) -> bool {
-        self.own.is_empty() && self.others.is_empty()
+        self.local.is_empty() && self.remote.is_empty()
     }
 }
 
 impl Reads {
     pub(super) fn is_waiting(&self) -> bool {
-        self.under_way.is_some() || !self.waiting.is_empty()
+        self.in_flight.is_some() || !self.waiting.is_empty()
     }
 }
 
-/// A follower's reads.
+/// A follower's pending reads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct RemoteReads {
     waiting: Vec<ReadId>,
-    /// Random at the start of each life, then rising.
+    /// The newest batch number. It starts at a random value in each incarnation.
     batch: u64,
-    asked: VecDeque<(u64, Vec<ReadId>)>,
+    requested: VecDeque<(u64, Vec<ReadId>)>,
 }
 
 impl RemoteReads {
     pub(super) fn new(seed: u64) -> Self {
-        Self { waiting: Vec::new(), batch: seed, asked: VecDeque::new() }
+        Self { waiting: Vec::new(), batch: seed, requested: VecDeque::new() }
     }
 }
 
 impl Raft {
-    pub(super) fn take_read(&mut self, read: ReadId) {
+    pub(super) fn enqueue_read(&mut self, read: ReadId) {
         let knows_leader = self.leader.is_some() && !self.poisoned;
         match &mut self.role {
-            Role::Leader(leader) => leader.reads.waiting.own.push(read),
+            Role::Leader(leader) => leader.reads.waiting.local.push(read),
             _ if knows_leader => self.remote_reads.waiting.push(read),
             _ => self.effects.push(Effect::ReadFailed { reads: vec![read] }),
         }
@@ -71,24 +72,25 @@ impl Raft {
         let is_member = self.membership().is_member(from);
         match &mut self.role {
             Role::Leader(leader) if is_member => {
-                leader.reads.waiting.others.push((from, read.batch));
+                leader.reads.waiting.remote.push((from, read.batch));
             }
             _ => self.send(from, Message::StepDown(StepDown { term: read.term })),
         }
     }
 
-    /// Starts a round if none is under way. Before the first commit of its term a leader does not
-    /// know what is committed (§8).
+    /// Starts a confirmation round unless one is in flight. A new leader must first commit an entry
+    /// of its term, because its commit index may be stale until then (§8).
     pub(super) fn start_reads(&mut self) {
         let commit = self.commit();
         let Role::Leader(leader) = &mut self.role else { return };
         let reads = &mut leader.reads;
-        let is_ready = leader.term_start <= commit || mutants::is(Mutant::ReadsTooEarly);
-        if reads.waiting.is_empty() || reads.under_way.is_some() || !is_ready {
+        let mut is_ready = commit >= leader.term_start;
+        is_ready |= mutants::is(Mutant::ReadsTooEarly);
+        if reads.waiting.is_empty() || reads.in_flight.is_some() || !is_ready {
             return;
         }
         reads.round += 1;
-        reads.under_way = Some((commit, std::mem::take(&mut reads.waiting)));
+        reads.in_flight = Some((commit, std::mem::take(&mut reads.waiting)));
         self.send_confirms();
         self.finish_reads();
     }
@@ -100,7 +102,7 @@ impl Raft {
             .peers
             .iter()
             .filter(|(node, progress)| {
-                self.membership().is_voter(*node) && progress.confirmed < confirm.round
+                self.membership().is_voter(*node) && progress.confirmed_round < confirm.round
             })
             .map(|(node, _)| *node)
             .collect();
@@ -111,9 +113,9 @@ impl Raft {
 
     pub(super) fn resend_confirms(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
-        if leader.reads.under_way.is_some() {
+        if leader.reads.in_flight.is_some() {
             self.send_confirms();
-            // Whoever was missing may not be a voter any more.
+            // The voters that have not replied may have been removed since.
             if !mutants::is(Mutant::ReadsWaitForTheGone) {
                 self.finish_reads();
             }
@@ -122,7 +124,7 @@ impl Raft {
 
     pub(super) fn handle_confirm(&mut self, from: NodeId, confirm: Confirm) {
         if self.follow(from) {
-            self.send_after_promise(from, Message::ConfirmReply(confirm));
+            self.send_after_term_change(from, Message::ConfirmReply(confirm));
         }
     }
 
@@ -130,54 +132,55 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peer(from) else { return };
         progress.reachable = true;
-        progress.confirmed = match mutants::is(Mutant::AnyRoundConfirms) {
-            true => u64::MAX,
-            false => progress.confirmed.max(confirm.round),
-        };
+        progress.confirmed_round = progress.confirmed_round.max(confirm.round);
+        if mutants::is(Mutant::AnyRoundConfirms) {
+            progress.confirmed_round = u64::MAX;
+        }
         self.finish_reads();
     }
 
-    /// A majority has confirmed the round: its reads see everything that was committed before it.
+    /// Completes the round in flight if a quorum has confirmed it.
     fn finish_reads(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let (me, round) = (self.node(), leader.reads.round);
-        let confirmed = self.membership().reached(|voter| match voter == me {
+        let confirmed_round = self.membership().reached(|voter| match voter == me {
             true => round,
-            false => leader.progress(voter).map_or(0, |progress| progress.confirmed),
+            false => leader.progress(voter).map_or(0, |progress| progress.confirmed_round),
         });
-        if confirmed < round && !mutants::is(Mutant::ReadsUnconfirmed) {
+        let skips_quorum = mutants::is(Mutant::ReadsUnconfirmed);
+        if confirmed_round < round && !skips_quorum {
             return;
         }
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some((index, origins)) = leader.reads.under_way.take() else { return };
-        if !origins.own.is_empty() {
-            self.effects.push(Effect::ReadReady { reads: origins.own, index });
+        let Some((index, batch_reads)) = leader.reads.in_flight.take() else { return };
+        if !batch_reads.local.is_empty() {
+            self.effects.push(Effect::ReadReady { reads: batch_reads.local, index });
         }
         let term = self.term();
-        for (to, batch) in origins.others {
+        for (to, batch) in batch_reads.remote {
             self.send(to, Message::ReadIndexReply(ReadIndexReply { term, batch, index }));
         }
     }
 
-    /// Reads of a leader that does not lead any more. Members that asked it learn that by
-    /// themselves.
+    /// Fails the local reads of a leader that stepped down. Followers fail theirs when they lose
+    /// the leader.
     pub(super) fn fail_reads(&mut self, reads: Reads) {
-        let mut own = reads.waiting.own;
-        own.extend(reads.under_way.into_iter().flat_map(|(_, origins)| origins.own));
-        if !own.is_empty() {
-            self.effects.push(Effect::ReadFailed { reads: own });
+        let mut local = reads.waiting.local;
+        local.extend(reads.in_flight.into_iter().flat_map(|(_, batch_reads)| batch_reads.local));
+        if !local.is_empty() {
+            self.effects.push(Effect::ReadFailed { reads: local });
         }
     }
 
-    /// Asks the leader, once for all reads that wait; the next question follows the answer.
+    /// Requests one read index for all waiting reads, unless a request is in flight.
     pub(super) fn flush_remote_reads(&mut self) {
         let Some(leader) = self.leader.filter(|_| !self.is_leader()) else { return };
         let reads = &mut self.remote_reads;
-        if reads.waiting.is_empty() || !reads.asked.is_empty() {
+        if reads.waiting.is_empty() || !reads.requested.is_empty() {
             return;
         }
         reads.batch = reads.batch.wrapping_add(1);
-        reads.asked.push_back((reads.batch, std::mem::take(&mut reads.waiting)));
+        reads.requested.push_back((reads.batch, std::mem::take(&mut reads.waiting)));
         let message = ReadIndex { term: self.hard_state.term, batch: reads.batch };
         self.send(leader, Message::ReadIndex(message));
         self.deadline_ms = Some(self.now_ms + self.config.election_ms);
@@ -185,20 +188,21 @@ impl Raft {
 
     pub(super) fn handle_read_index_reply(&mut self, reply: ReadIndexReply) {
         let reads = &mut self.remote_reads;
-        let Some((_, asked)) = reads.asked.pop_front_if(|(batch, _)| *batch == reply.batch) else {
+        let Some((_, requested)) = reads.requested.pop_front_if(|(batch, _)| *batch == reply.batch)
+        else {
             return;
         };
         if self.leader.is_some() && !self.is_leader() {
             self.deadline_ms = None;
         }
-        self.effects.push(Effect::ReadReady { reads: asked, index: reply.index });
+        self.effects.push(Effect::ReadReady { reads: requested, index: reply.index });
     }
 
-    /// The leader that was asked is gone, or silent: the caller may ask again.
+    /// Fails a follower's reads after a leader change or a timeout. The caller may retry them.
     pub(super) fn fail_remote_reads(&mut self) {
         let reads = &mut self.remote_reads;
         let mut failed = std::mem::take(&mut reads.waiting);
-        failed.extend(reads.asked.drain(..).flat_map(|(_, asked)| asked));
+        failed.extend(reads.requested.drain(..).flat_map(|(_, requested)| requested));
         if !failed.is_empty() {
             self.effects.push(Effect::ReadFailed { reads: failed });
         }

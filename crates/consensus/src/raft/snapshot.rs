@@ -1,7 +1,7 @@
-//! §7: the log is cut behind snapshots, and a member whose next entry was cut gets the snapshot.
+//! Log compaction and snapshot installation (§7).
 //!
-//! The leader only offers it. The follower's host fetches the bytes, piece by piece and again
-//! where it broke off, so that nothing here waits for them or counts them.
+//! A follower whose next entry was compacted needs a snapshot. The leader only offers it. The
+//! follower's host downloads it in resumable chunks, so the core never tracks the transfer.
 
 use super::Raft;
 use crate::effect::{Effect, Ticket};
@@ -10,25 +10,24 @@ use crate::message::{SnapshotMeta, SnapshotOffer};
 use crate::mutants::{self, Mutant};
 
 impl Raft {
-    /// What a snapshot of the state as of `index`, which is applied, has to say besides the state.
-    /// `None` when the log has been cut behind it.
+    /// Returns the metadata for a snapshot of the state at the applied index `index`, or `None` if
+    /// the log is compacted past it.
     #[must_use]
     pub fn snapshot_meta(&self, index: Index) -> Option<SnapshotMeta> {
         let term = self.log.term(index)?;
-        Some(SnapshotMeta { index, term, membership: self.memberships.at(index).clone() })
+        Some(SnapshotMeta { index, term, membership: self.memberships.at(index).1.clone() })
     }
 
-    /// The last entry that the newest snapshot covers.
+    /// Returns the last index that the newest snapshot covers.
     #[must_use]
     pub fn snapshot_index(&self) -> Index {
         self.snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.index)
     }
 
-    /// A snapshot of this node is durable; entries up to `through`, which it covers, may go. The
-    /// host keeps some more, so that a member that lags a little does not need the snapshot.
+    /// Reports that a local snapshot is durable, and compacts the log up to `through`. The host
+    /// keeps some covered entries, so that a slightly lagging follower does not need the snapshot.
     pub fn handle_snapshotted(&mut self, snapshot: SnapshotMeta, through: Index) {
-        let newest = self.snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.index);
-        if self.poisoned || snapshot.index <= newest {
+        if self.poisoned || snapshot.index <= self.snapshot_index() {
             return;
         }
         let through = through.min(snapshot.index).min(self.settled());
@@ -37,14 +36,14 @@ impl Raft {
         self.memberships.compact(through);
     }
 
-    /// The host goes on installing the snapshot with which this group starts: its process ended
-    /// before that was done. As if it had just been fetched: nothing is confirmed and no vote leaves
-    /// before the ticket is durable. To be called before anything else, on a log that has nothing
-    /// behind the snapshot.
+    /// Resumes a snapshot installation that a restart interrupted. As after a download, the node
+    /// sends no acknowledgement or vote until the returned ticket is durable.
+    ///
+    /// Call it before any other input, on a log without entries after the snapshot.
     pub fn resume_install(&mut self) -> Ticket {
         let index = self.snapshot_index();
         debug_assert_eq!(index, self.log.last(), "the log starts after the snapshot");
-        self.log.forget_durable();
+        self.log.clear_durable();
         self.persist_reset(index)
     }
 
@@ -60,12 +59,14 @@ impl Raft {
         }
     }
 
-    /// The bytes of a snapshot are here, whole and checked. Whether they are needed shows now.
+    /// Reports that a snapshot is downloaded and verified. It is installed unless the log has
+    /// caught up meanwhile.
     pub fn handle_fetched(&mut self, snapshot: SnapshotMeta) {
         if self.poisoned || self.is_leader() {
             return;
         }
-        if !self.covers(&snapshot) || mutants::is(Mutant::OldSnapshotInstalled) {
+        let installs_always = mutants::is(Mutant::OldSnapshotInstalled);
+        if !self.covers(&snapshot) || installs_always {
             self.install(snapshot);
         }
         if let Some(leader) = self.leader {
@@ -73,7 +74,8 @@ impl Raft {
         }
     }
 
-    /// This log has all that the snapshot has. It may only learn from it what is committed.
+    /// Returns true if the log already has every entry that the snapshot covers. If so, advances
+    /// the commit index to the snapshot.
     fn covers(&mut self, snapshot: &SnapshotMeta) -> bool {
         if self.log.matches(snapshot.index, snapshot.term) {
             self.learn_commit(snapshot.index);
@@ -81,12 +83,13 @@ impl Raft {
         snapshot.index <= self.commit()
     }
 
-    /// §7: the snapshot replaces the log, for no entry of it is known to go with the snapshot.
+    /// Replaces the whole log with the snapshot, because no entry is known to match it (§7).
     fn install(&mut self, snapshot: SnapshotMeta) {
-        // What was promised before must not be lost with the entries.
+        // A pending term or vote change must not be discarded with the entries.
         self.flush_persist();
         let (index, term) = (snapshot.index, snapshot.term);
-        match mutants::is(Mutant::SuffixKept) && index < self.log.last() {
+        let keeps_suffix = mutants::is(Mutant::SuffixKept);
+        match keeps_suffix && index < self.log.last() {
             true => self.log.compact(index),
             false => self.log.reset(index, term),
         }
@@ -95,6 +98,6 @@ impl Raft {
         self.snapshot = Some(snapshot.clone());
         let ticket = self.persist_reset(index);
         self.effects.push(Effect::Install { ticket, snapshot });
-        self.tell_membership();
+        self.announce_membership();
     }
 }

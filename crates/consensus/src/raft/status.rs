@@ -1,4 +1,4 @@
-//! What a host may want to know.
+//! Read-only status of a group, for the host's APIs and metrics.
 
 use std::sync::Arc;
 
@@ -7,63 +7,63 @@ use crate::ids::{HardState, Index, NodeId, Term};
 use crate::membership::Membership;
 use crate::progress::Mode;
 
-/// What a node is in its group.
+/// A node's role in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RoleName {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Campaigns, or asks whether it should.
+    /// Runs an election or a pre-vote.
     Candidate,
-    /// Leads.
+    /// Accepts proposals and replicates the log.
     Leader,
-    /// Gets the log and does not vote.
+    /// Receives the log but does not vote.
     Learner,
 }
 
-/// A moment in the life of a group.
+/// A point-in-time view of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// This node's part.
+    /// This node's role.
     pub role: RoleName,
     /// The current term.
     pub term: Term,
-    /// If known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// Known to be committed.
+    /// The commit index.
     pub commit: Index,
-    /// The last entry, and the last that is durable here.
+    /// Index of the last entry.
     pub last: Index,
-    /// See `last`.
+    /// Index of the last locally durable entry.
     pub durable: Index,
-    /// The last entry that was compacted away.
+    /// Index of the last compacted entry.
     pub base: Index,
-    /// Who belongs to the group, and since which entry.
+    /// The membership in effect.
     pub membership: Arc<Membership>,
-    /// See `membership`.
+    /// Index of the entry that holds `membership`.
     pub membership_index: Index,
-    /// The newest one that is known to be committed, and since which entry.
+    /// The newest committed membership, with the index of its entry.
     pub settled: (Index, Arc<Membership>),
-    /// Of a leader: what each member has, and whether it is heard.
+    /// Replication progress of the other members. Empty unless this node is the leader.
     pub peers: Vec<PeerStatus>,
-    /// The group met the impossible and takes part no more.
+    /// True if the group has stopped after an invariant violation.
     pub poisoned: bool,
 }
 
-/// A member, as its leader knows it.
+/// The leader's view of another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Who.
+    /// The member.
     pub node: NodeId,
-    /// Durable there.
+    /// Its match index.
     pub matched: Index,
-    /// The host hears it.
+    /// True if the host considers it reachable.
     pub reachable: bool,
-    /// It fetches this snapshot.
+    /// Index of the snapshot that it is downloading, if any.
     pub snapshot: Option<Index>,
 }
 
 impl Raft {
-    /// This node's part.
+    /// Returns this node's role.
     #[must_use]
     pub fn role(&self) -> RoleName {
         match &self.role {
@@ -74,36 +74,35 @@ impl Raft {
         }
     }
 
-    /// That node is a member, or leads.
+    /// Returns true if `node` is a member or the leader.
     pub(crate) fn knows(&self, node: NodeId) -> bool {
         self.leader == Some(node) || self.membership().is_member(node)
     }
 
-    /// Who leads, if known: a hint.
+    /// Returns the leader, if known. The result may be stale.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.leader
     }
 
-    /// The promise as of the last flush.
+    /// Returns the current hard state, which may not be durable yet.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         self.hard_state
     }
 
-    /// The term of an entry, if the log still knows it.
+    /// Returns the term of an entry, unless it is compacted or past the end of the log.
     #[must_use]
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.log.term(index)
     }
 
-    /// There are entries in memory.
     #[cfg(test)]
-    pub(crate) fn holds_entries(&self) -> bool {
-        self.log.holds_entries()
+    pub(crate) fn has_cached_entries(&self) -> bool {
+        self.log.has_cached_entries()
     }
 
-    /// Of a leader: how many entries each member lacks.
+    /// Returns each follower's lag in entries. Empty unless this node is the leader.
     pub fn lags(&self) -> impl Iterator<Item = (NodeId, u64)> + '_ {
         let last = self.log.last().0;
         let peers = match &self.role {
@@ -114,7 +113,7 @@ impl Raft {
         peers.into_iter().flatten().map(move |(node, progress)| (*node, lag(progress.matched)))
     }
 
-    /// Everything at once.
+    /// Returns the full status.
     #[must_use]
     pub fn status(&self) -> Status {
         let peers = match &self.role {
@@ -143,7 +142,7 @@ impl Raft {
             base: self.log.base(),
             membership: self.membership().clone(),
             membership_index: self.memberships.current_index(),
-            settled: self.memberships.settled(self.commit()),
+            settled: self.memberships.at(self.commit()).clone(),
             peers,
             poisoned: self.poisoned,
         }

@@ -1,4 +1,4 @@
-//! §5.1: every message meets the receiver's term first, whatever it is about.
+//! Term rules (§5.1) and message dispatch. Every message is checked against the current term first.
 
 use std::cmp::Ordering;
 
@@ -8,8 +8,8 @@ use crate::message::{AppendOutcome, AppendReply, Message, VoteReply};
 use crate::mutants::{self, Mutant};
 
 impl Raft {
-    /// A message from another member. It may be late, duplicated or out of order. A message from
-    /// before a forced recovery is ignored.
+    /// Handles a message from another member. Messages may be late, duplicated or reordered. A
+    /// message from before a forced recovery is ignored.
     pub fn receive(&mut self, from: NodeId, message: Message) {
         if self.poisoned || message.term().generation() < self.term().generation() {
             return;
@@ -24,8 +24,10 @@ impl Raft {
         }
     }
 
-    /// A newer term ends whatever this node was; but only if somebody really is in that term. Who
-    /// asks for votes while a leader lives is not worth it.
+    /// Adopts a newer term and becomes a follower.
+    ///
+    /// Vote requests are left to `handle_vote`, which applies leader stickiness first. A granted
+    /// pre-vote carries a term that no node has entered yet.
     fn handle_newer(&mut self, from: NodeId, message: &Message) {
         match message {
             Message::Vote(_) => {}
@@ -39,12 +41,12 @@ impl Raft {
         }
     }
 
-    /// The sender lives in the past: it has to learn the term.
+    /// Rejects a request from an older term, so that the sender learns the current one.
     fn handle_stale(&mut self, from: NodeId, message: &Message) {
         match message {
             Message::Vote(vote) => {
                 let reply = VoteReply { term: self.term(), pre: vote.pre, granted: false };
-                self.send_after_promise(from, Message::VoteReply(reply));
+                self.send_after_term_change(from, Message::VoteReply(reply));
             }
             Message::VoteReply(reply) if reply.pre => self.handle_vote_reply(from, *reply),
             Message::Append(append) => self.reject_stale(from, append.prev_index),
@@ -58,7 +60,7 @@ impl Raft {
         let (hint_index, hint_term) = (self.log.last(), self.log.last_term());
         let outcome = AppendOutcome::Rejected { prev_index, hint_index, hint_term };
         let reply = AppendReply { term: self.term(), outcome, commit: self.commit() };
-        self.send_after_promise(from, Message::AppendReply(reply));
+        self.send_after_term_change(from, Message::AppendReply(reply));
     }
 
     fn handle(&mut self, from: NodeId, message: Message) {
@@ -77,7 +79,8 @@ impl Raft {
         }
     }
 
-    /// A leader of this term has spoken. False if that cannot be.
+    /// Accepts `leader` as the leader of the current term. Stops the group and returns false if
+    /// this node is the leader too.
     pub(super) fn follow(&mut self, leader: NodeId) -> bool {
         if self.is_leader() {
             self.poison("two leaders in one term");
@@ -89,10 +92,11 @@ impl Raft {
         true
     }
 
-    /// Follows `leader` in `term`, or waits for one.
+    /// Becomes a follower in `term`. Without a leader, arms the election timer.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
-        if self.term() < term || mutants::is(Mutant::ForgetsVote) {
-            self.promise(term, None);
+        let forgets_vote = mutants::is(Mutant::ForgetsVote);
+        if term > self.term() || forgets_vote {
+            self.set_term_and_vote(term, None);
         }
         if self.is_leader() {
             self.end_leadership();
@@ -102,21 +106,21 @@ impl Raft {
         self.fail_remote_reads();
         self.leader = leader;
         match leader {
-            // The host watches its node.
+            // No timer is needed: the host monitors the leader's node.
             Some(_) => self.deadline_ms = None,
             None => self.arm_election(),
         }
     }
 
-    /// The leader is gone, and that took an election timeout to see or was told: a successor is
-    /// looked for soon.
+    /// Handles the loss of the leader. The failure detector has already waited an election timeout,
+    /// or the leader announced it, so the election is scheduled early.
     pub(super) fn lose_leader(&mut self) {
         let lost = self.leader;
         self.become_follower(self.term(), None);
         self.arm_election_soon(lost);
     }
 
-    pub(super) fn forget_leader(&mut self) {
+    pub(super) fn clear_leader(&mut self) {
         self.leader = None;
         self.ack = None;
         self.fail_remote_reads();

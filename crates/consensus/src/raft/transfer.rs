@@ -1,5 +1,6 @@
-//! Leadership handed over on purpose (dissertation, 3.10).
+//! Leadership transfer (dissertation 3.10).
 
+use super::election::Campaign;
 use super::{Raft, Role};
 use crate::ids::NodeId;
 use crate::message::{Message, TimeoutNow};
@@ -8,7 +9,7 @@ use crate::message::{Message, TimeoutNow};
 pub(super) struct Transfer {
     to: NodeId,
     deadline_ms: u64,
-    asked: bool,
+    timeout_now_sent: bool,
 }
 
 impl Transfer {
@@ -17,30 +18,32 @@ impl Transfer {
     }
 }
 
-/// A transfer that was not begun.
+/// A rejected leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferRefused {
-    /// Only the leader hands over.
+    /// Only the leader can transfer leadership.
     #[error("this node is not the leader; send the request to the leader")]
     NotLeader {
-        /// If known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Only a voter can lead.
+    /// The target is not a voter.
     #[error("node {0} is not a voter")]
     NotVoter(NodeId),
-    /// It would not get there.
+    /// The target is unreachable.
     #[error("node {0} is unreachable")]
     Unreachable(NodeId),
 }
 
 impl Raft {
-    /// Lets `to` campaign as soon as it has everything. Proposals are refused meanwhile; if it
-    /// does not lead after an election timeout, this node goes on. To itself: nothing to do.
+    /// Starts a leadership transfer: `to` campaigns as soon as it has caught up.
+    ///
+    /// Proposals are rejected meanwhile. The transfer is aborted after an election timeout. A
+    /// transfer to this node does nothing.
     ///
     /// # Errors
     ///
-    /// When this node does not lead, or `to` cannot.
+    /// If this node is not the leader, or `to` is not a reachable voter.
     pub fn transfer(&mut self, to: NodeId) -> Result<(), TransferRefused> {
         let leader = self.leader;
         let (me, membership) = (self.node(), self.membership().clone());
@@ -57,12 +60,12 @@ impl Raft {
         if !role.progress(to).is_some_and(|progress| progress.reachable) {
             return Err(TransferRefused::Unreachable(to));
         }
-        role.transfer = Some(Transfer { to, deadline_ms, asked: false });
+        role.transfer = Some(Transfer { to, deadline_ms, timeout_now_sent: false });
         Ok(())
     }
 
-    /// Hands leadership to whoever has most, or gives it up if nobody is there. Among equals it is
-    /// drawn, so that what one node led does not all go to the same other one.
+    /// Transfers leadership to the most up-to-date reachable voter, or steps down if there is none.
+    /// Ties are broken randomly, which spreads this node's leaderships across the others.
     pub fn resign(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let can_lead = |node: NodeId| self.membership().voters.contains(&node);
@@ -70,17 +73,17 @@ impl Raft {
             let peers = leader.peers.iter();
             peers.filter(|(node, progress)| progress.reachable && can_lead(*node))
         };
-        let most = others().map(|(_, progress)| progress.matched).max();
+        let highest_match = others().map(|(_, progress)| progress.matched).max();
         let best: Vec<NodeId> = others()
-            .filter(|(_, progress)| Some(progress.matched) == most)
+            .filter(|(_, progress)| Some(progress.matched) == highest_match)
             .map(|(node, _)| *node)
             .collect();
         match best.len() {
             0 => self.step_down(),
             count => {
-                let drawn = self.draw(count as u64) as usize;
-                // It leads, and the other one is a voter that is reached.
-                let _ = self.transfer(best[drawn]);
+                let choice = self.random_below(count as u64) as usize;
+                // Cannot fail: this node is the leader, and the target is a reachable voter.
+                let _ = self.transfer(best[choice]);
             }
         }
     }
@@ -90,10 +93,10 @@ impl Raft {
         let term = self.term();
         let Role::Leader(role) = &mut self.role else { return };
         let Some(transfer) = role.transfer else { return };
-        let has_all =
+        let caught_up =
             role.progress(transfer.to).is_some_and(|progress| progress.matched == last_index);
-        if has_all && !transfer.asked {
-            role.transfer = Some(Transfer { asked: true, ..transfer });
+        if caught_up && !transfer.timeout_now_sent {
+            role.transfer = Some(Transfer { timeout_now_sent: true, ..transfer });
             let now = TimeoutNow { term, last_index, last_term };
             self.send(transfer.to, Message::TimeoutNow(now));
         }
@@ -109,9 +112,9 @@ impl Raft {
     }
 
     pub(super) fn handle_timeout_now(&mut self, from: NodeId, now: TimeoutNow) {
-        // An old request must not elect somebody who lacks what came since.
+        // A stale request must not elect a node that lacks newer entries.
         if self.follow(from) && self.log.matches(now.last_index, now.last_term) {
-            self.campaign(false, true);
+            self.campaign(Campaign::Transfer);
         }
     }
 }
