@@ -1,4 +1,5 @@
-//! Which level a write has reached: arithmetic over the members' progress, and who waits.
+//! Acknowledgement levels: computes which level each write has reached, and queues the writers that
+//! wait.
 
 use std::collections::VecDeque;
 
@@ -7,49 +8,50 @@ use serde::{Deserialize, Serialize};
 use crate::Index;
 use crate::mutants::{self, Mutant};
 
-/// What has to be true before a write is answered; the promises are in the crate's note.
+/// The durability that a write must reach before it is acknowledged. The [crate] documentation
+/// lists the guarantees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AckLevel {
-    /// On the primary's disk.
+    /// Durable on the primary.
     Async,
-    /// Besides, received by one replica.
+    /// Durable on the primary and received by one replica.
     Semi,
-    /// On a majority of the disks, the primary's included.
+    /// Durable on a majority that includes the primary.
     #[default]
     Quorum,
-    /// On every disk.
+    /// Durable on every member.
     All,
 }
 
 impl AckLevel {
-    /// In order of strength.
+    /// All levels, weakest first.
     pub const ALL: [Self; 4] = [Self::Async, Self::Semi, Self::Quorum, Self::All];
 }
 
-/// A writer that waits. Chosen by the caller, unique while it waits.
+/// Identifies a waiting request. The caller chooses it and keeps it unique among pending requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// What one replica has confirmed in the present epoch and connection.
+/// The indexes that one replica has acknowledged in the current epoch and connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Confirmed {
-    /// In its memory.
+    /// The last entry received.
     pub received: Index,
-    /// On its disk.
+    /// The last entry on disk.
     pub durable: Index,
 }
 
-/// Up to where each level is reached.
+/// The highest index that has reached each acknowledgement level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reached([Index; 4]);
 
 impl Reached {
-    /// With the primary's own disk at `own` and these replicas.
+    /// Computes the levels from the primary's durable index `own` and the replicas' progress.
     pub fn new(own: Index, replicas: &[Confirmed]) -> Self {
         let received = replicas.iter().map(|replica| replica.received).max().unwrap_or(own);
         let mut durable: Vec<_> = replicas.iter().map(|replica| replica.durable).collect();
         durable.sort_unstable();
-        // A majority of n members is n/2 + 1; the primary is one of it, which leaves n/2 others.
+        // A majority of n members is n/2 + 1: the primary and n/2 replicas.
         let others = replicas.len().div_ceil(2);
         let quorum = others.checked_sub(1).map_or(own, |nth| durable[durable.len() - 1 - nth]);
         let all = durable.first().copied().unwrap_or(own);
@@ -59,14 +61,14 @@ impl Reached {
         Self([own, received.min(own), quorum.min(own), all.min(own)])
     }
 
-    /// Up to where this level is reached.
+    /// Returns the highest index that has reached `level`.
     #[must_use]
     pub const fn up_to(&self, level: AckLevel) -> Index {
         self.0[level as usize]
     }
 }
 
-/// How many members confirmed `index` as `level` asks: received for `semi`, else on disk.
+/// Counts the members that have `index`: received for `semi`, durable for the other levels.
 pub fn count(level: AckLevel, index: Index, own: Index, replicas: &[Confirmed]) -> u32 {
     let has = |replica: &&Confirmed| match level {
         AckLevel::Semi => index <= replica.received,
@@ -75,13 +77,13 @@ pub fn count(level: AckLevel, index: Index, own: Index, replicas: &[Confirmed]) 
     u32::from(index <= own) + replicas.iter().filter(has).count() as u32
 }
 
-/// Who waits for what: in order, and nearly always added at the end.
+/// Waiting writers per level, sorted by index. New writers nearly always go at the end.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
+pub(crate) struct AckWaiters {
     levels: [VecDeque<(Index, Ticket)>; 4],
 }
 
-impl Waiting {
+impl AckWaiters {
     pub(crate) fn add(&mut self, level: AckLevel, index: Index, ticket: Ticket) {
         let waiting = &mut self.levels[level as usize];
         let at = match waiting.back() {
@@ -97,20 +99,20 @@ impl Waiting {
         self.levels.iter().map(VecDeque::len).sum()
     }
 
-    /// Those whose level is reached by now.
+    /// Removes and returns the writers whose level is reached.
     pub(crate) fn take_reached(&mut self, reached: &Reached) -> Vec<(AckLevel, Index, Ticket)> {
         let mut done = Vec::new();
         for level in AckLevel::ALL {
             let waiting = &mut self.levels[level as usize];
-            let alone = mutants::is(Mutant::AnswersAlone);
-            let reached = reached.up_to(if alone { AckLevel::Async } else { level });
+            let ignores_level = mutants::is(Mutant::AnswersAlone);
+            let reached = reached.up_to(if ignores_level { AckLevel::Async } else { level });
             let reached = waiting.partition_point(|(index, _)| *index <= reached);
             done.extend(waiting.drain(..reached).map(|(index, ticket)| (level, index, ticket)));
         }
         done
     }
 
-    /// Those who wait for something after `last`, which will not come.
+    /// Removes and returns the writers that wait for an entry after `last`.
     pub(crate) fn take_after(&mut self, last: Index) -> Vec<Ticket> {
         let mut lost = Vec::new();
         for waiting in &mut self.levels {
@@ -132,33 +134,33 @@ mod tests {
     }
 
     #[test]
-    fn alone_every_level_is_the_own_disk() {
+    fn single_member_reaches_every_level_with_own_disk() {
         let reached = Reached::new(Index(7), &[]);
         assert!(AckLevel::ALL.iter().all(|level| reached.up_to(*level) == Index(7)));
     }
 
     #[test]
-    fn of_three_one_replica_makes_the_quorum_and_both_make_all() {
+    fn three_members_need_one_replica_for_quorum_and_both_for_all() {
         let reached = Reached::new(Index(9), &[confirmed(9, 5), confirmed(3, 2)]);
         let up_to = AckLevel::ALL.map(|level| reached.up_to(level).0);
         assert_eq!(up_to, [9, 9, 5, 2]);
     }
 
     #[test]
-    fn of_two_the_quorum_is_both() {
+    fn two_members_need_both_for_quorum() {
         assert_eq!(Reached::new(Index(9), &[confirmed(9, 5)]).up_to(AckLevel::Quorum), Index(5));
     }
 
     #[test]
-    fn what_only_replicas_have_counts_for_nothing() {
+    fn entries_not_durable_on_primary_reach_no_level() {
         let reached = Reached::new(Index(4), &[confirmed(9, 9), confirmed(9, 9)]);
         assert!(AckLevel::ALL.iter().all(|level| reached.up_to(*level) == Index(4)));
     }
 
     proptest! {
-        /// The definition, literally: the highest index that enough members have.
+        /// Each level is the highest index that enough members have.
         #[test]
-        fn the_levels_are_what_they_say(own in 0u64..20, others in prop::collection::vec((0u64..20, 0u64..20), 0..6)) {
+        fn levels_match_their_definition(own in 0u64..20, others in prop::collection::vec((0u64..20, 0u64..20), 0..6)) {
             let replicas: Vec<_> =
                 others.iter().map(|(a, b)| confirmed(*a.max(b), *a.min(b))).collect();
             let reached = Reached::new(Index(own), &replicas);
@@ -168,11 +170,11 @@ mod tests {
                 let own = Index(own);
                 let durable = count(AckLevel::Quorum, index, own, &replicas);
                 let received = count(AckLevel::Semi, index, own, &replicas);
-                let mine = index <= own;
+                let on_primary = index <= own;
                 let is = |level| index <= reached.up_to(level);
-                prop_assert_eq!(is(AckLevel::Async), mine);
-                prop_assert_eq!(is(AckLevel::Semi), mine && received >= 2.min(members));
-                prop_assert_eq!(is(AckLevel::Quorum), mine && durable > members / 2);
+                prop_assert_eq!(is(AckLevel::Async), on_primary);
+                prop_assert_eq!(is(AckLevel::Semi), on_primary && received >= 2.min(members));
+                prop_assert_eq!(is(AckLevel::Quorum), on_primary && durable > members / 2);
                 prop_assert_eq!(is(AckLevel::All), durable == members);
             }
         }

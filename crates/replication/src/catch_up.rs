@@ -1,47 +1,47 @@
-//! A member that is getting its entries again: its disk was replaced, or its log damaged.
+//! Catch-up state of a member whose disk was replaced or whose log was corrupt.
 //!
-//! It may have confirmed what it does not have yet, so its word counts for no majority
-//! ([`crate::promotion`]) until it has everything that its primary had when it joined: what it once
-//! confirmed and was committed is among that.
+//! Such a member may have acknowledged entries that it no longer has. Its promise therefore counts
+//! towards no majority (see [`crate::promotion`]) until it has the log that the primary had when it
+//! connected, which includes every committed entry that it once acknowledged.
 
 use crate::Index;
 
-/// How far it has come. Whether it is over is kept on disk, how much is missing is not.
+/// Catch-up progress. Only completion is persisted, not the target index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Filling {
+pub(crate) enum CatchUp {
     Done,
-    /// The primary has not said yet how much it has.
-    Begun,
+    /// The primary has not reported its last index yet.
+    AwaitingTarget,
     Until(Index),
 }
 
-impl Filling {
-    pub(crate) const fn of(is_filling: bool) -> Self {
-        if is_filling { Self::Begun } else { Self::Done }
+impl CatchUp {
+    pub(crate) const fn new(is_filling: bool) -> Self {
+        if is_filling { Self::AwaitingTarget } else { Self::Done }
     }
 
-    pub(crate) fn is_over(self) -> bool {
+    pub(crate) fn is_done(self) -> bool {
         self == Self::Done
     }
 
-    /// What another primary had says nothing about what this one has.
-    pub(crate) fn joins(&mut self) {
-        *self = Self::of(!self.is_over());
+    /// Clears the target on a new connection, because another primary may have a longer log.
+    pub(crate) fn reset_target(&mut self) {
+        *self = Self::new(!self.is_done());
     }
 
-    /// The primary's log goes up to `last`.
-    pub(crate) fn told(&mut self, last: Index) {
-        if *self == Self::Begun {
+    /// Sets the target to the primary's last index, once per connection.
+    pub(crate) fn set_target(&mut self, last: Index) {
+        if *self == Self::AwaitingTarget {
             *self = Self::Until(last);
         }
     }
 
-    /// Our disk has everything up to `durable`. Whether that ends it.
-    pub(crate) fn reached(&mut self, durable: Index) -> bool {
-        let ends = matches!(*self, Self::Until(last) if last <= durable);
-        if ends {
+    /// Records the durable index. Returns true if that completes the catch-up.
+    pub(crate) fn advance(&mut self, durable: Index) -> bool {
+        let completes = matches!(*self, Self::Until(last) if last <= durable);
+        if completes {
             *self = Self::Done;
         }
-        ends
+        completes
     }
 }

@@ -1,30 +1,33 @@
-//! What an entry does to the state. Everything that depends on the moment (conditions, expiry,
-//! repeats) was decided by the primary before it logged the entry, so applying is a function of
-//! the entry alone.
+//! State machine commands: the payloads of log entries.
 //!
-//! Keys here begin with a byte for their [`Space`]. An idempotency key is a record like any
-//! other, in its own space: it is replicated, digested, listed in snapshots and expires by the
-//! same rules as users' keys.
+//! The primary evaluates everything that depends on time or current state (conditions, expiry,
+//! duplicate requests) before it logs an entry, so applying an entry is deterministic.
+//!
+//! Every key starts with a byte for its [`Space`]. An idempotency key is an ordinary record in its
+//! own space: it is replicated, digested, snapshotted and expired like a user's key.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::{Index, Position, digest::Sum};
+use crate::digest::Sum;
+pub use crate::record::Record;
+use crate::{Index, Position};
 
-/// What a key is for: the first byte of it.
+/// A key namespace, stored as the key's first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Space {
-    /// Which of several groups has which keys: see [`crate::slots`]. Belongs to the group itself.
+    /// The group's slot table (see [`crate::slots`]). It never migrates to another group.
     Slots = b'h',
-    /// Idempotency keys. The value begins with a fingerprint of the request, the version is its outcome.
+    /// Idempotency keys. The value starts with a fingerprint of the request, and the version is the
+    /// request's result.
     Request = b'i',
-    /// Users' keys.
+    /// User keys.
     User = b'k',
 }
 
 impl Space {
-    /// `name` in this space.
+    /// Returns the stored key for `name` in this namespace.
     #[must_use]
     pub fn key(self, name: &[u8]) -> Bytes {
         let mut key = BytesMut::with_capacity(1 + name.len());
@@ -34,66 +37,66 @@ impl Space {
     }
 }
 
-/// One entry's content. Variants and fields are only ever added at the end: postcard numbers
-/// them by their order.
+/// The payload of a log entry. Add variants and fields only at the end: postcard encodes them by
+/// position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// The first entry of a history. The nonce makes its hash, hence the whole history, unlike
-    /// any other, so that a primary that lost its disk is not taken for its former self.
+    /// The first entry of a history. The nonce makes all its hashes unique, so that a primary that
+    /// lost its disk is not mistaken for its previous incarnation.
     Found {
-        /// Random, from the caller.
+        /// A random number supplied by the caller.
         nonce: u128,
     },
-    /// The first entry of every later epoch: once it is committed, so is all before it.
+    /// The no-op that starts every later epoch. Committing it commits all earlier entries.
     Begin,
-    /// Changes that happen together.
+    /// An atomic batch of changes.
     Write {
-        /// In order; of several on one key the last one stays.
+        /// Applied in order, so the last change to a key wins.
         changes: Vec<Change>,
     },
-    /// Keys whose time was over when the primary looked.
+    /// Removes keys that the primary found expired.
     Expire {
-        /// With their space.
+        /// The keys, with their namespace prefix.
         keys: Vec<Bytes>,
     },
-    /// What the state's digest was on the primary, for replicas to compare.
+    /// The primary's state digest, for replicas to compare with their own.
     Digest {
-        /// When.
+        /// The index at which the digest was taken.
         at: Index,
-        /// The root.
+        /// The digest.
         root: Sum,
     },
-    /// Records that come from another group, or go because another has them. No change of the data: who
-    /// follows changes is told by the group where they were made.
+    /// Imports or removes records during a slot migration. It is not a user-visible change: the
+    /// group that made the original writes has already published them to its change feed.
     Move {
-        /// In order, with their versions.
+        /// Applied in order. Records keep their original versions.
         records: Vec<Mutation>,
     },
 }
 
-/// One change of one key.
+/// A change to one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Sets it.
+    /// Sets the key.
     Put {
-        /// With its space.
+        /// The key, with its namespace prefix.
         key: Bytes,
-        /// The payload, never looked into.
+        /// The opaque value.
         value: Bytes,
-        /// What a reader is told it is.
+        /// The media type returned to readers.
         content_type: Option<String>,
-        /// Milliseconds since 1970.
+        /// Expiry as Unix time in milliseconds.
         expires_at_ms: Option<u64>,
     },
-    /// Removes it.
+    /// Removes the key.
     Delete {
-        /// With its space.
+        /// The key, with its namespace prefix.
         key: Bytes,
     },
 }
 
 impl Change {
-    /// Bytes of key and value.
+    /// Returns the size of key and value in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         match self {
@@ -103,32 +106,10 @@ impl Change {
     }
 }
 
-/// A stored value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
-    /// The entry that wrote it.
-    pub version: Position,
-    /// Milliseconds since 1970.
-    pub expires_at_ms: Option<u64>,
-    /// See [`Change::Put`].
-    pub content_type: Option<String>,
-    /// See [`Change::Put`].
-    pub value: Bytes,
-}
-
-impl Record {
-    /// Whether readers see it at `now_ms`. Until the primary logs its expiry it stays in the
-    /// state, so that digests do not depend on anyone's clock.
-    #[must_use]
-    pub fn is_live(&self, now_ms: u64) -> bool {
-        self.expires_at_ms.is_none_or(|at| now_ms < at)
-    }
-}
-
-/// A record was set, or a key removed.
+/// A key with its new record, or `None` if the key is removed.
 pub type Mutation = (Bytes, Option<Record>);
 
-/// A log entry's command that this version cannot read.
+/// Error for a log entry that this version cannot decode.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot decode the log entry at {at} (format {format}); it is corrupt or was written by a newer version"
@@ -140,11 +121,11 @@ pub struct UnknownCommand {
     source: Option<postcard::Error>,
 }
 
-/// The first byte of every command.
+/// Format version: the first byte of every encoded command.
 const FORMAT: u8 = 1;
 
 impl Command {
-    /// For the log.
+    /// Encodes the command for the log.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut encoded = Vec::with_capacity(1 + self.size_hint());
@@ -152,24 +133,24 @@ impl Command {
         postcard::to_extend(self, encoded).expect("a command is always serializable").into()
     }
 
-    /// About as many bytes as it takes encoded, so that its buffer need not grow with every field.
+    /// Estimates the encoded size, to avoid reallocating the buffer.
     fn size_hint(&self) -> usize {
-        /// Lengths, expiry and type of most changes.
-        const REST: usize = 32;
+        /// Typical size of a change's lengths, expiry and content type.
+        const OVERHEAD: usize = 32;
         match self {
-            Self::Found { .. } | Self::Begin | Self::Digest { .. } => REST,
-            Self::Write { changes } => changes.iter().map(|change| REST + change.size()).sum(),
-            Self::Expire { keys } => keys.iter().map(|key| REST + key.len()).sum(),
+            Self::Found { .. } | Self::Begin | Self::Digest { .. } => OVERHEAD,
+            Self::Write { changes } => changes.iter().map(|change| OVERHEAD + change.size()).sum(),
+            Self::Expire { keys } => keys.iter().map(|key| OVERHEAD + key.len()).sum(),
             Self::Move { records } => {
                 let size = |record: &Option<Record>| {
-                    record.as_ref().map_or(0, |record| REST + record.value.len())
+                    record.as_ref().map_or(0, |record| OVERHEAD + record.value.len())
                 };
-                records.iter().map(|(key, record)| REST + key.len() + size(record)).sum()
+                records.iter().map(|(key, record)| OVERHEAD + key.len() + size(record)).sum()
             }
         }
     }
 
-    /// From the log.
+    /// Decodes the command of the entry at `at`.
     pub fn decode(at: Position, bytes: &[u8]) -> Result<Self, UnknownCommand> {
         let (&format, rest) =
             bytes.split_first().ok_or(UnknownCommand { at, format: 0, source: None })?;
@@ -183,7 +164,8 @@ impl Command {
         })
     }
 
-    /// Whether it lets records go or is an epoch's own, so that a full disk takes it.
+    /// Returns true if the command is allowed on a full disk, because it reclaims space or starts
+    /// an epoch.
     #[must_use]
     pub fn is_freeing(&self) -> bool {
         let deletes = |change: &Change| match change {
@@ -199,7 +181,7 @@ impl Command {
         }
     }
 
-    /// What it does to the state when it stands at `at`, in order.
+    /// Returns the mutations that the command makes as the entry at `at`, in order.
     #[must_use]
     pub fn mutations(self, at: Position) -> Vec<Mutation> {
         match self {
@@ -224,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_survives_the_log() {
+    fn encoding_round_trips() {
         let put = Change::Put {
             key: Space::User.key(b"\xff/a"),
             value: Bytes::from_static(b"\0"),
@@ -238,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_and_newer_formats_are_refused_not_guessed() {
+    fn garbage_and_newer_formats_are_rejected() {
         let at = Position::default();
         for bytes in [&b""[..], b"\x02\x01", b"\x01\xee", b"\x01"] {
             assert!(Command::decode(at, bytes).is_err(), "{bytes:?}");
@@ -246,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn expiry_is_the_moment_itself() {
+    fn record_expires_exactly_at_deadline() {
         let mut record = Record {
             version: Position::default(),
             expires_at_ms: Some(10),

@@ -1,25 +1,25 @@
-//! Whether a node may serve a read: session tokens and measured lag.
+//! Read consistency on replicas: session tokens (read-your-writes) and bounded staleness.
 
 use std::collections::VecDeque;
 
 use crate::mutants::{self, Mutant};
 use crate::{Epochs, Index, Position};
 
-/// What a session token asks of this node.
+/// The result of checking a session token against this node's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Session {
-    /// The node has what the session has seen.
+    /// The node has every write that the session has seen.
     Satisfied,
-    /// Not yet; ask again when more is visible or a newer primary is known.
+    /// The node is behind. Check again when more entries are visible or a newer primary is known.
     Wait,
-    /// It never will: the token's entry was given up when another primary took over.
+    /// The token's entry was discarded in a failover, so the node will never have it.
     Lost,
 }
 
-/// Compares `token` with a history that is visible up to `visible` and committed up to `commit`.
+/// Checks `token` against a history that is visible up to `visible` and committed up to `commit`.
 ///
-/// Only what is committed can tell that the token is lost: the rest of this node's own history may yet
-/// be given up for the one that the token belongs to.
+/// Only committed entries can prove that the token is lost. This node's uncommitted tail may still
+/// be replaced by the history that contains the token.
 #[must_use]
 pub fn session(epochs: &Epochs, visible: Position, commit: Index, token: Position) -> Session {
     let reached = token.index <= visible.index;
@@ -29,70 +29,72 @@ pub fn session(epochs: &Epochs, visible: Position, commit: Index, token: Positio
     if mutants::is(Mutant::BareTokens) && reached {
         return Session::Satisfied;
     }
-    // Epochs never fall along a history: an old one has no entries to come.
+    // Epochs never decrease along a history, so an older epoch gets no further entries.
     match epochs.at(commit) {
         Some(newest) if token.epoch < newest => Session::Lost,
-        // The entry is on its way, or a newer primary wrote it of which we have not heard.
+        // The entry is in flight, or comes from a newer primary that this node does not know yet.
         Some(_) | None => Session::Wait,
     }
 }
 
-/// Heartbeats remembered while the entries they speak of are still on their way.
+/// Maximum number of stamps that wait for their entries to become visible.
 const PENDING_MAX: usize = 1024;
 
-/// How far a replica is behind its primary, in time.
+/// Estimates a replica's replication lag in time.
 ///
-/// The primary stamps "at my time T my log ended at index I". Once I is visible here, this node
-/// shows at least the state of T. The clocks of the two need not agree: the smallest difference
-/// between stamp and arrival seen so far stands for their offset and the shortest way, so what
-/// remains is delay, also the delay of a stamp that sat in a buffer.
+/// The primary stamps its messages with its time T and its last index I. Once I is visible, the
+/// replica's state is at least as fresh as T. The clocks need not be synchronized: the smallest
+/// observed difference between stamp and arrival estimates the clock offset plus the minimum
+/// network delay. Any excess counts as lag, including time spent in a buffer.
 ///
-/// "Last contact" would not do: a node that hears heartbeats and no entries is stale.
+/// Time since the last contact would be wrong: a replica that receives heartbeats but no entries is
+/// stale.
 #[derive(Clone, Debug, Default)]
 pub struct LagClock {
-    /// The smallest difference, and when it was seen.
+    /// The smallest observed clock difference, and the local time of that observation.
     offset: Option<(i64, u64)>,
     fresh_as_of_ms: Option<u64>,
     pending: VecDeque<(Index, u64)>,
 }
 
-/// Two clocks may run apart by a millisecond in this many, so much is forgiven: a difference that
-/// only grows would else count as lag one day.
+/// Tolerated clock drift: 1 ms in this many. Without it, steady drift would eventually count as
+/// lag.
 const DRIFT_ONE_IN: u64 = 10_000;
 
 impl LagClock {
-    /// Takes a stamp of the primary that arrived at `now_ms` of the local clock.
+    /// Records a stamp from the primary that arrived at local time `now_ms`.
     pub fn stamped(&mut self, last: Index, stamp_ms: u64, now_ms: u64) {
-        self.told(stamp_ms, now_ms);
+        self.observe_clock(stamp_ms, now_ms);
         self.ended(last, stamp_ms);
     }
 
-    /// The primary's clock shows `primary_ms`, or did a moment ago.
-    pub fn told(&mut self, primary_ms: u64, now_ms: u64) {
+    /// Updates the clock offset from a recent reading of the primary's clock.
+    pub fn observe_clock(&mut self, primary_ms: u64, now_ms: u64) {
         let offset = now_ms.cast_signed().wrapping_sub(primary_ms.cast_signed());
-        let (known, at_ms) = self.offset.unwrap_or((offset, now_ms));
-        let drifted = known + (now_ms.saturating_sub(at_ms) / DRIFT_ONE_IN).cast_signed();
+        let (min_offset, at_ms) = self.offset.unwrap_or((offset, now_ms));
+        let drifted = min_offset + (now_ms.saturating_sub(at_ms) / DRIFT_ONE_IN).cast_signed();
         if offset <= drifted {
             self.offset = Some((offset, now_ms));
         }
     }
 
-    /// At `stamp_ms` of the primary's clock, its log ended at `last`.
+    /// Records that the primary's log ended at `last` at its time `stamp_ms`.
     pub fn ended(&mut self, last: Index, stamp_ms: u64) {
         if self.pending.len() == PENDING_MAX {
-            // Forgetting the newest overstates the lag; forgetting the oldest could hide it.
+            // Dropping the newest stamp can only overstate the lag. Dropping the oldest could hide
+            // it.
             self.pending.pop_back();
         }
         self.pending.push_back((last, stamp_ms));
     }
 
-    /// How far the local clock is ahead of the primary's, as far as that can be told.
+    /// Returns the estimated offset of the local clock from the primary's.
     #[must_use]
     pub fn offset_ms(&self) -> Option<i64> {
         self.offset.map(|(offset, _)| offset)
     }
 
-    /// Takes how far this node's state goes by now.
+    /// Records that entries up to `visible` are visible to readers.
     pub fn visible(&mut self, visible: Index) {
         while let Some(&(last, stamp_ms)) = self.pending.front()
             && (last <= visible || mutants::is(Mutant::ContactIsFreshness))
@@ -102,35 +104,36 @@ impl LagClock {
         }
     }
 
-    /// What is known, to be kept by readers; nothing before the first stamp has become visible.
+    /// Returns a freshness value that readers can cache, or `None` until the first stamp is
+    /// visible.
     #[must_use]
     pub fn freshness(&self) -> Option<Freshness> {
         Some(Freshness { offset_ms: self.offset_ms()?, as_of_ms: self.fresh_as_of_ms? })
     }
 }
 
-/// How new a replica's state is.
+/// The freshness of a replica's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
     offset_ms: i64,
-    /// By the primary's clock.
+    /// On the primary's clock.
     as_of_ms: u64,
 }
 
 impl Freshness {
-    /// The primary's time at which its log went no further than this node's.
+    /// Returns the primary's latest time at which this node had all of the primary's entries.
     #[must_use]
     pub const fn as_of_ms(&self) -> u64 {
         self.as_of_ms
     }
 
-    /// What the primary's clock shows at `now_ms` of the local one.
+    /// Converts local time to the primary's time.
     #[must_use]
     pub const fn primary_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_add_signed(self.offset_ms.wrapping_neg())
     }
 
-    /// Milliseconds behind at `now_ms` of the local clock.
+    /// Returns the lag in milliseconds at local time `now_ms`.
     #[must_use]
     pub fn lag_ms(&self, now_ms: u64) -> u64 {
         let lag = now_ms.cast_signed() - self.as_of_ms.cast_signed() - self.offset_ms;
@@ -154,20 +157,20 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_met_by_its_own_history_only() {
+    fn token_is_satisfied_only_by_its_own_history() {
         let check = |token| session(&history(), at(3, 8), Index(6), token);
         assert_eq!(check(at(0, 0)), Session::Satisfied);
         assert_eq!(check(at(1, 4)), Session::Satisfied);
         assert_eq!(check(at(3, 8)), Session::Satisfied);
         assert_eq!(check(at(3, 9)), Session::Wait);
-        assert_eq!(check(at(1, 5)), Session::Lost, "its tail was given up");
+        assert_eq!(check(at(1, 5)), Session::Lost, "the tail of epoch 1 was discarded");
         assert_eq!(check(at(1, 9)), Session::Lost, "epoch 1 has no more entries");
-        assert_eq!(check(at(4, 7)), Session::Wait, "a newer primary we have not met");
+        assert_eq!(check(at(4, 7)), Session::Wait, "the token comes from an unknown newer primary");
     }
 
     #[test]
-    fn only_what_is_committed_tells_that_a_token_is_lost() {
-        // Epoch 3 may have written on this node alone, and the next primary may go on from epoch 1.
+    fn token_is_lost_only_after_conflicting_commit() {
+        // Epoch 3 may exist only on this node, and the next primary may continue from epoch 1.
         let check = |commit, token| session(&history(), at(3, 8), Index(commit), token);
         assert_eq!(check(4, at(1, 6)), Session::Wait);
         assert_eq!(check(5, at(1, 6)), Session::Lost);
@@ -175,9 +178,9 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_run_apart_slowly_are_no_lag() {
+    fn slow_clock_drift_is_not_lag() {
         let mut lag = LagClock::default();
-        // For ten days the local clock gains 50 ms in a thousand seconds.
+        // For 10 days, the local clock gains 50 ms every 1,000 s.
         for round in 0..864 {
             lag.stamped(Index(1), round * 1_000_000, round * 1_000_050);
         }
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_counts_from_what_is_visible_not_from_the_last_contact() {
+    fn lag_is_measured_from_visible_state_not_last_contact() {
         let mut lag = LagClock::default();
         assert_eq!(lag.freshness(), None);
         lag.stamped(Index(5), 1_000, 50_000);
@@ -206,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_that_sat_in_a_buffer_is_as_old_as_it_is() {
+    fn buffered_stamp_counts_as_lag() {
         let mut lag = LagClock::default();
         lag.stamped(Index(1), 1_000, 9_000);
         lag.stamped(Index(1), 2_000, 13_000);

@@ -1,18 +1,18 @@
-//! What a role hands to the next: numbers that must not be given out twice.
+//! I/O tokens and connection numbers. They survive role changes, so that no number is issued twice.
 
 use std::collections::VecDeque;
 
 use crate::mutants::{self, Mutant};
 use crate::{Index, IoToken};
 
-/// What one role hands to the next, so that late reports and tokens of the former mean nothing to it.
+/// The counters that one role passes to the next, which can then ignore late reports and tokens.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) tokens: Tokens,
     pub(crate) sessions: u64,
 }
 
-/// Tokens on their way to the disk, and how far the log is once each is there.
+/// Log writes in progress, each with the last index that it makes durable.
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
     last: IoToken,
@@ -26,7 +26,8 @@ impl Tokens {
         self.last
     }
 
-    /// Where the durable log ends, if `token` is news.
+    /// Completes the writes up to `token`. Returns the new durable index, or `None` if none was
+    /// pending.
     pub(crate) fn durable(&mut self, token: IoToken) -> Option<Index> {
         let mut durable = None;
         while let Some(&(pending, head)) = self.pending.front()
@@ -38,7 +39,7 @@ impl Tokens {
         durable
     }
 
-    /// Writes on their way reach no further than `last`, because the log is cut there after them.
+    /// Caps the writes in progress at `last`, because a later truncation removes the rest.
     pub(crate) fn clamp(&mut self, last: Index) {
         if mutants::is(Mutant::OldWritesCount) {
             return;
@@ -48,13 +49,13 @@ impl Tokens {
         }
     }
 
-    /// The same numbering with nothing on its way.
+    /// Returns a tracker that continues the numbering, without pending writes.
     pub(crate) const fn emptied(&self) -> Self {
         Self { last: self.last, pending: VecDeque::new() }
     }
 
-    /// Forgets writes that reached beyond `last` and were refused.
-    pub(crate) fn take_back(&mut self, last: Index) {
+    /// Drops the writes past `last`, which the log rejected.
+    pub(crate) fn roll_back(&mut self, last: Index) {
         self.pending.retain(|(_, head)| *head <= last);
     }
 }

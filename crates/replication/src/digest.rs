@@ -1,38 +1,39 @@
-//! A digest of the state that is kept up to date at O(1) a change.
+//! Incremental state digest, updated in O(1) per change.
 //!
-//! Each record hashes to 128 bits together with its key, version and expiry, and all of them are
-//! *added up* (wrapping): a sum, unlike XOR, does not lose a record that is there twice. So it costs
-//! one addition a change, and every index has one. Sums of ranges, which would tell where two states
-//! differ, are not kept: whoever has to know reads both states anyway.
+//! Each record hashes to 128 bits, including its key, version and expiry. The digest is the
+//! wrapping sum of these hashes. Unlike with XOR, a duplicated record does not cancel out. There
+//! are no per-range sums as in a Merkle tree, because locating a difference requires reading both
+//! states anyway.
 //!
-//! It finds bugs and corruption. It does not withstand somebody who chooses records to collide.
+//! The digest detects bugs and corruption. It does not resist deliberate collisions.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::command::Record;
 use crate::mutants::{self, Mutant};
+use crate::record::Record;
 
-/// Changes whenever the same state would give another digest.
+/// Version of the digest algorithm. Increment it whenever the same state would get a different
+/// digest.
 pub const ALGORITHM: u32 = 1;
 
 const RECORD_SEED: u64 = 0x5175_6172_7465_7402;
 
-/// A sum of hashes of records.
+/// A wrapping sum of record hashes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Sum(pub u128);
 
 impl Sum {
-    /// This with a record more.
+    /// Adds a hash.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self(self.0.wrapping_add(other.0))
     }
 
-    /// This with a record less.
+    /// Subtracts a hash.
     #[must_use]
     pub const fn minus(self, other: Self) -> Self {
         Self(self.0.wrapping_sub(other.0))
@@ -51,11 +52,11 @@ impl fmt::Debug for Sum {
     }
 }
 
-/// What a record adds.
+/// Returns the hash of one record.
 #[must_use]
 pub fn of_record(key: &[u8], record: &Record) -> Sum {
     let mut hasher = Xxh3::with_seed(RECORD_SEED);
-    // Every part has its length in front, so no two records feed the same bytes.
+    // Length prefixes keep the input unambiguous.
     let mut part = |bytes: &[u8]| {
         hasher.update(&(bytes.len() as u64).to_le_bytes());
         hasher.update(bytes);
@@ -70,7 +71,7 @@ pub fn of_record(key: &[u8], record: &Record) -> Sum {
         u64::from(record.expires_at_ms.is_some()),
         record.expires_at_ms.unwrap_or_default(),
     ];
-    // At once: the hasher costs by the call.
+    // One call, because the hasher has a per-call overhead.
     hasher.update(numbers.map(u64::to_le_bytes).as_flattened());
     Sum(hasher.digest128())
 }
@@ -82,27 +83,28 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// The digest that had this sum.
+    /// Restores a digest from its sum.
     #[must_use]
     pub const fn from_root(root: Sum) -> Self {
         Self { root }
     }
 
-    /// Replaces what `key` held by what it holds now.
+    /// Updates the digest for a change of `key` from `old` to `new`.
     pub fn replace(&mut self, key: &[u8], old: Option<&Record>, new: Option<&Record>) {
-        let forgets = new.is_none() && mutants::is(Mutant::DigestSkipsDeletes);
-        let old = old.filter(|_| !forgets);
+        if mutants::is(Mutant::DigestSkipsDeletes) && new.is_none() {
+            return;
+        }
         let minus = old.map_or_else(Sum::default, |record| of_record(key, record));
         let plus = new.map_or_else(Sum::default, |record| of_record(key, record));
         self.change(minus, plus);
     }
 
-    /// The same for who knows what both records add: see [`of_record`].
+    /// Like [`Self::replace`], with hashes precomputed by [`of_record`].
     pub fn change(&mut self, minus: Sum, plus: Sum) {
         self.root = self.root.minus(minus).plus(plus);
     }
 
-    /// The sum over everything.
+    /// Returns the sum over all records.
     #[must_use]
     pub const fn root(&self) -> Sum {
         self.root
@@ -123,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_changes_does_not_matter_and_undoing_them_leaves_nothing() {
+    fn digest_is_order_independent_and_reversible() {
         let (one, two) = (record(1, "1"), record(2, "2"));
         let mut forward = Digest::default();
         forward.replace(b"a", None, Some(&one));
@@ -138,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_record_counts() {
+    fn every_record_field_affects_hash() {
         let base = record(1, "1");
         let others = [
             record(2, "1"),
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_is_there_twice_does_not_cancel_itself() {
+    fn duplicated_record_does_not_cancel_out() {
         let sum = of_record(b"a", &record(1, "1"));
         assert_ne!(Sum::default().plus(sum).plus(sum), Sum::default());
     }

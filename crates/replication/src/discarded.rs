@@ -1,18 +1,19 @@
-//! What an old primary had and nobody else did.
+//! Identifies the writes that a failover discards.
 //!
-//! When a former primary rejoins, entries of its log that the new history does not have are
-//! dropped. None of them was acknowledged by a quorum, but `async` and `semi` writes were
-//! answered, and somebody may miss them. So the caller takes them out of the log first, and keeps
-//! them where a person can look: before [`crate::Effect::Truncate`] everything after its `last`,
-//! before a snapshot is installed what [`given_up`] names.
+//! When a former primary rejoins, it drops the entries that the new history lacks. No quorum
+//! acknowledged them, but clients may have received `async` or `semi` acknowledgements. The caller
+//! therefore saves them for an operator first: everything after `last` before an
+//! [`crate::Effect::Truncate`], and the entries selected by [`is_discarded`] before it installs a
+//! snapshot.
 
 use crate::command::{Change, Command, Space, UnknownCommand};
 use crate::mutants::{self, Mutant};
 use crate::{Entry, Epochs, Index, Position};
 
-/// The users' changes in a dropped entry, in order, deletes included. Keys are with their space.
+/// Returns the user changes in a discarded entry, in order and including deletes. Keys keep their
+/// namespace prefix.
 ///
-/// What the store logged for itself (expiry, digests, idempotency keys) is left out.
+/// Internal changes (expiry, digests, idempotency keys) are omitted.
 pub fn changes(entry: &Entry) -> Result<Vec<Change>, UnknownCommand> {
     let Command::Write { changes } = Command::decode(entry.position, &entry.command)? else {
         return Ok(Vec::new());
@@ -24,18 +25,25 @@ pub fn changes(entry: &Entry) -> Result<Vec<Change>, UnknownCommand> {
     Ok(changes.into_iter().filter(by_user).collect())
 }
 
-/// Whether a snapshot of the state at `at`, whose history has these epochs, lacks an entry of our
-/// log.
+/// Returns true if installing a snapshot at `at`, whose history has these `epochs`, discards the
+/// local entry at `position`.
 ///
-/// An (epoch, index) names one entry, so up to `at` the epochs tell. What is beyond counts as
-/// given up, although the primary may have it too and send it again: rather listed without need
-/// than gone without a trace.
+/// Epoch and index identify an entry, so the result is exact up to `at`. Later entries count as
+/// discarded, although the primary may send them again: a false report is better than a silent
+/// loss.
 #[must_use]
-pub fn given_up(position: Position, epochs: &Epochs, at: Index) -> bool {
+pub fn is_discarded(position: Position, epochs: &Epochs, at: Index) -> bool {
     if mutants::is(Mutant::OnlyTheTailIsKept) {
         return at < position.index;
     }
     at < position.index || epochs.at(position.index).is_some_and(|epoch| epoch != position.epoch)
+}
+
+/// Former name of [`is_discarded`].
+#[deprecated(note = "use `is_discarded`")]
+#[must_use]
+pub fn given_up(position: Position, epochs: &Epochs, at: Index) -> bool {
+    is_discarded(position, epochs, at)
 }
 
 #[cfg(test)]
@@ -46,7 +54,7 @@ mod tests {
     use crate::{Epoch, Head};
 
     #[test]
-    fn deletes_are_listed_and_the_stores_own_records_are_not() {
+    fn changes_include_deletes_and_omit_internal_records() {
         let put = |space: Space| Change::Put {
             key: space.key(b"a"),
             value: Bytes::from_static(b"1"),
@@ -62,12 +70,12 @@ mod tests {
     }
 
     #[test]
-    fn the_epochs_of_a_snapshot_tell_what_it_lacks() {
+    fn snapshot_epochs_identify_discarded_entries() {
         let at = |epoch, index| Position { epoch: Epoch(epoch), index: Index(index) };
         let mut epochs = Epochs::default();
         [at(1, 1), at(3, 4)].into_iter().for_each(|position| epochs.push(position));
-        let given_up = |position| given_up(position, &epochs, Index(6));
-        assert!(!given_up(at(1, 3)) && !given_up(at(3, 5)));
-        assert!(given_up(at(1, 4)) && given_up(at(2, 6)) && given_up(at(1, 7)));
+        let is_discarded = |position| is_discarded(position, &epochs, Index(6));
+        assert!(!is_discarded(at(1, 3)) && !is_discarded(at(3, 5)));
+        assert!(is_discarded(at(1, 4)) && is_discarded(at(2, 6)) && is_discarded(at(1, 7)));
     }
 }

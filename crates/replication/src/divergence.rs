@@ -1,55 +1,60 @@
-//! Whose state is right when two differ.
+//! Divergence detection: decides which member's state is correct when digests differ.
 //!
-//! Not the primary's because it is the primary's: it may be the one whose memory or disk failed. What
-//! most members have in common is right. Besides, whoever counts all its records and does not come to
-//! the digest that it kept is wrong, whatever the others have: so two members can decide, too.
+//! The primary has no special authority, because its memory or disk may be the faulty one. The
+//! digest of a majority is correct. In addition, a member is wrong if rehashing its records does
+//! not reproduce its own running digest. That second rule lets a group of two decide as well.
 
 use crate::digest::Sum;
 
-/// What a member says of its state at an index.
+/// A member's report on its state at one index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Testimony {
-    /// The digest that it has kept.
+pub struct DigestReport {
+    /// The running digest.
     pub digest: Sum,
-    /// Whether its records add up to that. None: nobody has counted.
+    /// True if rehashing all records reproduces `digest`. `None` if they were not rehashed.
     pub adds_up: Option<bool>,
 }
 
-impl Testimony {
-    /// It has not been found to contradict itself.
+impl DigestReport {
+    /// Returns true unless the member's records contradict its digest.
     #[must_use]
     pub fn is_credible(&self) -> bool {
         self.adds_up != Some(false)
     }
 }
 
-/// What follows for one of them.
+/// The result of comparing one member with the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// Its state is right.
+    /// The member's state is correct.
     Right,
-    /// It is not. This is the digest of what is, if that is known.
+    /// The member's state has diverged.
     Wrong {
-        /// What most others have.
+        /// The correct digest, if known.
         truth: Option<Sum>,
     },
-    /// Too few have answered, or they do not agree.
+    /// Undecided: too few members have replied, or they disagree.
     Open,
 }
 
-/// Judges `own` by what others say of the same index. `members` counts every member of the group;
-/// `own` is one of them if `is_member`.
+/// Compares `own` with the other members' reports for the same index. `members` is the size of the
+/// group. `own` counts towards a majority only if `is_member`.
 #[must_use]
-pub fn judge(own: Testimony, is_member: bool, others: &[Testimony], members: usize) -> Finding {
-    let digests = |these: &[Testimony]| -> Vec<Sum> {
-        these.iter().filter(|it| it.is_credible()).map(|it| it.digest).collect()
+pub fn assess(
+    own: DigestReport,
+    is_member: bool,
+    others: &[DigestReport],
+    members: usize,
+) -> Finding {
+    let digests = |reports: &[DigestReport]| -> Vec<Sum> {
+        reports.iter().filter(|report| report.is_credible()).map(|report| report.digest).collect()
     };
     let theirs = digests(others);
     let ours = if is_member { digests(&[own]) } else { Vec::new() };
     let votes = [&theirs[..], &ours].concat();
-    let is_of_most =
+    let has_majority =
         |digest: &&Sum| members / 2 < votes.iter().filter(|vote| vote == digest).count();
-    let majority = votes.iter().find(is_of_most).copied();
+    let majority = votes.iter().find(has_majority).copied();
     if !own.is_credible() {
         let agree = theirs.windows(2).all(|pair| pair[0] == pair[1]);
         let truth = majority.or_else(|| theirs.first().copied().filter(|_| agree));
@@ -58,7 +63,7 @@ pub fn judge(own: Testimony, is_member: bool, others: &[Testimony], members: usi
     match majority {
         Some(truth) if truth == own.digest => Finding::Right,
         Some(truth) => Finding::Wrong { truth: Some(truth) },
-        // Whoever differs contradicts itself, and nobody else objects.
+        // Every dissenting member contradicts its own digest.
         None if own.adds_up == Some(true)
             && theirs.len() < others.len()
             && theirs.iter().all(|digest| *digest == own.digest) =>
@@ -73,12 +78,12 @@ pub fn judge(own: Testimony, is_member: bool, others: &[Testimony], members: usi
 mod tests {
     use super::*;
 
-    fn kept(digest: u128) -> Testimony {
-        Testimony { digest: Sum(digest), adds_up: None }
+    fn running(digest: u128) -> DigestReport {
+        DigestReport { digest: Sum(digest), adds_up: None }
     }
 
-    fn counted(digest: u128, adds_up: bool) -> Testimony {
-        Testimony { digest: Sum(digest), adds_up: Some(adds_up) }
+    fn rehashed(digest: u128, adds_up: bool) -> DigestReport {
+        DigestReport { digest: Sum(digest), adds_up: Some(adds_up) }
     }
 
     const fn wrong(truth: u128) -> Finding {
@@ -86,36 +91,36 @@ mod tests {
     }
 
     #[test]
-    fn most_members_are_right_whoever_leads() {
-        assert_eq!(judge(kept(1), true, &[kept(1)], 3), Finding::Right);
-        assert_eq!(judge(kept(2), true, &[kept(1), kept(1)], 3), wrong(1));
-        assert_eq!(judge(kept(2), true, &[kept(1)], 3), Finding::Open, "the third decides");
-        assert_eq!(judge(kept(2), true, &[kept(1), kept(3)], 3), Finding::Open);
-        assert_eq!(judge(kept(1), true, &[], 1), Finding::Right);
+    fn majority_digest_wins_regardless_of_role() {
+        assert_eq!(assess(running(1), true, &[running(1)], 3), Finding::Right);
+        assert_eq!(assess(running(2), true, &[running(1), running(1)], 3), wrong(1));
+        assert_eq!(assess(running(2), true, &[running(1)], 3), Finding::Open, "the third decides");
+        assert_eq!(assess(running(2), true, &[running(1), running(3)], 3), Finding::Open);
+        assert_eq!(assess(running(1), true, &[], 1), Finding::Right);
     }
 
     #[test]
-    fn who_is_no_member_has_no_vote() {
-        assert_eq!(judge(kept(2), false, &[kept(2)], 3), Finding::Open);
-        assert_eq!(judge(kept(2), false, &[kept(1), kept(1)], 3), wrong(1));
-        assert_eq!(judge(kept(1), false, &[kept(1), kept(1)], 3), Finding::Right);
+    fn non_member_does_not_count_towards_majority() {
+        assert_eq!(assess(running(2), false, &[running(2)], 3), Finding::Open);
+        assert_eq!(assess(running(2), false, &[running(1), running(1)], 3), wrong(1));
+        assert_eq!(assess(running(1), false, &[running(1), running(1)], 3), Finding::Right);
     }
 
     #[test]
-    fn of_two_the_one_that_contradicts_itself_is_wrong() {
-        assert_eq!(judge(kept(1), true, &[kept(2)], 2), Finding::Open);
-        assert_eq!(judge(counted(1, true), true, &[counted(2, true)], 2), Finding::Open);
-        assert_eq!(judge(counted(1, true), true, &[counted(2, false)], 2), Finding::Right);
-        assert_eq!(judge(counted(1, false), true, &[counted(2, true)], 2), wrong(2));
-        assert_eq!(judge(counted(1, true), true, &[], 2), Finding::Open, "nobody says anything");
+    fn self_contradicting_member_of_two_is_wrong() {
+        assert_eq!(assess(running(1), true, &[running(2)], 2), Finding::Open);
+        assert_eq!(assess(rehashed(1, true), true, &[rehashed(2, true)], 2), Finding::Open);
+        assert_eq!(assess(rehashed(1, true), true, &[rehashed(2, false)], 2), Finding::Right);
+        assert_eq!(assess(rehashed(1, false), true, &[rehashed(2, true)], 2), wrong(2));
+        assert_eq!(assess(rehashed(1, true), true, &[], 2), Finding::Open, "no other reports");
         assert_eq!(
-            judge(counted(1, false), true, &[counted(1, false)], 2),
+            assess(rehashed(1, false), true, &[rehashed(1, false)], 2),
             Finding::Wrong { truth: None }
         );
     }
 
     #[test]
-    fn equal_digests_do_not_help_who_contradicts_itself() {
-        assert_eq!(judge(counted(1, false), true, &[kept(1), kept(1)], 3), wrong(1));
+    fn self_contradicting_member_is_wrong_despite_equal_digests() {
+        assert_eq!(assess(rehashed(1, false), true, &[running(1), running(1)], 3), wrong(1));
     }
 }

@@ -1,92 +1,93 @@
-//! What the cores ask of their caller.
+//! Effects: the I/O that a primary or replica requests from its caller.
 
-use crate::promotion::Word;
+use crate::promotion::PromiseReply;
 use crate::{Entry, Epoch, Head, Index, Ticket};
 
-/// A write handed to the log. The caller reports it durable in the order of the tokens.
+/// Sequence number of a log write. The caller reports writes as durable in token order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IoToken(pub u64);
 
-/// To be carried out in order.
+/// An action for the caller to execute, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Keep the epoch. Durable before anything that is logged after it.
+    /// Persist the epoch. It must be durable before any later log write.
     KeepEpoch {
-        /// Reported when durable.
+        /// Pass this to `persisted` once the write is durable.
         token: IoToken,
-        /// Never lower than the one kept before.
+        /// The epoch, which never decreases.
         epoch: Epoch,
     },
     /// Append to the log.
     Append {
-        /// Reported when durable.
+        /// Pass this to `persisted` once the write is durable.
         token: IoToken,
-        /// Consecutive, following the log's last.
+        /// Consecutive entries that continue the log.
         entries: Vec<Entry>,
     },
-    /// Drop what the log holds after `last`. None of it is committed, but some may have been
-    /// answered: keep the changes first, see [`crate::discarded`].
+    /// Truncate the log after `last`. The removed entries are uncommitted, but clients may have
+    /// received acknowledgements for them, so save them first (see [`crate::discarded`]).
     Truncate {
-        /// Reported when durable.
+        /// Pass this to `persisted` once the truncation is durable.
         token: IoToken,
-        /// Where the log ends from now on.
+        /// The new end of the log.
         last: Head,
     },
-    /// Entries up to here may reach the engine.
+    /// Apply committed entries to the storage engine.
     Commit {
-        /// Never lower than before.
+        /// The commit index, which never decreases.
         through: Index,
     },
-    /// Answer a writer: its level is reached.
+    /// Acknowledge a write: it has reached its level.
     Acked {
-        /// Whose.
+        /// The waiting request.
         ticket: Ticket,
-        /// How many members had confirmed it, the primary included.
+        /// Number of members that have the write, including the primary.
         acked_by: u32,
     },
-    /// Answer a writer: a newer primary exists, so nobody will confirm this write any more.
+    /// Fail a waiting request: this node can no longer confirm it, usually because a newer primary
+    /// exists.
     Lost {
-        /// Whose.
+        /// The waiting request.
         ticket: Ticket,
     },
-    /// This node led when it was asked: see [`crate::Primary::ask`].
+    /// A quorum has confirmed this node's leadership (see [`crate::Primary::confirm_leadership`]).
     Leads {
-        /// Who asked.
+        /// The waiting request.
         ticket: Ticket,
     },
-    /// The replica's progress changed: tell the primary at once.
+    /// Send the replica's progress to the primary immediately.
     Report,
-    /// Tell the primary that this node followed it when this question came.
+    /// Reply to a leadership check: this node still followed the primary when the check arrived.
     Follows {
-        /// Which.
+        /// The round of the check.
         round: u64,
     },
-    /// A promise is durable: answer the candidate that asked for it.
+    /// Reply to the candidate: the promise is durable.
     Promised {
-        /// What was promised.
+        /// The promised epoch.
         epoch: Epoch,
-        /// Where the log ended at that moment, and whether it lacked something.
-        word: Word,
+        /// The state of the log at the time of the promise.
+        word: PromiseReply,
     },
-    /// This member has all entries again that it may have confirmed: keep that. It need not be durable at
-    /// once.
+    /// Record that this member has caught up with every entry that it may have acknowledged. The
+    /// record need not be durable immediately.
     Filled,
-    /// Fetch and install the primary's snapshot, then call [`crate::Replica::installed`].
-    /// Entries of the log that it lacks go the way of truncated ones.
+    /// Download and install the primary's snapshot, then call [`crate::Replica::installed`]. Save
+    /// the local entries that it discards, as for a truncation.
     Install {
-        /// What state it is of.
+        /// The last entry that the snapshot covers.
         at: Head,
     },
-    /// End the connection to this primary and look for another.
+    /// Close the connection to this primary and look for another one.
     Leave,
-    /// Stop following anybody until an operator has looked at it.
+    /// Stop replicating until an operator intervenes.
     Halt(Fault),
 }
 
-/// Why a replica stopped for good. Each names two facts that cannot both be right.
+/// A conflict that halts a replica permanently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The primary's history parts from ours before our commit index.
+    /// The primary's history diverges from this node's before this node's commit index.
     #[error(
         "the primary's log diverges from this node's after index {common}, but this node has \
          committed entries up to index {commit} and may hold the only copy of acknowledged \
@@ -96,10 +97,10 @@ pub enum Fault {
     WouldLoseCommitted {
         /// The last common index.
         common: Index,
-        /// Known to be committed here.
+        /// This node's commit index.
         commit: Index,
     },
-    /// Another history of the same name.
+    /// The primary has a different history under the same group name.
     #[error(
         "the primary has a different history under the same group name: one of the two nodes was \
          restored from a backup, lost its data or has another group's data directory. This node \

@@ -1,84 +1,85 @@
-//! How a replica joins: LOG, TRUNCATE_TO or SNAPSHOT.
+//! The replication handshake: decides whether a replica streams the log, truncates first, or needs
+//! a snapshot.
 //!
-//! The replica says where its history ends. If the primary's has the same hash there, the log
-//! goes on from that point. Else the two are compared by bisection, one index a step, until the
-//! last common one is found. If that is no longer in a log, the whole state travels.
+//! The replica reports the end of its log. If the primary has the same hash at that index,
+//! streaming continues from there. Otherwise a binary search, with one round trip per step, finds
+//! the last common index. If either log no longer has that index, the primary sends a snapshot.
 
 use serde::{Deserialize, Serialize};
 
 use crate::mutants::{self, Mutant};
 use crate::{Epoch, Hash, Head, Index};
 
-/// What a replica says first.
+/// A replica's first message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The name of its group.
+    /// The replica's group name.
     pub group: String,
-    /// Its own name.
+    /// The replica's member name.
     pub member: String,
-    /// The highest epoch it has promised to follow.
+    /// The highest epoch that it has promised to follow.
     pub epoch: Epoch,
-    /// The hash of the first entry of its history, which no other history has; none while empty.
+    /// Hash of its first entry, which identifies the history. `None` if the log is empty.
     pub birth: Option<Hash>,
-    /// Where its log ends.
+    /// The end of its log.
     pub head: Head,
     /// The oldest index whose hash it still knows.
     pub base: Index,
-    /// What it knows to be committed.
+    /// Its commit index.
     pub commit: Index,
 }
 
-/// What the primary knows of its own history.
+/// The primary's side of the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Local {
-    /// The name of its group.
+    /// The primary's group name.
     pub group: String,
-    /// Its epoch.
+    /// The primary's epoch.
     pub epoch: Epoch,
-    /// The hash of its first entry.
+    /// Hash of its first entry.
     pub birth: Option<Hash>,
-    /// Where its log ends.
+    /// The end of its log.
     pub head: Head,
-    /// The oldest index whose hash it still knows; entries after it are in the log.
+    /// The oldest index whose hash it still knows. All later entries are in the log.
     pub base: Index,
 }
 
-/// How the replica is brought up to date.
+/// The way in which a replica catches up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Plan {
-    /// The log goes on after the replica's head.
+    /// Stream the log from the replica's head.
     Log,
-    /// First drop everything after this index, which is common to both.
+    /// Truncate after this last common index, then stream.
     TruncateTo(Index),
-    /// Take the primary's state first.
+    /// Install the primary's snapshot, then stream.
     Snapshot,
 }
 
-/// Why a primary does not serve a replica.
+/// The reason why a primary rejects a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// Ask another member.
+    /// The replica should try another member.
     #[error("this node is not the primary")]
     NotPrimary,
-    /// Configuration mistake.
+    /// Misconfiguration: the group names differ.
     #[error("the node belongs to replication group `{group}`")]
     OtherGroup {
-        /// Ours.
+        /// The primary's group name.
         group: String,
     },
-    /// Configuration mistake.
+    /// Misconfiguration: the replica is not a member.
     #[error("`{member}` is not in the primary's replication.members")]
     UnknownMember {
-        /// The asking node.
+        /// The replica's name.
         member: String,
     },
-    /// Its data is not ours.
+    /// The replica's data comes from another history.
     #[error("the replica's data comes from a different history under the same group name")]
     ForeignHistory,
-    /// The primary is the stale one, and now knows it.
+    /// The replica has seen a newer epoch, which fences this primary.
     #[error("the replica is in epoch {epoch}, which is newer than the primary's")]
     StalePrimary {
-        /// The replica's.
+        /// The replica's epoch.
         epoch: Epoch,
     },
 }
@@ -90,21 +91,21 @@ pub struct Join {
     head: Head,
     floor: Index,
     compare: Index,
-    /// The highest index known to be equal, the lowest known to differ.
+    /// The highest index known to match, and the lowest known to differ.
     bounds: Option<(Option<Index>, Index)>,
 }
 
-/// What the handshake needs next.
+/// The next step of a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The hash of both sides at this index.
+    /// Get both sides' hashes at this index and pass them to [`Join::compared`].
     Compare(Index),
-    /// Agreed.
+    /// The handshake is complete.
     Done(Plan),
 }
 
 impl Join {
-    /// Looks at a hello. A foreign or newer one is refused here.
+    /// Starts a handshake. Rejects a replica from another group or history, or with a newer epoch.
     pub fn start(hello: &Hello, local: &Local) -> Result<(Self, Step), Refusal> {
         if hello.group != local.group {
             return Err(Refusal::OtherGroup { group: local.group.clone() });
@@ -112,9 +113,9 @@ impl Join {
         if local.epoch < hello.epoch {
             return Err(Refusal::StalePrimary { epoch: hello.epoch });
         }
-        // A history of which nothing is committed never came to be: it may be dropped whole.
-        let came_to_be = hello.commit != Index::ZERO;
-        if came_to_be && hello.birth.is_some() && hello.birth != local.birth {
+        // A history without committed entries may be discarded entirely.
+        let has_commits = hello.commit != Index::ZERO;
+        if has_commits && hello.birth.is_some() && hello.birth != local.birth {
             return Err(Refusal::ForeignHistory);
         }
         let compare = hello.head.index().min(local.head.index());
@@ -125,7 +126,8 @@ impl Join {
         Ok((join, step))
     }
 
-    /// Takes the hashes at the index of the last step; none if a side no longer has it.
+    /// Advances the search with the hashes at the requested index. `None` means that a side has
+    /// compacted it.
     pub fn compared(&mut self, ours: Option<Hash>, theirs: Option<Hash>) -> Step {
         let (Some(ours), Some(theirs)) = (ours, theirs) else {
             return Step::Done(Plan::Snapshot);
@@ -140,14 +142,14 @@ impl Join {
         self.bounds = Some(bounds);
         match bounds {
             (Some(same), differs) if same.next() == differs => Step::Done(self.agree_on(same)),
-            (Some(same), differs) => self.ask(Index(same.0.midpoint(differs.0))),
-            // Differs at the oldest index that both still know.
+            (Some(same), differs) => self.compare_at(Index(same.0.midpoint(differs.0))),
+            // The logs differ at the oldest index that both still have.
             (None, differs) if differs == self.floor => Step::Done(Plan::Snapshot),
-            (None, _) => self.ask(self.floor),
+            (None, _) => self.compare_at(self.floor),
         }
     }
 
-    const fn ask(&mut self, index: Index) -> Step {
+    const fn compare_at(&mut self, index: Index) -> Step {
         self.compare = index;
         Step::Compare(index)
     }
@@ -156,13 +158,13 @@ impl Join {
         if common == self.theirs.index() { Plan::Log } else { Plan::TruncateTo(common) }
     }
 
-    /// The replica's hash at `index`, if its hello told.
+    /// Returns the replica's hash at `index`, if that is the head in its hello.
     #[must_use]
-    pub fn told(&self, index: Index) -> Option<Hash> {
+    pub fn replica_hash(&self, index: Index) -> Option<Hash> {
         (index == self.theirs.index()).then_some(self.theirs.hash)
     }
 
-    /// The primary's hash at `index`, if it is its head.
+    /// Returns the primary's hash at `index`, if that is its head.
     #[must_use]
     pub fn own(&self, index: Index) -> Option<Hash> {
         (index == self.head.index()).then_some(self.head.hash)
@@ -176,7 +178,8 @@ mod tests {
 
     use super::*;
 
-    /// A history of `common` shared entries, then `own` entries of `epoch`. Heads by index.
+    /// Returns the heads, by index, of `common` shared entries followed by `own` entries of
+    /// `epoch`.
     fn history(common: u64, own: u64, epoch: u64) -> Vec<Head> {
         let mut heads = vec![Head::genesis("g")];
         for i in 0..common + own {
@@ -223,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_behind_or_level_goes_on_from_the_log() {
+    fn lagging_or_current_replica_streams_from_log() {
         let primary = history(10, 0, 1);
         assert_eq!(join(&primary[..5], 0, &primary, 0), (Plan::Log, 1));
         assert_eq!(join(&primary, 0, &primary, 0), (Plan::Log, 1));
@@ -231,22 +234,26 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_ahead_drops_its_tail() {
+    fn replica_ahead_of_primary_truncates() {
         let replica = history(10, 0, 1);
         assert_eq!(join(&replica, 0, &replica[..8], 0), (Plan::TruncateTo(Index(7)), 1));
     }
 
     #[test]
-    fn what_is_no_longer_in_the_log_comes_as_a_snapshot() {
+    fn compacted_common_index_requires_snapshot() {
         let primary = history(10, 0, 1);
         assert_eq!(join(&primary[..5], 0, &primary, 6).0, Plan::Snapshot);
         assert_eq!(join(&primary[..7], 0, &primary, 6).0, Plan::Log);
         let (ours, theirs) = (history(3, 9, 2), history(3, 5, 3));
-        assert_eq!(join(&theirs, 0, &ours, 5).0, Plan::Snapshot, "they part below the log");
+        assert_eq!(
+            join(&theirs, 0, &ours, 5).0,
+            Plan::Snapshot,
+            "the logs diverge before the primary's base"
+        );
     }
 
     #[test]
-    fn a_newer_replica_and_a_foreign_one_are_refused() {
+    fn newer_or_foreign_replica_is_rejected() {
         let heads = history(3, 0, 1);
         let hello = Hello {
             group: "g".into(),
@@ -266,15 +273,15 @@ mod tests {
         };
         let start = |local: Local| Join::start(&hello, &local).map(|_| ());
         assert_eq!(start(local.clone()), Err(Refusal::StalePrimary { epoch: Epoch(3) }));
-        let anew = Local { epoch: Epoch(9), birth: Some(Hash(1)), ..local.clone() };
-        assert_eq!(start(anew), Err(Refusal::ForeignHistory));
+        let recreated = Local { epoch: Epoch(9), birth: Some(Hash(1)), ..local.clone() };
+        assert_eq!(start(recreated), Err(Refusal::ForeignHistory));
         let other = Local { group: "h".into(), ..local };
         assert!(matches!(start(other), Err(Refusal::OtherGroup { .. })));
     }
 
     proptest! {
         #[test]
-        fn bisection_finds_the_last_common_index(
+        fn binary_search_finds_last_common_index(
             common in 1u64..60, ours in 0u64..60, theirs in 0u64..60,
             our_base in 0u64..60, their_base in 0u64..60,
         ) {

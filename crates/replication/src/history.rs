@@ -1,8 +1,7 @@
-//! The identity of a history: entries chained by hash.
+//! The hash chain that identifies a log's history, and the epoch boundaries within it.
 //!
-//! `hash[i] = H(hash[i-1], epoch, index, command)`, so two logs with the same hash at an index
-//! are the same up to there, and where they part can be found by bisection
-//! ([`crate::handshake`]).
+//! `hash[i] = H(hash[i-1], epoch, index, command)`. Two logs with the same hash at an index are
+//! identical up to it, so a binary search finds where they diverge (see [`crate::handshake`]).
 
 use std::fmt;
 
@@ -29,21 +28,21 @@ impl fmt::Debug for Hash {
     }
 }
 
-/// Keeps the hashes of the chain apart from those of digests, which hash other things.
+/// The seeds separate the hash domains: the chain, request fingerprints and record digests.
 const CHAIN_SEED: u64 = 0x5175_6172_7465_7401;
 const REQUEST_SEED: u64 = 0x5175_6172_7465_7404;
 
-/// How far a history goes: its last position, and the hash over all of it.
+/// The end of a history: its last position and chained hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// The last entry; index 0 if there is none.
+    /// Position of the last entry. The index is 0 for an empty history.
     pub position: Position,
-    /// The chained hash up to and with it.
+    /// The chained hash, including that entry.
     pub hash: Hash,
 }
 
 impl Head {
-    /// The empty history of a group. Groups of different names never agree on an entry.
+    /// Returns the empty history of a group. Groups with different names share no hash.
     #[must_use]
     pub fn genesis(group: &str) -> Self {
         let mut hasher = Xxh3::with_seed(CHAIN_SEED);
@@ -51,13 +50,13 @@ impl Head {
         Self { position: Position::default(), hash: Hash(hasher.digest128()) }
     }
 
-    /// The index of the last entry.
+    /// Returns the index of the last entry.
     #[must_use]
     pub const fn index(&self) -> Index {
         self.position.index
     }
 
-    /// The entry that continues this history with `command`.
+    /// Returns the entry that appends `command` to this history.
     #[must_use]
     pub fn extend(&self, epoch: Epoch, command: Bytes) -> Entry {
         let position = Position { epoch, index: self.index().next() };
@@ -67,18 +66,17 @@ impl Head {
 }
 
 fn chain(previous: Hash, position: Position, command: &[u8]) -> Hash {
-    let mut before = [0; 32];
-    before[..16].copy_from_slice(&previous.0.to_le_bytes());
-    before[16..24].copy_from_slice(&position.epoch.0.to_le_bytes());
-    before[24..].copy_from_slice(&position.index.0.to_le_bytes());
+    let mut header = [0; 32];
+    header[..16].copy_from_slice(&previous.0.to_le_bytes());
+    header[16..24].copy_from_slice(&position.epoch.0.to_le_bytes());
+    header[24..].copy_from_slice(&position.index.0.to_le_bytes());
     let mut hasher = Xxh3::with_seed(CHAIN_SEED);
-    hasher.update(&before);
+    hasher.update(&header);
     hasher.update(command);
     Hash(hasher.digest128())
 }
 
-/// A hash of several byte strings in order, each told apart from its neighbours: to recognise a
-/// repeated request.
+/// Hashes a sequence of length-prefixed byte strings. Used to recognize a retried request.
 pub fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
     let mut hasher = Xxh3::with_seed(REQUEST_SEED);
     for part in parts {
@@ -88,18 +86,18 @@ pub fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
     hasher.digest128()
 }
 
-/// One entry of the log, with the hash of the history it ends.
+/// A log entry with its chained hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Where it stands.
+    /// The entry's epoch and index.
     pub position: Position,
-    /// The chained hash up to and with it.
+    /// The chained hash, including this entry.
     pub hash: Hash,
-    /// What it does: see [`crate::command`].
+    /// The encoded [`Command`](crate::command::Command).
     pub command: Bytes,
 }
 
-/// A log record too short to be an entry.
+/// Error for a log record that is too short to be an entry.
 #[derive(Debug, thiserror::Error)]
 #[error("the log record at index {0} is not a valid replication entry")]
 pub struct InvalidPayload(Index);
@@ -107,13 +105,13 @@ pub struct InvalidPayload(Index);
 const HASH_BYTES: usize = size_of::<u128>();
 
 impl Entry {
-    /// The history that ends here.
+    /// Returns the head of the history that ends with this entry.
     #[must_use]
     pub const fn head(&self) -> Head {
         Head { position: self.position, hash: self.hash }
     }
 
-    /// Whether this continues `head` and says the truth about its own hash.
+    /// Returns true if this entry directly follows `head` and its hash is valid.
     #[must_use]
     pub fn follows(&self, head: &Head) -> bool {
         self.position.index == head.index().next()
@@ -121,8 +119,8 @@ impl Entry {
             && self.hash == chain(head.hash, self.position, &self.command)
     }
 
-    /// What is logged: hash (16 bytes, little endian), then the command. Epoch and index are
-    /// fields of the log's own record.
+    /// Encodes the WAL payload: the hash (16 bytes, little endian), then the command. The WAL
+    /// record itself holds epoch and index.
     #[must_use]
     pub fn to_payload(&self) -> Bytes {
         let mut payload = BytesMut::with_capacity(HASH_BYTES + self.command.len());
@@ -131,7 +129,7 @@ impl Entry {
         payload.freeze()
     }
 
-    /// The entry in a log record.
+    /// Decodes a WAL payload.
     pub fn from_payload(position: Position, payload: &Bytes) -> Result<Self, InvalidPayload> {
         let (hash, _) =
             payload.split_first_chunk::<HASH_BYTES>().ok_or(InvalidPayload(position.index))?;
@@ -140,13 +138,14 @@ impl Entry {
     }
 }
 
-/// Where each epoch of a history begins: tells for any position whether it is on the history.
+/// The first index of each epoch in a history. It determines whether a position belongs to that
+/// history.
 ///
-/// Epochs that begin below what the history still remembers are forgotten, oldest first.
+/// The list is bounded: the oldest epochs are dropped first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Epochs(Vec<(Epoch, Index)>);
 
-/// Epochs remembered. One is added each time a primary starts.
+/// Maximum number of epochs kept. Each start of a primary adds one.
 const EPOCHS_MAX: usize = 4096;
 
 /// Marks the indexes that a restore skipped. No entry has this epoch.
@@ -170,7 +169,7 @@ impl Epochs {
         }
     }
 
-    /// Takes the next entry of the history.
+    /// Records the position of the next entry.
     pub fn push(&mut self, position: Position) {
         if self.0.last().is_none_or(|(epoch, _)| *epoch < position.epoch) {
             if self.0.len() == EPOCHS_MAX {
@@ -180,7 +179,7 @@ impl Epochs {
         }
     }
 
-    /// Forgets what comes after `last`.
+    /// Drops the epochs that start after `last`.
     pub fn truncate(&mut self, last: Index) {
         self.0.retain(|(_, first)| *first <= last);
     }
@@ -191,16 +190,18 @@ impl Epochs {
         Self(self.0[self.0.len().saturating_sub(count)..].to_vec())
     }
 
-    /// The epoch of the entry at `index`, if the index is not older than what is remembered.
+    /// Returns the epoch of the entry at `index`, or `None` if it precedes the oldest known epoch.
     #[must_use]
     pub fn at(&self, index: Index) -> Option<Epoch> {
         let after = self.0.partition_point(|(_, first)| *first <= index);
         Some(self.0[after.checked_sub(1)?].0)
     }
 
-    /// The last entry that this history can share with one that holds `lost`, which is none of ours.
+    /// Returns the last position that this history can share with a history that contains `lost`, a
+    /// position that is not on this one.
     ///
-    /// Exact if `lost` is of an epoch of which we have entries: those are the same in both.
+    /// The result is exact if this history has entries of `lost`'s epoch, because those are the
+    /// same in both.
     #[must_use]
     pub fn common(&self, lost: Position) -> Position {
         let later = self.0.iter().find(|(epoch, _)| *epoch > lost.epoch);
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_follows_only_its_own_history() {
+    fn entry_follows_only_its_own_history() {
         let genesis = Head::genesis("orders");
         let first = entry(&genesis, 1, "a");
         let second = entry(&first.head(), 1, "b");
@@ -250,22 +251,22 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_command_or_epoch_shows_in_the_hash() {
+    fn changed_command_or_epoch_invalidates_hash() {
         let genesis = Head::genesis("orders");
-        let honest = entry(&genesis, 1, "a");
-        assert!(!Entry { command: Bytes::from_static(b"b"), ..honest }.follows(&genesis));
-        let later = Position { epoch: Epoch(2), ..honest.position };
-        assert!(!Entry { position: later, ..honest }.follows(&genesis));
+        let valid = entry(&genesis, 1, "a");
+        assert!(!Entry { command: Bytes::from_static(b"b"), ..valid }.follows(&genesis));
+        let later = Position { epoch: Epoch(2), ..valid.position };
+        assert!(!Entry { position: later, ..valid }.follows(&genesis));
     }
 
     #[test]
-    fn an_epoch_never_falls_along_a_history() {
+    fn entry_with_lower_epoch_does_not_follow() {
         let first = entry(&Head::genesis("orders"), 5, "a");
         assert!(!entry(&first.head(), 4, "b").follows(&first.head()));
     }
 
     #[test]
-    fn an_entry_survives_the_log() {
+    fn payload_encoding_round_trips() {
         let first = entry(&Head::genesis("orders"), 1, "abc");
         let payload = first.to_payload();
         assert_eq!(Entry::from_payload(first.position, &payload).unwrap(), first);
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn the_epoch_of_an_index_is_that_of_its_run() {
+    fn epoch_lookup_and_common_position_follow_boundaries() {
         let mut epochs = Epochs::default();
         for (epoch, index) in [(1, 1), (1, 2), (3, 3), (3, 4), (4, 5)] {
             epochs.push(Position { epoch: Epoch(epoch), index: Index(index) });
@@ -288,8 +289,8 @@ mod tests {
             let common = epochs.common(lost);
             (common.epoch.0, common.index.0)
         };
-        assert_eq!(common(1, 9), (1, 2), "epoch 1 went on elsewhere");
-        assert_eq!(common(2, 2), (1, 1), "of epoch 2 we have nothing");
+        assert_eq!(common(1, 9), (1, 2), "epoch 1 continued in the other history");
+        assert_eq!(common(2, 2), (1, 1), "this history has no entry of epoch 2");
         assert_eq!(common(9, 5), (3, 4));
         epochs.truncate(Index(4));
         assert_eq!(epochs.at(Index(5)), Some(Epoch(3)));

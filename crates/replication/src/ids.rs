@@ -1,11 +1,11 @@
-//! Names and positions.
+//! Epochs, log positions and member IDs.
 
 use std::fmt;
 
 pub use consensus::Index;
 use serde::{Deserialize, Serialize};
 
-/// The time in office of one primary. Epochs only grow; the log stores them as terms.
+/// The tenure of one primary, like a Raft term. Epochs only increase. The WAL stores them as terms.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The epoch after this one.
+    /// Returns the next epoch.
     ///
     /// # Panics
     ///
@@ -30,16 +30,17 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// A place in a history. Also the version of a record and the token of a session.
+/// A position in a history. It also serves as a record version and as a session token.
 ///
-/// Positions of one history are ordered like their indexes: epochs never fall along a log.
+/// Within one history, positions are ordered like their indexes, because epochs never decrease
+/// along a log.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Position {
-    /// Whose entry it is.
+    /// The epoch of the primary that wrote the entry.
     pub epoch: Epoch,
-    /// Where it stands; 0 is before the first.
+    /// The log index. 0 precedes the first entry.
     pub index: Index,
 }
 
@@ -49,6 +50,6 @@ impl fmt::Display for Position {
     }
 }
 
-/// A replica, as its primary numbers it: its place in the configured list of members.
+/// Identifies a replica by its position in the configured member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u32);

@@ -1,68 +1,70 @@
-//! Whether a primary still leads: asked of its replicas, without a write and without a clock.
+//! Leadership confirmation for linearizable reads, like Raft's ReadIndex. It needs no log write and
+//! no clock.
 //!
-//! Another primary may have begun of which this one has not heard. Then a majority had promised
-//! before not to follow this one any more. So if a majority, this node included, still follows when
-//! it is asked, there was no other at the moment of the question, and this node has every write that
-//! a quorum had acknowledged by then.
+//! A newer primary can exist only if a majority has promised to stop following this one. So if a
+//! majority, including this node, still follows it when a check arrives, there was no newer primary
+//! when the check started, and this node has every write that a quorum had acknowledged by then.
 //!
-//! Questions are numbered and put one after the other. Who comes while one is on its way shares the
-//! next: an answer to a question from before says nothing of now.
+//! Rounds are numbered, and one is in flight at a time. Requests that arrive meanwhile share the
+//! next round, because an earlier round proves nothing about them.
 
 use std::collections::VecDeque;
 
 use crate::Ticket;
 use crate::mutants::{self, Mutant};
 
-/// The questions of one primary.
+/// The confirmation rounds of one primary.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
-    /// The newest that was put.
-    put: u64,
-    /// A majority has answered up to here.
-    answered: u64,
+    /// The newest round that was started.
+    started: u64,
+    /// The newest round that a majority has confirmed.
+    confirmed: u64,
     waiting: VecDeque<(u64, Ticket)>,
 }
 
 impl Rounds {
-    pub(crate) const fn put(&self) -> u64 {
-        self.put
+    pub(crate) const fn started(&self) -> u64 {
+        self.started
     }
 
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Somebody wants to know from now on.
-    pub(crate) fn ask(&mut self, ticket: Ticket) {
-        let old = self.put != 0 && mutants::is(Mutant::OldAnswersCount);
-        let round = if old { self.put } else { self.put + 1 };
+    /// Queues a request for the next round.
+    pub(crate) fn enqueue(&mut self, ticket: Ticket) {
+        let mut round = self.started + 1;
+        if mutants::is(Mutant::OldAnswersCount) {
+            round = self.started.max(1);
+        }
         self.waiting.push_back((round, ticket));
     }
 
-    /// Takes how far each replica has answered. Returns who knows now, and puts the next question if
-    /// somebody waits for one.
-    pub(crate) fn take_answered(&mut self, replicas: &mut [u64]) -> Vec<Ticket> {
+    /// Takes each replica's newest confirmed round, and returns the requests that a majority has
+    /// now confirmed. Starts the next round if requests wait for it.
+    pub(crate) fn take_confirmed(&mut self, replicas: &mut [u64]) -> Vec<Ticket> {
         replicas.sort_unstable_by_key(|round| std::cmp::Reverse(*round));
-        // This node is one of the majority, which leaves half of the members.
-        let others = replicas.len().div_ceil(2);
-        let others = others.saturating_sub(usize::from(mutants::is(Mutant::LeadsAlone)));
-        let mut known = Vec::new();
+        // This node is part of the majority, so half of the members remain.
+        let needed = replicas.len().div_ceil(2);
+        let needed = needed.saturating_sub(usize::from(mutants::is(Mutant::LeadsAlone)));
+        let mut ready = Vec::new();
         loop {
-            let reached = others.checked_sub(1).map_or(self.put, |nth| replicas[nth]);
-            self.answered = self.answered.max(reached);
+            let reached = needed.checked_sub(1).map_or(self.started, |nth| replicas[nth]);
+            self.confirmed = self.confirmed.max(reached);
             while let Some((_, ticket)) =
-                self.waiting.pop_front_if(|(round, _)| *round <= self.answered)
+                self.waiting.pop_front_if(|(round, _)| *round <= self.confirmed)
             {
-                known.push(ticket);
+                ready.push(ticket);
             }
-            if self.waiting.is_empty() || self.answered < self.put {
-                return known;
+            if self.waiting.is_empty() || self.confirmed < self.started {
+                return ready;
             }
-            self.put += 1;
+            self.started += 1;
         }
     }
 
-    /// Nobody will be told any more.
+    /// Removes all waiting requests.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Ticket> {
         std::mem::take(&mut self.waiting).into_iter().map(|(_, ticket)| ticket)
     }
@@ -72,44 +74,44 @@ impl Rounds {
 mod tests {
     use super::*;
 
-    fn known(rounds: &mut Rounds, replicas: &[u64]) -> Vec<u64> {
-        let known = rounds.take_answered(&mut replicas.to_vec());
-        known.into_iter().map(|ticket| ticket.0).collect()
+    fn ready(rounds: &mut Rounds, replicas: &[u64]) -> Vec<u64> {
+        let ready = rounds.take_confirmed(&mut replicas.to_vec());
+        ready.into_iter().map(|ticket| ticket.0).collect()
     }
 
     #[test]
-    fn alone_it_leads_at_once() {
+    fn single_member_confirms_immediately() {
         let mut rounds = Rounds::default();
-        rounds.ask(Ticket(1));
-        rounds.ask(Ticket(2));
-        assert_eq!(known(&mut rounds, &[]), [1, 2]);
+        rounds.enqueue(Ticket(1));
+        rounds.enqueue(Ticket(2));
+        assert_eq!(ready(&mut rounds, &[]), [1, 2]);
     }
 
     #[test]
-    fn who_comes_while_a_question_is_on_its_way_waits_for_the_next() {
+    fn request_during_round_waits_for_next_round() {
         let mut rounds = Rounds::default();
-        rounds.ask(Ticket(1));
-        assert_eq!(known(&mut rounds, &[0, 0]), []);
-        assert_eq!(rounds.put(), 1);
-        rounds.ask(Ticket(2));
-        rounds.ask(Ticket(3));
-        assert_eq!(known(&mut rounds, &[0, 0]), []);
-        assert_eq!(rounds.put(), 1, "one at a time");
-        assert_eq!(known(&mut rounds, &[0, 1]), [1], "of three, one other is enough");
-        assert_eq!(rounds.put(), 2);
-        assert_eq!(known(&mut rounds, &[1, 1]), []);
-        assert_eq!(known(&mut rounds, &[2, 1]), [2, 3]);
-        assert_eq!(rounds.put(), 2, "nobody asks");
+        rounds.enqueue(Ticket(1));
+        assert_eq!(ready(&mut rounds, &[0, 0]), []);
+        assert_eq!(rounds.started(), 1);
+        rounds.enqueue(Ticket(2));
+        rounds.enqueue(Ticket(3));
+        assert_eq!(ready(&mut rounds, &[0, 0]), []);
+        assert_eq!(rounds.started(), 1, "one at a time");
+        assert_eq!(ready(&mut rounds, &[0, 1]), [1], "one replica completes a majority of three");
+        assert_eq!(rounds.started(), 2);
+        assert_eq!(ready(&mut rounds, &[1, 1]), []);
+        assert_eq!(ready(&mut rounds, &[2, 1]), [2, 3]);
+        assert_eq!(rounds.started(), 2, "no request is waiting");
     }
 
     #[test]
-    fn an_answer_stays_one_when_its_replica_goes() {
+    fn confirmed_round_survives_replica_disconnect() {
         let mut rounds = Rounds::default();
-        rounds.ask(Ticket(1));
-        assert_eq!(known(&mut rounds, &[0, 0]), []);
-        assert_eq!(known(&mut rounds, &[1, 0]), [1]);
-        rounds.ask(Ticket(2));
-        assert_eq!(known(&mut rounds, &[0, 0]), []);
-        assert_eq!(rounds.put(), 2);
+        rounds.enqueue(Ticket(1));
+        assert_eq!(ready(&mut rounds, &[0, 0]), []);
+        assert_eq!(ready(&mut rounds, &[1, 0]), [1]);
+        rounds.enqueue(Ticket(2));
+        assert_eq!(ready(&mut rounds, &[0, 0]), []);
+        assert_eq!(rounds.started(), 2);
     }
 }

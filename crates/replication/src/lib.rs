@@ -1,44 +1,101 @@
-//! Primary-replica log shipping and its history rules, without I/O.
+//! Primary-replica log shipping without I/O.
 //!
-//! One member of a replication group is the [`Primary`], the others are [`Replica`]s. Both are
-//! deterministic state machines that own no socket, file, clock or thread. Their caller
+//! One member of a replication group is the [`Primary`], and the others are [`Replica`]s. Both are
+//! deterministic state machines that own no socket, file, clock or thread.
 //!
-//! 1. feeds inputs, in any order: writes and acknowledgements to the primary, the primary's
-//!    messages to the replica, and `persisted` when the log has made a token durable;
-//! 2. after each input takes the [`Effect`]s and carries them out in order;
-//! 3. reads entries for a replica straight from the log, at the replica's pace: the core sends
+//! # Example
+//!
+//! A primary with two replicas acknowledges a write at the `quorum` level:
+//!
+//! ```
+//! use replication::ack::Confirmed;
+//! use replication::{AckLevel, Effect, Epoch, Epochs, Head, Index, MemberId, Primary, Recovered, Ticket};
+//!
+//! let empty = Recovered {
+//!     epoch: Epoch(0),
+//!     head: Head::genesis("orders"),
+//!     commit: Index::ZERO,
+//!     epochs: Epochs::default(),
+//!     is_filling: false,
+//! };
+//! let (replicas, nonce) = (2, 42);
+//! let mut primary = Primary::start(replicas, empty, nonce);
+//! let index = primary.append("an encoded command".into())?.index;
+//! primary.wait(Ticket(1), index, AckLevel::Quorum);
+//!
+//! for effect in primary.take_effects() {
+//!     // A real caller writes and fsyncs before it reports the token.
+//!     if let Effect::KeepEpoch { token, .. } | Effect::Append { token, .. } = effect {
+//!         primary.persisted(token);
+//!     }
+//! }
+//! assert_eq!(primary.take_effects(), [], "the primary alone is not a quorum");
+//!
+//! // One replica connects and reports that the write is on its disk.
+//! let session = primary.connected(MemberId(0));
+//! let progress = Confirmed { received: index, durable: index };
+//! assert!(primary.report(MemberId(0), session, progress, Index::ZERO));
+//! let acked = Effect::Acked { ticket: Ticket(1), acked_by: 2 };
+//! assert_eq!(primary.take_effects(), [Effect::Commit { through: index }, acked]);
+//! # Ok::<(), replication::Refused>(())
+//! ```
+//!
+//! # Modules
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | `primary`, `replica`, `effect` | The two roles, and the I/O that they request |
+//! | [`ack`], `leadership_check` | Acknowledgement levels; ReadIndex-style leadership confirmation |
+//! | [`promotion`], `catch_up` | Primary election; catching up after data loss |
+//! | [`handshake`], [`wire`] | Finding the last common entry; the wire protocol |
+//! | [`history`], `ids`, `counters` | The hash chain; epochs and positions; I/O tokens |
+//! | [`command`], `record` | Entry payloads; stored values |
+//! | [`consistency`] | Session tokens and bounded staleness |
+//! | [`digest`], [`divergence`] | The incremental state digest; comparing digests between members |
+//! | [`discarded`] | Writes dropped by a failover |
+//! | [`slots`] | Sharding and slot migration |
+//! | `mutants`, `compat` | Injected bugs for mutation testing; deprecated names |
+//!
+//! # The caller's contract
+//!
+//! 1. Feed inputs in any order: writes and progress reports to the primary, the primary's messages
+//!    to the replica, and `persisted` to either once a log write is durable.
+//! 2. After each input, take the [`Effect`]s and execute them in order.
+//! 3. Stream entries to each replica directly from the log, at the replica's pace. The core sends
 //!    no entries, so a slow replica costs the primary neither memory nor time.
 //!
-//! What each level promises once a write is answered, with *n* members:
+//! | Level | Acknowledged when | Lost only if |
+//! | --- | --- | --- |
+//! | `async` | durable on the primary | the primary's disk is lost, or another node takes over |
+//! | `semi` | also received by one replica | two nodes fail |
+//! | `quorum` | durable on a majority, including the primary | a majority of the disks is lost |
+//! | `all` | durable on every member | every disk is lost |
 //!
-//! | ack | answered when | lost only if |
-//! |---|---|---|
-//! | `async` | the primary has it on disk | the primary's disk is lost, or another node takes over |
-//! | `semi` | besides, one replica has received it | two nodes fail |
-//! | `quorum` | a majority, the primary included, has it on disk | a majority of the disks is lost |
-//! | `all` | every member has it on disk | every disk is lost |
+//! A write that cannot reach its level is never acknowledged: the caller reports it as
+//! indeterminate. In a group of one, every level means the primary's disk.
 //!
-//! A level that cannot be met is never answered as if it were met: the caller reports the write
-//! as indeterminate. In a group of one, every level means the primary's own disk.
+//! A group chooses its primary in one of two ways. Either the operator appoints it, and
+//! [`Primary::start`] starts its epoch. Or a majority elects it ([`promotion`]): every node starts
+//! as a [`Replica`], and changes roles with [`Replica::promote`] and [`Replica::from_primary`].
 //!
-//! Who is the primary is either the operator's word, and then [`Primary::start`] begins its epoch; or that of a
-//! majority of the members ([`promotion`]), and then every node starts as a [`Replica`],
-//! [`Replica::promote`] makes it the primary, and [`Primary::demote`] a replica again. A group does one or the other.
+//! **Invariant:** time and randomness are inputs.
 //!
-//! **Invariant:** no clock and no random numbers in here; both come in as arguments.
-//! **Invariant:** an (epoch, index) names one entry for ever. A primary begins every run in an
-//! epoch of its own, so what it may have sent and not kept is never overwritten under the same
-//! name.
-//! **Invariant:** a replica never drops an entry that it knows to be committed. It stops
-//! instead, and says why.
-//! **Invariant:** the commit index never goes back, and counts the primary's own disk.
-//! **Invariant:** a member that has promised an epoch confirms nothing of an older one. For
-//! one that has lost its disk the caller sees to that, with [`promotion::recall`].
+//! **Invariant:** an epoch and an index identify one entry forever. A primary starts every run in
+//! a new epoch, so it never reuses the position of an entry that it sent but did not persist.
+//!
+//! **Invariant:** a replica never drops an entry that it knows to be committed. It halts with a
+//! [`Fault`] instead.
+//!
+//! **Invariant:** the commit index never decreases, and its quorum includes the primary's disk.
+//!
+//! **Invariant:** a member that has promised an epoch acknowledges nothing from an older one.
+//! After a disk loss, the caller ensures this with [`promotion::recover_epoch`].
 //!
 //! The design is described in `docs/design/`: `uncommitted-tail.md` (why only committed entries reach
 //! the engine), `promotion.md` (how a primary is elected) and `hashing.md` (the hash and its uses).
 
 mod ids;
+mod record;
 
 #[cfg(feature = "mutants")]
 pub mod mutants;
@@ -70,7 +127,11 @@ pub mod slots;
 
 pub mod wire;
 
+mod compat;
+
 pub use ack::{AckLevel, Ticket};
+#[allow(deprecated, reason = "keeps the old path")]
+pub use compat::comparison;
 pub use effect::{Effect, Fault, IoToken};
 pub use history::{Entry, Epochs, Hash, Head};
 pub use ids::{Epoch, Index, MemberId, Position};

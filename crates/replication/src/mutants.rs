@@ -1,71 +1,71 @@
-//! Bugs to plant, to see that the tests would notice: `cargo test -p replication --features mutants
-//! --test simulation mutants`.
+//! Injected bugs for mutation testing: `cargo test -p replication --features mutants --test
+//! simulation mutants`.
 //!
-//! Without the feature every question here is answered with a constant `false`.
+//! Without the feature, every switch is a constant `false`.
 
-/// One deliberate bug.
+/// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "mutants"), expect(unreachable_pub, reason = "public with the feature"))]
 pub enum Mutant {
-    /// A promise is answered before it is durable.
+    /// A promise is sent before it is durable.
     PromiseTooEarly,
-    /// An epoch is promised to everybody who asks for it.
+    /// A member promises the same epoch to several candidates.
     PromisesTwice,
-    /// One member less than a majority makes a primary.
+    /// One promise less than a majority elects a primary.
     MinorityDecides,
-    /// The longer log wins a promotion, whatever its epochs.
+    /// The longer log wins an election, regardless of its last epoch.
     LongerLogWins,
-    /// Who has promised a newer epoch meanwhile leads all the same.
+    /// A winner becomes the primary although it has since promised a newer epoch.
     OldMandatesCount,
-    /// A replica counts as durable what it has only received.
+    /// A replica reports received entries as durable.
     ConfirmsTooEarly,
-    /// A write that was overtaken by a truncation counts.
+    /// A write that a truncation has superseded still advances the durable index.
     OldWritesCount,
-    /// A replica takes for committed what is not on its own disk yet.
+    /// A replica commits entries that are not durable locally.
     CommitBeyondDisk,
-    /// Whatever a writer asks for, it is answered when the primary has the write.
+    /// Every write is acknowledged at the `async` level.
     AnswersAlone,
-    /// The primary's own disk is no part of a quorum.
+    /// A quorum need not include the primary's disk.
     QuorumWithoutPrimary,
-    /// Entries of earlier epochs are committed by counting their copies.
+    /// Entries of earlier epochs are committed by counting replicas.
     CommitsOldEpochs,
-    /// A repeated write of an earlier epoch is confirmed by counting its copies.
+    /// A retried write from an earlier epoch is acknowledged by counting replicas.
     OldCopiesCount,
-    /// A restarted primary goes on in its former epoch.
+    /// A restarted primary reuses its previous epoch.
     EpochGoesOn,
-    /// A primary is heard of before its epoch is durable.
+    /// A primary serves replicas before its epoch is durable.
     OpensEarly,
-    /// Whoever has an entry at an index is taken to have the same one.
+    /// The handshake treats entries at the same index as equal.
     HashesIgnored,
-    /// Of what a snapshot lacks, only what is behind its end is kept.
+    /// Installing a snapshot saves only the discarded entries past its end.
     OnlyTheTailIsKept,
-    /// What is removed stays in the digest.
+    /// Deleted records stay in the digest.
     DigestSkipsDeletes,
-    /// A replica takes itself for as new as the last that it heard.
+    /// A replica measures its lag from the last message received.
     ContactIsFreshness,
-    /// A session's token is met by any history that is long enough.
+    /// Any history that is long enough satisfies a session token.
     BareTokens,
-    /// A replica drops what it knows to be committed.
+    /// A replica truncates committed entries.
     TruncatesCommitted,
-    /// A member whose disk is empty speaks for what it may have had.
+    /// The promise of a member with an empty disk counts towards a majority.
     EmptyDisksCount,
-    /// A member that is getting its entries again speaks for all that it had.
+    /// The promise of a member that is still catching up counts towards a majority.
     HalfFilledDisksCount,
-    /// A member with a new disk takes the word of whomever it reaches for what it has promised.
+    /// A member with a new disk recovers its epoch from only some of the other members.
     PromisesGoWithTheDisk,
-    /// A strong reader is told that this node leads by an answer to somebody who asked before.
+    /// A strong read is confirmed by a round that started before the read.
     OldAnswersCount,
-    /// One member less than a majority says that this node still leads.
+    /// One reply less than a majority confirms leadership.
     LeadsAlone,
-    /// Writes of slots that are being given away are taken.
+    /// Writes to fenced slots are accepted.
     FencedWritesGoOn,
-    /// What was to be given before a question is given after its answer.
+    /// Reconciling a migration leaves its fence up, so the slots can still be handed over.
     SettlingLeavesFences,
-    /// A node that leads again gives what was fenced when it led before.
+    /// A fence stays valid in a later epoch of the same node.
     FencesOutliveTheirEpoch,
-    /// A group takes slots that are still another's.
+    /// A group claims slots that the source still owns.
     ClaimsWithoutGift,
-    /// Slots are given before the last writes are copied.
+    /// Slots are handed over before the last writes are copied.
     GivesBeforeTheEnd,
 }
 

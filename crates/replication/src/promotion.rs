@@ -1,20 +1,19 @@
-//! How a replica becomes the primary: by the word of a majority.
+//! Primary election by majority promise, like phase 1 of Paxos.
 //!
-//! 1. The candidate promises itself a new epoch ([`crate::Replica::promise`]), then asks every
-//!    other member for the same promise.
-//! 2. Whoever promises follows no older epoch from that moment on, keeps the promise on its disk,
-//!    and only then answers, with the position at which its log ends.
-//! 3. The answers decide ([`Candidacy::verdict`]). A majority whose logs go no further than the
-//!    candidate's makes a [`Mandate`]; without one there is no promotion.
+//! 1. The candidate promises itself a new epoch ([`crate::Replica::promise`]), then requests the
+//!    same promise from every other member.
+//! 2. A member that promises stops following older epochs immediately. It persists the promise, and
+//!    only then replies with the last position of its log.
+//! 3. The candidate counts the replies ([`Candidacy::verdict`]). A majority whose logs are not
+//!    ahead of the candidate's yields a [`QuorumGrant`], which promotion requires.
 //!
-//! Why nothing is lost that a quorum had acknowledged: it was on the disks of a majority, and any
-//! two majorities share a member. That member either acknowledged it before it promised, and then
-//! its answer names a position at least as high, so the candidate has it too; or it promised
-//! first, and then it did not acknowledge. Why an epoch has one primary: a member promises an
-//! epoch once, so only one candidate can have a majority for it.
+//! No quorum-acknowledged write is lost. It is durable on a majority, and any two majorities share
+//! a member. That member must have acknowledged the write before it promised, so its reply carries
+//! a position at least as high, and the candidate has the write too. Each epoch has at most one
+//! primary, because a member promises an epoch only once.
 //!
-//! Positions compare by epoch, then by index: a long log of an old primary that was cut off is
-//! worth less than a short one of its successor.
+//! Positions compare by epoch, then by index: the short log of a new primary beats the long log of
+//! its partitioned predecessor.
 //!
 //! `docs/design/promotion.md` covers the alternatives and the rules for members with empty disks.
 
@@ -23,143 +22,169 @@ use std::collections::BTreeMap;
 use crate::mutants::{self, Mutant};
 use crate::{Epoch, Index, MemberId, Position};
 
-/// What a member says of its log when it promises.
+/// The state of a member's log at the time of its promise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Word {
-    /// Where it ends.
+pub struct PromiseReply {
+    /// The last position of the log.
     pub last: Position,
-    /// It has lost entries, and may have confirmed more than it has.
+    /// True while the member is catching up after data loss, and may lack entries that it
+    /// acknowledged.
     pub is_filling: bool,
 }
 
-impl Word {
-    /// Whether this member knows what it has confirmed. One that has nothing may have lost it.
-    fn is_informed(&self) -> bool {
-        let lacks = self.is_filling && !mutants::is(Mutant::HalfFilledDisksCount);
-        let is_empty = self.last.index == Index::ZERO && !mutants::is(Mutant::EmptyDisksCount);
-        !lacks && !is_empty
+impl PromiseReply {
+    /// Returns true if the member still has every entry that it acknowledged. An empty log may be
+    /// the result of a lost disk.
+    fn has_complete_log(&self) -> bool {
+        let is_empty = self.last.index == Index::ZERO;
+        if mutants::is(Mutant::HalfFilledDisksCount) {
+            return !is_empty;
+        }
+        if mutants::is(Mutant::EmptyDisksCount) {
+            return !self.is_filling;
+        }
+        !self.is_filling && !is_empty
     }
 }
 
-/// A member's answer to a candidate.
+/// A member's reply to a candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answer {
-    /// It follows nobody older any more.
-    Promised(Word),
-    /// It has promised this epoch already, or a newer one.
-    Refused,
+enum Reply {
+    /// The member no longer follows older epochs.
+    Promised(PromiseReply),
+    /// The member has already promised this epoch or a newer one.
+    Rejected,
 }
 
-/// A candidate's count of answers for one epoch.
+/// A candidate's tally of the replies for one epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidacy {
     epoch: Epoch,
-    own: Word,
+    own: PromiseReply,
     others: usize,
-    answers: BTreeMap<MemberId, Answer>,
+    replies: BTreeMap<MemberId, Reply>,
 }
 
-/// A majority's word that its holder may lead in an epoch. Only [`Candidacy::verdict`] gives one.
+/// Proof that a majority has promised an epoch to this node. Only [`Candidacy::verdict`] creates
+/// one.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Mandate {
+pub struct QuorumGrant {
     epoch: Epoch,
 }
 
-impl Mandate {
-    /// The epoch it is for.
+impl QuorumGrant {
+    /// Returns the granted epoch.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 }
 
-/// What the answers so far amount to.
+/// The state of an election.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// More answers are needed.
+    /// More replies are needed.
     Open,
-    /// The candidate may lead.
-    Won(Mandate),
-    /// It cannot win any more. If members are ahead of it, this is the one furthest ahead: it can.
+    /// The candidate may become the primary.
+    Won(QuorumGrant),
+    /// The candidate can no longer win.
     Lost {
-        /// Who, and where its log ends.
+        /// The member that is furthest ahead of the candidate, if any, with its last position. That
+        /// member can win.
         ahead: Option<(MemberId, Position)>,
     },
 }
 
 impl Candidacy {
-    /// Begins the count once the candidate's own promise is durable; `own` is what that promise
-    /// says. `others` is the number of the other members.
+    /// Starts the tally. The candidate's own promise `own` must be durable. `others` is the number
+    /// of other members.
     #[must_use]
-    pub const fn new(epoch: Epoch, own: Word, others: usize) -> Self {
-        Self { epoch, own, others, answers: BTreeMap::new() }
+    pub const fn new(epoch: Epoch, own: PromiseReply, others: usize) -> Self {
+        Self { epoch, own, others, replies: BTreeMap::new() }
     }
 
-    /// The epoch it is for. Answers for others do not belong here.
+    /// Returns the epoch of the election. The caller must discard replies for other epochs.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// A member has promised this epoch. The first answer counts.
-    pub fn promised(&mut self, member: MemberId, word: Word) {
-        self.answers.entry(member).or_insert(Answer::Promised(word));
+    /// Records a promise. Only a member's first reply counts.
+    pub fn promised(&mut self, member: MemberId, promise: PromiseReply) {
+        self.replies.entry(member).or_insert(Reply::Promised(promise));
     }
 
-    /// A member does not promise this epoch.
+    /// Records a rejection.
     pub fn refused(&mut self, member: MemberId) {
-        self.answers.entry(member).or_insert(Answer::Refused);
+        self.replies.entry(member).or_insert(Reply::Rejected);
     }
 
-    /// What the answers so far amount to.
+    /// Evaluates the replies received so far.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let members = self.others + 1;
-        let minority = usize::from(mutants::is(Mutant::MinorityDecides));
-        let majority = members / 2 + 1 - minority;
-        let supports = self.answers.values().filter_map(|answer| match answer {
-            Answer::Promised(word) if !is_ahead(word.last, self.own.last) => Some(*word),
-            Answer::Promised(_) | Answer::Refused => None,
+        let mut majority = members / 2 + 1;
+        majority -= usize::from(mutants::is(Mutant::MinorityDecides));
+        let supports = self.replies.values().filter_map(|reply| match reply {
+            Reply::Promised(promise) if !is_ahead(promise.last, self.own.last) => Some(*promise),
+            Reply::Promised(_) | Reply::Rejected => None,
         });
-        let support: Vec<Word> = supports.chain([self.own]).collect();
-        // The word of others completes that of all, and no majority.
-        let count = support.iter().filter(|word| word.is_informed()).count();
+        let support: Vec<PromiseReply> = supports.chain([self.own]).collect();
+        // A member that may have lost entries counts towards unanimity, but not towards a majority.
+        let count = support.iter().filter(|promise| promise.has_complete_log()).count();
         if majority <= count || members == support.len() {
-            return Verdict::Won(Mandate { epoch: self.epoch });
+            return Verdict::Won(QuorumGrant { epoch: self.epoch });
         }
-        let silent = self.others.saturating_sub(self.answers.len());
-        if majority <= count + silent || members <= support.len() + silent {
+        let outstanding = self.others.saturating_sub(self.replies.len());
+        if majority <= count + outstanding || members <= support.len() + outstanding {
             return Verdict::Open;
         }
-        let ahead = self.answers.iter().filter_map(|(member, answer)| match answer {
-            Answer::Promised(word) if is_ahead(word.last, self.own.last) => {
-                Some((*member, word.last))
+        let ahead = self.replies.iter().filter_map(|(member, reply)| match reply {
+            Reply::Promised(promise) if is_ahead(promise.last, self.own.last) => {
+                Some((*member, promise.last))
             }
-            Answer::Promised(_) | Answer::Refused => None,
+            Reply::Promised(_) | Reply::Rejected => None,
         });
         Verdict::Lost { ahead: ahead.max_by_key(|(_, position)| *position) }
     }
 }
 
-/// The epoch that a member has to promise before it follows or leads, if it starts with a log that is being
-/// filled; none while it cannot know. `epochs` are the highest that its `others` have seen, one from each that
-/// has answered.
+/// Epoch recovery: returns the epoch that a member must promise before it follows or leads, if it
+/// starts while catching up after data loss. `epochs` holds the highest epoch seen by each member
+/// that has replied. Returns `None` until all `others` have.
 ///
-/// Such a member has lost its promises with its entries, and would make a quorum for a primary whose time it
-/// has ended. A candidate promises first, so every epoch that was asked for is known to somebody; while the
-/// count goes on maybe to nobody else, which is why a majority's answer is not enough.
+/// Such a member has lost its promises along with its entries, and could otherwise complete a
+/// quorum for a primary that it had fenced. A candidate promises first, so at least one member
+/// knows every requested epoch. During an election that may be the candidate alone, so a majority
+/// of replies is not enough.
 #[must_use]
-pub fn recall(others: usize, epochs: &[Epoch]) -> Option<Epoch> {
-    let has_all = epochs.len() == others || mutants::is(Mutant::PromisesGoWithTheDisk);
+pub fn recover_epoch(others: usize, epochs: &[Epoch]) -> Option<Epoch> {
+    let mut has_all = epochs.len() == others;
+    has_all |= mutants::is(Mutant::PromisesGoWithTheDisk);
     has_all.then(|| epochs.iter().copied().max().unwrap_or_default())
 }
 
-/// Whether a log that ends at `position` may hold what one that ends at `own` lacks.
+/// Returns true if a log that ends at `position` may have entries that a log ending at `own` lacks.
 fn is_ahead(position: Position, own: Position) -> bool {
     if mutants::is(Mutant::LongerLogWins) {
         return own.index < position.index;
     }
     own < position
+}
+
+/// Former name of [`PromiseReply`].
+#[deprecated(note = "use `PromiseReply`")]
+pub type Word = PromiseReply;
+
+/// Former name of [`QuorumGrant`].
+#[deprecated(note = "use `QuorumGrant`")]
+pub type Mandate = QuorumGrant;
+
+/// Former name of [`recover_epoch`].
+#[deprecated(note = "use `recover_epoch`")]
+#[must_use]
+pub fn recall(others: usize, epochs: &[Epoch]) -> Option<Epoch> {
+    recover_epoch(others, epochs)
 }
 
 #[cfg(test)]
@@ -172,15 +197,15 @@ mod tests {
         Position { epoch: Epoch(epoch), index: Index(index) }
     }
 
-    fn whole(last: Position) -> Word {
-        Word { last, is_filling: false }
+    fn complete(last: Position) -> PromiseReply {
+        PromiseReply { last, is_filling: false }
     }
 
-    fn candidacy(own: Position, others: usize, answers: &[(u32, Option<Position>)]) -> Verdict {
-        let mut candidacy = Candidacy::new(Epoch(9), whole(own), others);
-        for (member, answer) in answers {
-            match answer {
-                Some(position) => candidacy.promised(MemberId(*member), whole(*position)),
+    fn candidacy(own: Position, others: usize, replies: &[(u32, Option<Position>)]) -> Verdict {
+        let mut candidacy = Candidacy::new(Epoch(9), complete(own), others);
+        for (member, reply) in replies {
+            match reply {
+                Some(position) => candidacy.promised(MemberId(*member), complete(*position)),
                 None => candidacy.refused(MemberId(*member)),
             }
         }
@@ -188,20 +213,20 @@ mod tests {
     }
 
     fn won() -> Verdict {
-        Verdict::Won(Mandate { epoch: Epoch(9) })
+        Verdict::Won(QuorumGrant { epoch: Epoch(9) })
     }
 
     #[test]
-    fn a_majority_that_has_no_more_than_the_candidate_decides() {
+    fn majority_not_ahead_of_candidate_elects_it() {
         assert_eq!(candidacy(at(1, 5), 2, &[]), Verdict::Open);
         assert_eq!(candidacy(at(1, 5), 2, &[(0, Some(at(1, 5)))]), won());
         assert_eq!(candidacy(at(1, 5), 2, &[(0, Some(at(1, 6)))]), Verdict::Open);
         assert_eq!(candidacy(at(1, 5), 2, &[(0, Some(at(1, 6))), (1, Some(at(1, 3)))]), won());
-        assert_eq!(candidacy(at(1, 5), 0, &[]), won(), "alone it is its own majority");
+        assert_eq!(candidacy(at(1, 5), 0, &[]), won(), "a single member is a majority");
     }
 
     #[test]
-    fn who_cannot_win_is_told_who_can() {
+    fn losing_candidate_learns_most_advanced_member() {
         let ahead = Some((MemberId(1), at(2, 4)));
         let verdict = candidacy(at(1, 5), 2, &[(0, Some(at(1, 6))), (1, Some(at(2, 4)))]);
         assert_eq!(verdict, Verdict::Lost { ahead });
@@ -210,48 +235,56 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_disk_speaks_for_nothing_once_anybody_has_something() {
+    fn empty_disk_counts_only_towards_unanimity() {
         assert_eq!(candidacy(at(1, 5), 2, &[(0, Some(at(0, 0)))]), Verdict::Open);
         let empty = Some(at(0, 0));
-        assert_eq!(candidacy(at(0, 0), 2, &[(0, empty)]), Verdict::Open, "the third may know more");
+        assert_eq!(
+            candidacy(at(0, 0), 2, &[(0, empty)]),
+            Verdict::Open,
+            "the third member may be ahead"
+        );
         assert_eq!(candidacy(at(0, 0), 2, &[(0, empty), (1, empty)]), won());
-        assert_eq!(candidacy(at(1, 5), 2, &[(0, empty), (1, empty)]), won(), "nobody has more");
+        assert_eq!(candidacy(at(1, 5), 2, &[(0, empty), (1, empty)]), won(), "no member is ahead");
         let ahead = Some((MemberId(1), at(1, 6)));
         let verdict = candidacy(at(1, 5), 2, &[(0, empty), (1, Some(at(1, 6)))]);
-        assert_eq!(verdict, Verdict::Lost { ahead }, "the empty one may have confirmed it too");
+        assert_eq!(verdict, Verdict::Lost { ahead }, "the empty member may have acknowledged it");
         let ahead = Some((MemberId(1), at(1, 1)));
         let verdict = candidacy(at(0, 0), 2, &[(0, empty), (1, Some(at(1, 1)))]);
         assert_eq!(verdict, Verdict::Lost { ahead });
     }
 
-    /// The one that is away may have confirmed something together with what this disk has lost.
+    /// The missing member may have formed a quorum with the entries that this disk lost.
     #[test]
-    fn a_disk_that_is_being_filled_speaks_for_no_majority() {
-        let filling = |index| Word { last: at(1, index), is_filling: true };
-        let mut candidacy = Candidacy::new(Epoch(9), whole(at(1, 5)), 2);
-        candidacy.promised(MemberId(0), filling(3));
+    fn catching_up_member_counts_towards_no_majority() {
+        let catching_up = |index| PromiseReply { last: at(1, index), is_filling: true };
+        let mut candidacy = Candidacy::new(Epoch(9), complete(at(1, 5)), 2);
+        candidacy.promised(MemberId(0), catching_up(3));
         assert_eq!(candidacy.verdict(), Verdict::Open);
-        candidacy.promised(MemberId(1), whole(at(1, 5)));
+        candidacy.promised(MemberId(1), complete(at(1, 5)));
         assert_eq!(candidacy.verdict(), won());
-        let mut candidacy = Candidacy::new(Epoch(9), filling(5), 2);
-        candidacy.promised(MemberId(0), whole(at(1, 5)));
-        assert_eq!(candidacy.verdict(), Verdict::Open, "nor for its own");
-        candidacy.promised(MemberId(1), filling(4));
-        assert_eq!(candidacy.verdict(), won(), "nobody has more");
+        let mut candidacy = Candidacy::new(Epoch(9), catching_up(5), 2);
+        candidacy.promised(MemberId(0), complete(at(1, 5)));
+        assert_eq!(
+            candidacy.verdict(),
+            Verdict::Open,
+            "a catching-up candidate does not count either"
+        );
+        candidacy.promised(MemberId(1), catching_up(4));
+        assert_eq!(candidacy.verdict(), won(), "no member is ahead");
     }
 
     proptest! {
-        /// Whatever a majority has on its disks, a winner has too.
+        /// The winner has every entry that is durable on a majority.
         #[test]
-        fn a_winner_has_what_any_majority_has(
+        fn winner_has_every_majority_durable_entry(
             own in 1u64..9, others in prop::collection::vec((1u64..9, 0u8..3), 0..6),
         ) {
-            let mut candidacy = Candidacy::new(Epoch(9), whole(at(1, own)), others.len());
-            for (member, (position, answer)) in others.iter().enumerate() {
-                match answer {
+            let mut candidacy = Candidacy::new(Epoch(9), complete(at(1, own)), others.len());
+            for (member, (position, reply)) in others.iter().enumerate() {
+                match reply {
                     0 => (),
                     1 => candidacy.refused(MemberId(member as u32)),
-                    _ => candidacy.promised(MemberId(member as u32), whole(at(1, *position))),
+                    _ => candidacy.promised(MemberId(member as u32), complete(at(1, *position))),
                 }
             }
             if let Verdict::Won(_) = candidacy.verdict() {

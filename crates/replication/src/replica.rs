@@ -1,63 +1,65 @@
-//! A member that follows the primary.
+//! The replica role: follows the primary's log and takes part in elections.
 
 use crate::ack::Confirmed;
-use crate::catch_up::Filling;
+use crate::catch_up::CatchUp;
 use crate::counters::{Counters, Tokens};
 use crate::handshake::{Hello, Plan, Refusal};
 use crate::mutants::{self, Mutant};
-use crate::promotion::{Mandate, Word};
+use crate::primary::Resigned;
+use crate::promotion::{PromiseReply, QuorumGrant};
 use crate::wire::FromPrimary;
 use crate::{
     Effect, Entry, Epoch, Epochs, Fault, Hash, Head, Index, IoToken, MemberId, Position, Primary,
     Recovered,
 };
 
-/// Who this replica is.
+/// The names that a replica sends in its [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     group: String,
     member: String,
 }
 
-/// The state machine of a replica: see the crate's note for how to drive it.
+/// The state machine of a replica. The [crate] documentation explains how to drive it.
 #[derive(Debug)]
 pub struct Replica {
-    me: Identity,
+    identity: Identity,
     birth: Option<Hash>,
-    /// The highest epoch seen: lower ones are refused.
+    /// The highest epoch seen. Messages from lower epochs are rejected.
     epoch: Epoch,
     head: Head,
     base: Index,
     durable: Index,
     commit: Index,
-    /// The primary's commit index: ours is that, as far as our disk goes.
+    /// The primary's commit index. The local one is capped by the durable index.
     primary_commit: Index,
-    /// Whether our head is on the history of the primary that we are connected to.
-    agreed: bool,
-    filling: Filling,
+    /// True once the handshake has established that the log is a prefix of the connected primary's.
+    log_matches: bool,
+    catch_up: CatchUp,
     epochs: Epochs,
     tokens: Tokens,
-    /// The newest promise, until it is durable.
+    /// The reply to the newest promise, delayed until its token is durable.
     promise: Option<(IoToken, Effect)>,
-    /// Connections that this node counted as a primary.
+    /// The connection counter, carried over between this node's tenures as primary.
     sessions: u64,
     halted: Option<Fault>,
     effects: Vec<Effect>,
 }
 
 impl Replica {
-    /// A replica with what it found on its disk. `birth` is the hash of its history's first
-    /// entry, `base` the oldest index whose hash it knows.
+    /// Creates a replica from its recovered state. `birth` is the hash of its first entry, and
+    /// `base` the oldest index whose hash it knows.
     #[must_use]
-    pub fn new(
-        (group, member): (String, String),
+    pub fn recover(
+        group: String,
+        member: String,
         recovered: Recovered,
         birth: Option<Hash>,
         base: Index,
     ) -> Self {
         let Recovered { epoch, head, commit, epochs, is_filling } = recovered;
         Self {
-            me: Identity { group, member },
+            identity: Identity { group, member },
             birth,
             epoch: epoch.max(head.position.epoch),
             head,
@@ -65,8 +67,8 @@ impl Replica {
             durable: head.index(),
             commit,
             primary_commit: commit,
-            agreed: false,
-            filling: Filling::of(is_filling),
+            log_matches: false,
+            catch_up: CatchUp::new(is_filling),
             epochs,
             tokens: Tokens::default(),
             promise: None,
@@ -76,27 +78,45 @@ impl Replica {
         }
     }
 
-    /// This, with what the primary that it was has still under way.
-    pub(crate) fn after_leading(
-        self,
-        durable: Index,
-        Counters { tokens, sessions }: Counters,
-        effects: Vec<Effect>,
+    /// Demotes a primary to a replica. Writes in progress carry over, and waiting requests fail
+    /// with [`Effect::Lost`]. The other arguments are those of [`Self::recover`].
+    ///
+    /// # Panics
+    ///
+    /// If entries were appended since the last [`Primary::take_effects`].
+    #[must_use]
+    pub fn from_primary(
+        primary: Primary,
+        group: String,
+        member: String,
+        birth: Option<Hash>,
+        base: Index,
     ) -> Self {
-        Self { durable, tokens, sessions, effects, ..self }
+        let Resigned { recovered, durable, counters, effects } = primary.resign();
+        let Counters { tokens, sessions } = counters;
+        Self {
+            durable,
+            tokens,
+            sessions,
+            effects,
+            ..Self::recover(group, member, recovered, birth, base)
+        }
     }
 
-    /// Promises to follow no epoch before `epoch`. Answered by [`Effect::Promised`] once it is
-    /// durable; never for an epoch that is not newer than every one seen, which is returned.
+    /// Promises not to follow any epoch before `epoch`. [`Effect::Promised`] follows once the
+    /// promise is durable.
+    ///
+    /// # Errors
+    ///
+    /// Returns the highest epoch seen, if `epoch` is not newer.
     pub fn promise(&mut self, epoch: Epoch) -> Result<(), Epoch> {
-        let again = epoch == self.epoch && mutants::is(Mutant::PromisesTwice);
-        if epoch <= self.epoch && !again {
+        if !self.may_promise(epoch) {
             return Err(self.epoch);
         }
         self.epoch = epoch;
-        self.agreed = false;
+        self.log_matches = false;
         let token = self.tokens.next(self.head.index());
-        self.promise = Some((token, Effect::Promised { epoch, word: self.word() }));
+        self.promise = Some((token, Effect::Promised { epoch, word: self.promise_reply() }));
         self.effects.extend([Effect::Leave, Effect::KeepEpoch { token, epoch }]);
         if mutants::is(Mutant::PromiseTooEarly) {
             self.effects.extend(self.promise.take().map(|(_, promised)| promised));
@@ -104,26 +124,36 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether [`Self::promote`] may be called: not if a newer epoch was seen meanwhile.
+    /// A member promises each epoch at most once, so at most one candidate can win it.
+    fn may_promise(&self, epoch: Epoch) -> bool {
+        if mutants::is(Mutant::PromisesTwice) {
+            return epoch >= self.epoch;
+        }
+        epoch > self.epoch
+    }
+
+    /// Returns true if [`Self::promote`] may be called: the replica is not halted, its promise is
+    /// durable, and it has seen no newer epoch.
     #[must_use]
-    pub fn may_lead(&self, mandate: &Mandate) -> bool {
-        let newest = self.epoch == mandate.epoch() || mutants::is(Mutant::OldMandatesCount);
+    pub fn may_lead(&self, grant: &QuorumGrant) -> bool {
+        let mut newest = self.epoch == grant.epoch();
+        newest |= mutants::is(Mutant::OldMandatesCount);
         self.halted.is_none() && newest && self.promise.is_none()
     }
 
-    /// Becomes the primary of the epoch that a majority has promised to follow it in.
+    /// Becomes the primary of the epoch that a majority has granted.
     ///
     /// # Panics
     ///
-    /// Unless [`Self::may_lead`].
+    /// Unless [`Self::may_lead`] returns true.
     #[must_use]
     pub fn promote(
         self,
-        mandate: &Mandate,
+        grant: &QuorumGrant,
         replicas: impl IntoIterator<Item = MemberId>,
         nonce: u128,
     ) -> Primary {
-        assert!(self.may_lead(mandate), "an epoch newer than {} has started", mandate.epoch());
+        assert!(self.may_lead(grant), "an epoch newer than {} has started", grant.epoch());
         self.into_primary(replicas, nonce)
     }
 
@@ -145,19 +175,19 @@ impl Replica {
 
     fn into_primary(self, replicas: impl IntoIterator<Item = MemberId>, nonce: u128) -> Primary {
         assert_eq!(self.durable, self.head.index(), "the log is durable before an epoch starts");
-        let Self { epoch, head, commit, epochs, tokens, sessions, filling, .. } = self;
-        let is_filling = !filling.is_over();
+        let Self { epoch, head, commit, epochs, tokens, sessions, catch_up, .. } = self;
+        let is_filling = !catch_up.is_done();
         let recovered = Recovered { epoch, head, commit, epochs, is_filling };
-        Primary::begin(replicas, recovered, nonce, Counters { tokens, sessions })
+        Primary::start_epoch(replicas, recovered, nonce, Counters { tokens, sessions })
     }
 
-    /// What to say to a member that may be the primary. Begins a new connection.
+    /// Starts a new connection and returns its first message.
     pub fn hello(&mut self) -> Hello {
-        self.agreed = false;
-        self.filling.joins();
+        self.log_matches = false;
+        self.catch_up.reset_target();
         Hello {
-            group: self.me.group.clone(),
-            member: self.me.member.clone(),
+            group: self.identity.group.clone(),
+            member: self.identity.member.clone(),
             epoch: self.epoch,
             birth: self.birth,
             head: self.head,
@@ -193,7 +223,7 @@ impl Replica {
         })
     }
 
-    /// Takes what the primary says, in the order in which it was sent.
+    /// Handles a message from the primary. Messages must arrive in order.
     pub fn handle(&mut self, message: FromPrimary) {
         if self.halted.is_some() {
             return self.effects.push(Effect::Leave);
@@ -203,15 +233,15 @@ impl Replica {
             FromPrimary::Welcome { epoch, plan, at } => self.handle_welcome(epoch, plan, at),
             FromPrimary::Entries { epoch, entries, commit, stamp } => {
                 if self.follows(epoch) {
-                    self.filling.told(stamp.last);
+                    self.catch_up.set_target(stamp.last);
                     self.handle_entries(epoch, entries, commit);
                 }
             }
             FromPrimary::Heartbeat { epoch, commit, stamp } => {
                 if self.follows(epoch) {
-                    self.filling.told(stamp.last);
-                    self.look_whether_filled();
-                    self.take_commit(commit);
+                    self.catch_up.set_target(stamp.last);
+                    self.check_caught_up();
+                    self.advance_commit(commit);
                 }
             }
             FromPrimary::Question { epoch, round } => {
@@ -219,7 +249,7 @@ impl Replica {
                     self.effects.push(Effect::Follows { round });
                 }
             }
-            // Answered by the caller, who has the log and the engine.
+            // The caller handles these, because it owns the log and the engine.
             FromPrimary::Compare { .. }
             | FromPrimary::Records { .. }
             | FromPrimary::SnapshotEnd { .. }
@@ -237,10 +267,10 @@ impl Replica {
         }
     }
 
-    /// Whether entries and heartbeats of this epoch count. A paused primary cannot fence itself,
-    /// so whoever receives from it must.
+    /// Fencing: accepts a message only from the current epoch and after a handshake, and otherwise
+    /// disconnects. A paused primary cannot fence itself, so its replicas must.
     fn follows(&mut self, epoch: Epoch) -> bool {
-        let follows = self.agreed && epoch == self.epoch;
+        let follows = self.log_matches && epoch == self.epoch;
         if !follows {
             self.effects.push(Effect::Leave);
         }
@@ -253,19 +283,20 @@ impl Replica {
         }
         if self.epoch < epoch {
             self.epoch = epoch;
-            // Before any entry of the epoch, so also before any confirmation in it.
+            // The epoch is persisted before any of its entries, and thus before any acknowledgement
+            // in it.
             let token = self.tokens.next(self.head.index());
             self.effects.push(Effect::KeepEpoch { token, epoch });
         }
-        let forgets = mutants::is(Mutant::TruncatesCommitted);
+        let truncates_committed = mutants::is(Mutant::TruncatesCommitted);
         match plan {
-            Plan::Log => self.agree(),
-            Plan::TruncateTo(common) if common < self.commit && !forgets => {
+            Plan::Log => self.accept_primary(),
+            Plan::TruncateTo(common) if common < self.commit && !truncates_committed => {
                 self.halt(Fault::WouldLoseCommitted { common, commit: self.commit });
             }
             Plan::TruncateTo(_) => {
                 self.truncate(at);
-                self.agree();
+                self.accept_primary();
             }
             Plan::Snapshot if at.index() < self.commit => {
                 self.halt(Fault::WouldLoseCommitted { common: at.index(), commit: self.commit });
@@ -274,8 +305,8 @@ impl Replica {
         }
     }
 
-    fn agree(&mut self) {
-        self.agreed = true;
+    fn accept_primary(&mut self) {
+        self.log_matches = true;
         self.effects.push(Effect::Report);
     }
 
@@ -283,7 +314,7 @@ impl Replica {
         self.head = last;
         self.durable = self.durable.min(last.index());
         self.epochs.truncate(last.index());
-        // Writes on their way reach beyond `last` no more.
+        // Writes in progress no longer make anything past `last` durable.
         self.tokens.clamp(last.index());
         let token = self.tokens.next(last.index());
         self.effects.push(Effect::Truncate { token, last });
@@ -293,7 +324,7 @@ impl Replica {
         let mut head = self.head;
         for entry in &entries {
             if !entry.follows(&head) || epoch < entry.position.epoch {
-                // A gap or a broken chain: join anew, and let the handshake find out.
+                // A gap or a broken hash chain: reconnect, and let the handshake resolve it.
                 return self.effects.push(Effect::Leave);
             }
             head = entry.head();
@@ -310,53 +341,55 @@ impl Replica {
             self.effects.push(Effect::Append { token, entries });
             self.effects.push(Effect::Report);
         }
-        self.take_commit(commit);
+        self.advance_commit(commit);
     }
 
-    fn take_commit(&mut self, commit: Index) {
+    /// Advances the commit index to the primary's, but never past the local durable index.
+    fn advance_commit(&mut self, commit: Index) {
         self.primary_commit = self.primary_commit.max(commit);
-        let beyond = mutants::is(Mutant::CommitBeyondDisk);
-        let own = if beyond { self.head.index() } else { self.durable };
-        let commit = self.primary_commit.min(own);
-        if self.agreed && self.commit < commit {
+        let mut commit = self.primary_commit.min(self.durable);
+        if mutants::is(Mutant::CommitBeyondDisk) {
+            commit = self.primary_commit.min(self.head.index());
+        }
+        if self.log_matches && self.commit < commit {
             self.commit = commit;
             self.effects.push(Effect::Commit { through: commit });
         }
     }
 
-    /// The log has made this durable, and everything before it.
+    /// Reports that all log writes up to `token` are durable.
     pub fn persisted(&mut self, token: IoToken) {
         if let Some(durable) = self.tokens.durable(token)
             && self.durable < durable
         {
             self.durable = durable;
-            if self.agreed {
+            if self.log_matches {
                 self.effects.push(Effect::Report);
             }
-            self.look_whether_filled();
-            self.take_commit(self.primary_commit);
+            self.check_caught_up();
+            self.advance_commit(self.primary_commit);
         }
         if let Some((_, promised)) = self.promise.take_if(|(promise, _)| *promise <= token) {
             self.effects.push(promised);
         }
     }
 
-    fn look_whether_filled(&mut self) {
-        if self.agreed && self.filling.reached(self.durable) {
+    fn check_caught_up(&mut self) {
+        if self.log_matches && self.catch_up.advance(self.durable) {
             self.effects.push(Effect::Filled);
         }
     }
 
-    /// Whether this log, if it began anew after `at`, would lack what it may have confirmed. To be kept on
-    /// disk with the new beginning.
+    /// Returns true if restarting the log after `at` would lose entries that this node may have
+    /// acknowledged. The caller must persist the result with the snapshot.
     #[must_use]
     pub fn would_lack(&self, at: Index) -> bool {
-        !self.filling.is_over() || at < self.durable
+        !self.catch_up.is_done() || at < self.durable
     }
 
-    /// The snapshot is installed, durable, and the log begins anew after it.
+    /// Reports that a snapshot is durably installed, and that the log restarts after it.
     pub fn installed(&mut self, at: Head, birth: Option<Hash>, epochs: Epochs) {
-        self.filling = Filling::of(self.would_lack(at.index()));
+        self.catch_up = CatchUp::new(self.would_lack(at.index()));
         self.head = at;
         self.base = at.index();
         self.birth = birth;
@@ -365,74 +398,76 @@ impl Replica {
         self.tokens = self.tokens.emptied();
         self.commit = self.commit.max(at.index());
         self.primary_commit = self.primary_commit.max(at.index());
-        self.agree();
+        self.accept_primary();
         self.effects.push(Effect::Commit { through: self.commit });
     }
 
-    /// The oldest index whose hash is known by now. To be said before [`Self::hello`]: it changes with
-    /// the log, and with what the engine has, whose own entry may be gone.
-    pub fn knows_from(&mut self, base: Index) {
+    /// Sets the oldest index whose hash is known. Call it before [`Self::hello`], because the index
+    /// changes with log compaction and with the engine's applied position.
+    pub fn set_base(&mut self, base: Index) {
         self.base = base;
     }
 
-    /// Stops following anybody until the process starts again.
+    /// Stops replicating until the process restarts.
     fn halt(&mut self, fault: Fault) {
-        self.agreed = false;
+        self.log_matches = false;
         self.halted = Some(fault.clone());
         self.effects.push(Effect::Halt(fault));
     }
 
-    /// What to do now, in order.
+    /// Takes the pending effects, to be executed in order.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
     }
 
-    /// What the primary may count on, if our log is known to be its.
+    /// Returns the indexes to acknowledge, or `None` until the handshake has matched the log with
+    /// the primary's.
     #[must_use]
     pub fn confirmed(&self) -> Option<Confirmed> {
         let received = self.head.index();
-        let early = mutants::is(Mutant::ConfirmsTooEarly);
-        let durable = if early { received } else { self.durable };
-        self.agreed.then_some(Confirmed { received, durable })
+        if mutants::is(Mutant::ConfirmsTooEarly) {
+            return self.log_matches.then_some(Confirmed { received, durable: received });
+        }
+        self.log_matches.then_some(Confirmed { received, durable: self.durable })
     }
 
-    /// The highest epoch seen.
+    /// Returns the highest epoch seen.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// Where the log ends, durable or not.
+    /// Returns the end of the log, including entries that are not durable yet.
     #[must_use]
     pub const fn head(&self) -> Head {
         self.head
     }
 
-    /// What it says when it is asked who should lead.
+    /// Returns the log state that this node reports to candidates.
     #[must_use]
-    pub fn word(&self) -> Word {
-        Word { last: self.head.position, is_filling: !self.filling.is_over() }
+    pub fn promise_reply(&self) -> PromiseReply {
+        PromiseReply { last: self.head.position, is_filling: !self.catch_up.is_done() }
     }
 
-    /// Up to where the log is durable.
+    /// Returns the last durable index.
     #[must_use]
     pub const fn durable(&self) -> Index {
         self.durable
     }
 
-    /// What is known to be committed.
+    /// Returns the commit index.
     #[must_use]
     pub const fn commit(&self) -> Index {
         self.commit
     }
 
-    /// Where the epochs of the log begin.
+    /// Returns the epoch boundaries of the log.
     #[must_use]
     pub const fn epochs(&self) -> &Epochs {
         &self.epochs
     }
 
-    /// Why it stopped, if it did.
+    /// Returns the fault that halted the replica, if any.
     #[must_use]
     pub const fn halted(&self) -> Option<&Fault> {
         self.halted.as_ref()
@@ -459,13 +494,13 @@ mod tests {
         (0..count).map(next).collect()
     }
 
-    /// A replica that streams from a primary of this epoch and has three entries on disk.
+    /// Returns a replica that has received three entries from a primary of `epoch`.
     fn streaming(epoch: u64, commit: u64) -> (Replica, Vec<Entry>) {
         let head = Head::genesis("g");
         let (epochs, is_filling) = (Epochs::default(), true);
         let recovered =
             Recovered { epoch: Epoch(0), head, commit: Index::ZERO, epochs, is_filling };
-        let mut replica = Replica::new(("g".into(), "r".into()), recovered, None, Index::ZERO);
+        let mut replica = Replica::recover("g".into(), "r".into(), recovered, None, Index::ZERO);
         let _ = replica.hello();
         replica.handle(FromPrimary::Welcome { epoch: Epoch(epoch), plan: Plan::Log, at: head });
         let entries = entries(head, epoch, 3);
@@ -481,28 +516,28 @@ mod tests {
     }
 
     #[test]
-    fn it_confirms_as_durable_only_what_is() {
+    fn only_persisted_entries_are_acknowledged_as_durable() {
         let (mut replica, _) = streaming(1, 3);
         assert_eq!(
             replica.confirmed(),
             Some(Confirmed { received: Index(3), durable: Index::ZERO })
         );
-        assert_eq!(replica.commit(), Index::ZERO, "committed elsewhere, not yet here");
+        assert_eq!(replica.commit(), Index::ZERO, "the entries are not durable locally");
         assert!(sync(&mut replica).contains(&Effect::Commit { through: Index(3) }));
-        assert_eq!(replica.confirmed().map(|it| it.durable), Some(Index(3)));
+        assert_eq!(replica.confirmed().map(|item| item.durable), Some(Index(3)));
     }
 
     #[test]
-    fn the_epoch_is_kept_before_the_first_entry_of_it() {
+    fn epoch_is_persisted_before_its_first_entry() {
         let (mut replica, _) = streaming(1, 0);
         let effects = replica.take_effects();
-        let kept = effects.iter().position(|it| matches!(it, Effect::KeepEpoch { .. }));
-        let appended = effects.iter().position(|it| matches!(it, Effect::Append { .. }));
-        assert!(kept.is_some() && kept < appended, "{effects:?}");
+        let persisted = effects.iter().position(|item| matches!(item, Effect::KeepEpoch { .. }));
+        let appended = effects.iter().position(|item| matches!(item, Effect::Append { .. }));
+        assert!(persisted.is_some() && persisted < appended, "{effects:?}");
     }
 
     #[test]
-    fn an_older_primary_is_left() {
+    fn stale_primary_is_disconnected() {
         let (mut replica, entries) = streaming(5, 0);
         sync(&mut replica);
         let at = entries[2].head();
@@ -519,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_or_a_foreign_entry_is_not_appended() {
+    fn gap_or_foreign_entry_is_not_appended() {
         let (mut replica, entries) = streaming(1, 0);
         sync(&mut replica);
         let beyond = self::entries(entries[2].head(), 1, 2).split_off(1);
@@ -532,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_ends_the_older_epoch_at_once_and_is_answered_when_it_is_durable() {
+    fn promise_fences_immediately_and_replies_once_durable() {
         let (mut replica, entries) = streaming(5, 0);
         replica.take_effects();
         assert_eq!(replica.promise(Epoch(5)), Err(Epoch(5)));
@@ -542,30 +577,30 @@ mod tests {
         let (epoch, commit) = (Epoch(5), Index(4));
         replica.handle(FromPrimary::Entries { epoch, entries: late, commit, stamp: STAMP });
         assert_eq!((replica.head(), replica.confirmed()), (head, None));
-        let word = Word { last: head.position, is_filling: true };
+        let word = PromiseReply { last: head.position, is_filling: true };
         let promised = Effect::Promised { epoch: Epoch(7), word };
         assert!(!replica.take_effects().contains(&promised));
         assert!(sync(&mut replica).contains(&promised));
-        assert_eq!(replica.promise(Epoch(7)), Err(Epoch(7)), "once");
+        assert_eq!(replica.promise(Epoch(7)), Err(Epoch(7)), "an epoch is promised only once");
     }
 
-    /// Entries 1 to 3 are there, and the primary had 9 when this one joined.
+    /// The replica has entries 1 to 3. The primary had 9 when the replica connected.
     #[test]
-    fn a_new_disk_is_filled_once_it_has_what_the_primary_had() {
+    fn catch_up_completes_at_primary_index_of_connection_time() {
         let (mut replica, entries) = streaming(1, 3);
         assert!(!sync(&mut replica).contains(&Effect::Filled));
         let more = self::entries(entries[2].head(), 1, 6);
         let stamp = Stamp { last: Index(50), now_ms: 0 };
         let (epoch, commit) = (Epoch(1), Index(9));
         replica.handle(FromPrimary::Entries { epoch, entries: more, commit, stamp });
-        assert!(replica.word().is_filling, "they are not on the disk yet");
+        assert!(replica.promise_reply().is_filling, "they are not on the disk yet");
         assert!(sync(&mut replica).contains(&Effect::Filled));
-        assert!(!replica.word().is_filling);
+        assert!(!replica.promise_reply().is_filling);
         assert!(replica.would_lack(Index(8)) && !replica.would_lack(Index(9)));
     }
 
     #[test]
-    fn another_primary_may_have_more() {
+    fn reconnect_resets_catch_up_target() {
         let (mut replica, entries) = streaming(1, 3);
         sync(&mut replica);
         let _ = replica.hello();
@@ -576,28 +611,28 @@ mod tests {
             FromPrimary::Heartbeat { epoch, commit: Index(3), stamp }
         };
         replica.handle(heartbeat(4));
-        assert!(replica.word().is_filling);
+        assert!(replica.promise_reply().is_filling);
         let _ = replica.hello();
         replica.handle(FromPrimary::Welcome { epoch, plan: Plan::Log, at });
         replica.handle(heartbeat(3));
-        assert!(!replica.word().is_filling);
+        assert!(!replica.promise_reply().is_filling);
     }
 
     #[test]
-    fn a_mandate_is_void_once_a_newer_epoch_was_promised() {
+    fn grant_is_void_after_newer_promise() {
         let (mut replica, _) = streaming(5, 0);
         replica.promise(Epoch(6)).unwrap();
         sync(&mut replica);
-        let candidacy = Candidacy::new(Epoch(6), replica.word(), 0);
-        let Verdict::Won(mandate) = candidacy.verdict() else { panic!("alone it wins") };
-        assert!(replica.may_lead(&mandate));
+        let candidacy = Candidacy::new(Epoch(6), replica.promise_reply(), 0);
+        let Verdict::Won(grant) = candidacy.verdict() else { panic!("a single member wins") };
+        assert!(replica.may_lead(&grant));
         replica.promise(Epoch(7)).unwrap();
         sync(&mut replica);
-        assert!(!replica.may_lead(&mandate));
+        assert!(!replica.may_lead(&grant));
     }
 
     #[test]
-    fn it_stops_rather_than_drop_what_is_committed() {
+    fn replica_halts_instead_of_dropping_committed_entries() {
         for (plan, commit, halts) in [
             (Plan::TruncateTo(Index(1)), 2, true),
             (Plan::TruncateTo(Index(2)), 2, false),
@@ -611,7 +646,7 @@ mod tests {
             replica.handle(FromPrimary::Welcome { epoch: Epoch(2), plan, at });
             assert_eq!(replica.halted().is_some(), halts, "{plan:?}");
             let truncated =
-                replica.take_effects().iter().any(|it| matches!(it, Effect::Truncate { .. }));
+                replica.take_effects().iter().any(|item| matches!(item, Effect::Truncate { .. }));
             assert_eq!(truncated, !halts, "{plan:?}");
         }
     }

@@ -1,8 +1,8 @@
-//! What primary and replica say to each other: frames of a length (4 bytes, little endian) and a
-//! postcard message. Variants and fields are only ever added at the end.
+//! The replication wire protocol. A frame is a length (4 bytes, little endian) followed by a
+//! postcard message. Add variants and fields only at the end.
 //!
-//! There is no checksum per frame: every entry carries the chained hash, which the replica
-//! recomputes, and a snapshot ends with the digest of all its records.
+//! Frames have no checksum: the replica verifies each entry's chained hash, and a snapshot ends
+//! with the digest of its records.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
@@ -14,51 +14,51 @@ use crate::digest::Sum;
 use crate::handshake::{Hello, Plan, Refusal};
 use crate::{Entry, Epoch, Epochs, Hash, Head, Index};
 
-/// The largest frame. The largest command is a batch, well below.
+/// Maximum frame size. The largest command, a batch, is well below it.
 pub const FRAME_MAX: usize = 32 * 1024 * 1024;
 
-/// From the primary to a replica.
+/// A message from the primary to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromPrimary {
-    /// The connection is of no use; it ends.
+    /// Rejects the replica and ends the connection.
     Refused(Refusal),
-    /// What is the hash of your entry at this index?
+    /// Requests the replica's hash at an index.
     Compare {
-        /// Not above the replica's head.
+        /// The index, at most the replica's head.
         index: Index,
     },
-    /// The handshake is done.
+    /// Completes the handshake.
     Welcome {
-        /// The primary's.
+        /// The primary's epoch.
         epoch: Epoch,
-        /// What happens next.
+        /// The way in which the replica catches up.
         plan: Plan,
-        /// The common head, or what the snapshot is of.
+        /// The last common entry, or the last entry that the snapshot covers.
         at: Head,
     },
-    /// Consecutive entries after the last ones.
+    /// The next log entries.
     Entries {
-        /// The primary's.
+        /// The primary's epoch.
         epoch: Epoch,
-        /// Of this or earlier epochs.
+        /// Consecutive entries of this or earlier epochs.
         entries: Vec<Entry>,
-        /// The primary's.
+        /// The primary's commit index.
         commit: Index,
         /// See [`Stamp`].
         stamp: Stamp,
     },
-    /// Nothing new, at least every heartbeat interval.
+    /// Sent at least once per heartbeat interval when there are no new entries.
     Heartbeat {
-        /// The primary's.
+        /// The primary's epoch.
         epoch: Epoch,
-        /// The primary's.
+        /// The primary's commit index.
         commit: Index,
         /// See [`Stamp`].
         stamp: Stamp,
     },
     /// Part of a snapshot, in key order.
     Records {
-        /// With their spaces.
+        /// The records. Keys include their namespace prefix.
         records: Vec<(Bytes, Record)>,
     },
     /// The snapshot is complete.
@@ -67,91 +67,91 @@ pub enum FromPrimary {
         root: Sum,
         /// The hash of the history's first entry.
         birth: Option<Hash>,
-        /// Where its epochs begin.
+        /// The epoch boundaries of the history.
         epochs: Epochs,
     },
-    /// To a [`FromReplica::Follow`]: who the primary is, and its clock. The stamps of entries and
-    /// heartbeats are then as old as the sender's own state.
+    /// Sent in reply to [`FromReplica::Follow`] by a member that relays the log. Later stamps are
+    /// only as fresh as that member's state.
     Relayed {
-        /// Its name.
+        /// The primary's name.
         primary: String,
-        /// Milliseconds since 1970, as far as the sender can tell.
+        /// The sender's estimate of the primary's clock, as Unix time in milliseconds.
         now_ms: u64,
     },
-    /// Do you still follow me?
+    /// A leadership check. The replica replies with [`FromReplica::Follows`].
     Question {
-        /// The primary's.
+        /// The primary's epoch.
         epoch: Epoch,
-        /// Counts up.
+        /// The round number, which increases with each check.
         round: u64,
     },
 }
 
-/// "At this time of my clock, my log ended here."
+/// The primary's last index at a point in time, used to measure lag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// The last index.
     pub last: Index,
-    /// Milliseconds since 1970.
+    /// The primary's clock, as Unix time in milliseconds.
     pub now_ms: u64,
 }
 
-/// From a replica to the primary.
+/// A message from a replica to the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromReplica {
-    /// First.
+    /// Starts the handshake.
     Hello(Hello),
-    /// The answer to a question; none if the entry is no longer there.
+    /// Reply to [`FromPrimary::Compare`].
     Compared {
-        /// At the index asked for.
+        /// The hash at the requested index, or `None` if the entry is compacted.
         hash: Option<Hash>,
     },
-    /// How far the replica is, at once after every change.
+    /// The replica's progress, sent immediately after every change.
     Report {
-        /// In memory.
+        /// The last entry received.
         received: Index,
-        /// On disk.
+        /// The last entry on disk.
         durable: Index,
-        /// In the engine.
+        /// The last entry applied to the engine.
         applied: Index,
     },
-    /// First, instead of a hello: from a node that is no member and takes committed entries, which
-    /// every member can give. What it reports confirms nothing.
+    /// Replaces `Hello` for a non-member that receives only committed entries, which any member can
+    /// serve. Its reports count towards no acknowledgement level.
     Follow(Hello),
-    /// It followed the primary when this question came.
+    /// Reply to a leadership check: the replica still followed the primary when the check arrived.
     Follows {
-        /// Which.
+        /// The round of the check.
         round: u64,
     },
 }
 
 impl FromReplica {
-    /// A report of these.
+    /// Builds a progress report.
     #[must_use]
     pub const fn report(confirmed: Confirmed, applied: Index) -> Self {
         Self::Report { received: confirmed.received, durable: confirmed.durable, applied }
     }
 }
 
-/// A peer that does not speak this protocol.
+/// Error for a frame that violates the protocol.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidFrame {
-    /// More than [`FRAME_MAX`].
+    /// The frame exceeds [`FRAME_MAX`].
     #[error("a peer frame of {0} bytes exceeds the limit of 32 MiB")]
     TooLong(usize),
-    /// Not one of our messages.
+    /// The frame is not a valid message.
     #[error("a peer frame is not a valid replication message")]
     Malformed(#[source] postcard::Error),
 }
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 
-/// One frame.
+/// Encodes a message as one frame.
 pub fn encode(message: &impl Serialize) -> Bytes {
     encode_large(message, 0)
 }
 
-/// The same of a message that takes about so many bytes: then its frame need not grow.
+/// Like [`encode`], but preallocates `bytes` for a large message.
 pub fn encode_large(message: &impl Serialize, bytes: usize) -> Bytes {
     let mut frame = Vec::with_capacity(LENGTH_BYTES + bytes);
     frame.resize(LENGTH_BYTES, 0);
@@ -163,7 +163,7 @@ pub fn encode_large(message: &impl Serialize, bytes: usize) -> Bytes {
     frame.freeze()
 }
 
-/// Takes the first whole frame off `buffer`, if there is one.
+/// Removes and decodes the first frame of `buffer`. Returns `None` if it is incomplete.
 pub fn decode<M: DeserializeOwned>(buffer: &mut BytesMut) -> Result<Option<M>, InvalidFrame> {
     let Some(length) = buffer.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_whole_however_they_arrive() {
+    fn frames_decode_from_single_byte_reads() {
         let sent = [report(1), report(300), report(70_000)];
         let bytes: Vec<u8> = sent.iter().flat_map(encode).collect();
         let mut buffer = BytesMut::new();
@@ -203,13 +203,13 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_limit_is_refused_before_anything_is_buffered() {
+    fn oversized_frame_is_rejected_before_buffering() {
         let mut buffer = BytesMut::from(&u32::MAX.to_le_bytes()[..]);
         assert!(matches!(decode::<FromReplica>(&mut buffer), Err(InvalidFrame::TooLong(_))));
     }
 
     #[test]
-    fn another_protocol_is_refused() {
+    fn malformed_frame_is_rejected() {
         let mut buffer = BytesMut::from(&[1, 0, 0, 0, 0xee][..]);
         assert!(matches!(decode::<FromReplica>(&mut buffer), Err(InvalidFrame::Malformed(_))));
     }

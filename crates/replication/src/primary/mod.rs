@@ -1,113 +1,125 @@
-//! The member that takes the writes.
+//! The primary role: appends writes, tracks the replicas' progress and advances the commit index.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::ack::{Confirmed, Reached, Waiting, count};
+use crate::ack::{AckWaiters, Confirmed, Reached, count};
 use crate::command::Command;
 use crate::counters::{Counters, Tokens};
 use crate::leadership_check::Rounds;
 use crate::mutants::{self, Mutant};
 use crate::{
-    AckLevel, Effect, Entry, Epoch, Epochs, Hash, Head, Index, IoToken, MemberId, Position,
-    Replica, Ticket,
+    AckLevel, Effect, Entry, Epoch, Epochs, Head, Index, IoToken, MemberId, Position, Ticket,
 };
 
-/// What a node finds on its disk when it starts.
+/// The state that a node recovers from disk at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// The highest epoch it has kept.
+    /// The highest persisted epoch.
     pub epoch: Epoch,
-    /// Where its log ends. All of it is durable.
+    /// The end of the log, all of which is durable.
     pub head: Head,
-    /// A lower bound of what is committed.
+    /// A lower bound of the commit index.
     pub commit: Index,
-    /// Where the epochs of its log begin.
+    /// The epoch boundaries of the log.
     pub epochs: Epochs,
-    /// Its disk has lost entries that it may have confirmed, and it has not got all of them again. True of an
-    /// empty disk that is to hold a member's log, and from then on until [`Effect::Filled`].
+    /// True if the node may lack entries that it acknowledged. It is set for a member with an empty
+    /// disk, and stays set until [`Effect::Filled`].
     pub is_filling: bool,
 }
 
-/// Why a command was not appended. Nothing happened.
+/// The state that a demoted primary passes to its replica role.
+pub(crate) struct Resigned {
+    pub(crate) recovered: Recovered,
+    /// The last durable index. Unlike at startup, it may be below `recovered.head`.
+    pub(crate) durable: Index,
+    pub(crate) counters: Counters,
+    pub(crate) effects: Vec<Effect>,
+}
+
+/// A rejected write. Nothing was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// A newer primary exists.
     #[error("a newer primary has started epoch {by}")]
     Fenced {
-        /// Its epoch.
+        /// The newer epoch.
         by: Epoch,
     },
-    /// Too much waits to be confirmed.
+    /// Backpressure: too many writes are waiting for acknowledgement.
     #[error("too many writes are waiting for acknowledgement")]
     Full,
 }
 
-/// What the primary knows of one replica.
+/// The primary's view of one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// The connection that reports now; reports of older ones are late and ignored.
+    /// The current connection. Reports from older connections are ignored.
     session: u64,
-    /// Whether it streams now.
+    /// True while the replica is streaming.
     pub connected: bool,
-    /// What it confirmed of this epoch's history; none before its first report.
+    /// The acknowledged indexes, or `None` before the connection's first report.
     pub confirmed: Option<Confirmed>,
-    /// How far its engine is.
+    /// The last index applied to its engine.
     pub applied: Option<Index>,
-    /// The newest question that it has answered: see [`Primary::ask`].
+    /// The newest leadership check that it has confirmed.
     followed: u64,
 }
 
-/// Writers that may wait at once, whatever they wait for.
+/// Maximum number of waiting writes. The same limit applies to waiting leadership checks.
 pub(crate) const WAITING_MAX: usize = 65_536;
 
-/// The state machine of a primary: see the crate's note for how to drive it.
+/// The state machine of a primary. The [crate] documentation explains how to drive it.
 #[derive(Debug)]
 pub struct Primary {
     epoch: Epoch,
     fenced_by: Option<Epoch>,
     head: Head,
     /// The first entry of this epoch.
-    begin: Index,
+    epoch_start: Index,
     durable: Index,
     commit: Index,
     epochs: Epochs,
     replicas: BTreeMap<MemberId, Progress>,
     sessions: u64,
-    waiting: Waiting,
+    waiting: AckWaiters,
     rounds: Rounds,
     tokens: Tokens,
-    /// Appended by the present input, not yet handed to the log.
+    /// Entries appended since the last [`Self::take_effects`].
     unlogged: Vec<Entry>,
     effects: Vec<Effect>,
 }
 
 impl Primary {
-    /// Begins a new epoch. Nobody may hear of it before [`Self::is_open`].
+    /// Starts a new epoch with replicas numbered from 0. The caller must not expose the epoch
+    /// before [`Self::is_open`] returns true.
     ///
-    /// `nonce` is random; it names the history if this is its first entry.
+    /// `nonce` is random. It identifies the history if the log is empty.
     #[must_use]
     pub fn start(replicas: u32, recovered: Recovered, nonce: u128) -> Self {
         Self::with_members((0..replicas).map(MemberId), recovered, nonce)
     }
 
-    /// The same with replicas of these numbers.
+    /// Like [`Self::start`], with explicit replica IDs.
     #[must_use]
     pub fn with_members(
         replicas: impl IntoIterator<Item = MemberId>,
         recovered: Recovered,
         nonce: u128,
     ) -> Self {
-        // A new epoch in every run: what the last run sent without keeping it has other names.
+        // Every run uses a new epoch. The previous run may have sent entries that it never
+        // persisted, and their positions must not be reused.
         let last = recovered.epoch.max(recovered.head.position.epoch);
-        let again = mutants::is(Mutant::EpochGoesOn) && last != Epoch(0);
-        let epoch = if again { last } else { last.next() };
-        Self::begin(replicas, Recovered { epoch, ..recovered }, nonce, Counters::default())
+        let mut epoch = last.next();
+        if mutants::is(Mutant::EpochGoesOn) {
+            epoch = last.max(Epoch(1));
+        }
+        Self::start_epoch(replicas, Recovered { epoch, ..recovered }, nonce, Counters::default())
     }
 
-    /// Begins `recovered.epoch`, which must be this node's alone.
-    pub(crate) fn begin(
+    /// Starts `recovered.epoch`, which no other node may lead.
+    pub(crate) fn start_epoch(
         replicas: impl IntoIterator<Item = MemberId>,
         recovered: Recovered,
         nonce: u128,
@@ -119,13 +131,13 @@ impl Primary {
             epoch,
             fenced_by: None,
             head,
-            begin: head.index().next(),
+            epoch_start: head.index().next(),
             durable: head.index(),
             commit,
             epochs,
             replicas: replicas.into_iter().map(|id| (id, Progress::default())).collect(),
             sessions,
-            waiting: Waiting::default(),
+            waiting: AckWaiters::default(),
             rounds: Rounds::default(),
             tokens,
             unlogged: Vec::new(),
@@ -139,31 +151,22 @@ impl Primary {
         };
         primary.extend(first.encode());
         if is_filling {
-            // Whoever made it the primary knows of nobody who has more.
+            // The election or the operator established that no member has more entries.
             primary.effects.push(Effect::Filled);
         }
         primary
     }
 
-    /// Becomes a replica, in the middle of whatever is on its way to the disk. Who still waits is
-    /// told that nobody will confirm it here.
-    ///
-    /// `me` are the names of group and node, `birth` and `base` those of [`Replica::new`].
-    ///
-    /// # Panics
-    ///
-    /// If entries were appended and [`Self::take_effects`] was not called since.
-    #[must_use]
-    pub fn demote(mut self, me: (String, String), birth: Option<Hash>, base: Index) -> Replica {
+    /// Ends this primary's tenure and fails all waiting requests.
+    pub(crate) fn resign(mut self) -> Resigned {
         assert!(
             self.unlogged.is_empty(),
             "appended entries must be submitted to the log before demotion"
         );
-        self.give_up();
+        self.fail_waiters();
         let Self { epoch, head, durable, commit, epochs, tokens, sessions, effects, .. } = self;
         let recovered = Recovered { epoch, head, commit, epochs, is_filling: false };
-        let counters = Counters { tokens, sessions };
-        Replica::new(me, recovered, birth, base).after_leading(durable, counters, effects)
+        Resigned { recovered, durable, counters: Counters { tokens, sessions }, effects }
     }
 
     fn extend(&mut self, command: Bytes) -> Position {
@@ -174,8 +177,8 @@ impl Primary {
         self.head.position
     }
 
-    /// Appends a command. All that is appended between two calls of [`Self::take_effects`] is
-    /// one write to the log.
+    /// Appends a command. All appends between two calls of [`Self::take_effects`] form one log
+    /// write.
     pub fn append(&mut self, command: Bytes) -> Result<Position, Refused> {
         match self.fenced_by {
             Some(by) => Err(Refused::Fenced { by }),
@@ -184,75 +187,87 @@ impl Primary {
         }
     }
 
-    /// Answers `ticket` once `index` has reached `level`, which may be at once.
-    ///
-    /// An entry of an earlier epoch counts with the first one of ours: copies alone do not keep a
-    /// later primary from dropping it.
+    /// Requests an [`Effect::Acked`] for `ticket` once `index` has reached `level`, possibly
+    /// immediately.
     pub fn wait(&mut self, ticket: Ticket, index: Index, level: AckLevel) {
         if self.fenced_by.is_some() {
             return self.effects.push(Effect::Lost { ticket });
         }
-        let counts =
-            if mutants::is(Mutant::OldCopiesCount) { index } else { index.max(self.begin) };
-        self.waiting.add(level, counts, ticket);
-        // No level is reached before the own disk has it, and then all who wait are looked at.
-        if counts <= self.durable {
-            self.answer_reached();
+        let ack_index = self.ack_index(index);
+        self.waiting.add(level, ack_index, ticket);
+        // Every level requires local durability, and `persisted` rechecks all waiters.
+        if ack_index <= self.durable {
+            self.acknowledge_writes();
         }
     }
 
-    /// Tells `ticket` by [`Effect::Leads`] that no other primary had begun when this was called. By then
-    /// this node has every write that a quorum had acknowledged; what it shows has to be committed.
-    pub fn ask(&mut self, ticket: Ticket) {
+    /// Returns the index that must be replicated before `index` is acknowledged. An entry of an
+    /// earlier epoch waits for the first entry of this one: see [`Self::may_commit_by_counting`].
+    fn ack_index(&self, index: Index) -> Index {
+        if mutants::is(Mutant::OldCopiesCount) {
+            return index;
+        }
+        index.max(self.epoch_start)
+    }
+
+    /// Starts a leadership check for a linearizable read.
+    ///
+    /// [`Effect::Leads`] confirms that no newer primary existed at the time of this call, so this
+    /// node has every write that a quorum had acknowledged. The read must still return only
+    /// committed data.
+    pub fn confirm_leadership(&mut self, ticket: Ticket) {
         if self.fenced_by.is_some() || self.rounds.len() >= WAITING_MAX {
             return self.effects.push(Effect::Lost { ticket });
         }
-        self.rounds.ask(ticket);
-        self.tell_askers();
+        self.rounds.enqueue(ticket);
+        self.complete_leadership_checks();
     }
 
-    /// The newest question to the replicas. Each is to be told, on every connection.
+    /// Returns the newest leadership check round. The caller sends it on every replica connection.
     #[must_use]
-    pub const fn question(&self) -> u64 {
-        self.rounds.put()
+    pub const fn leadership_round(&self) -> u64 {
+        self.rounds.started()
     }
 
-    /// A replica followed this primary when that question came.
+    /// Records a replica's reply to a leadership check.
     pub fn followed(&mut self, member: MemberId, session: u64, round: u64) {
-        let asked = self.rounds.put();
-        if let Some(progress) = self.streaming(member, session) {
-            progress.followed = progress.followed.max(round.min(asked));
-            self.tell_askers();
+        let newest_round = self.rounds.started();
+        if let Some(progress) = self.session_progress(member, session) {
+            progress.followed = progress.followed.max(round.min(newest_round));
+            self.complete_leadership_checks();
         }
     }
 
-    fn tell_askers(&mut self) {
+    fn complete_leadership_checks(&mut self) {
         if self.fenced_by.is_some() {
             return;
         }
-        let mut followed: Vec<_> = self.replicas.values().map(|it| it.followed).collect();
-        let known = self.rounds.take_answered(&mut followed);
-        self.effects.extend(known.into_iter().map(|ticket| Effect::Leads { ticket }));
+        let mut followed: Vec<_> =
+            self.replicas.values().map(|progress| progress.followed).collect();
+        let confirmed = self.rounds.take_confirmed(&mut followed);
+        self.effects.extend(confirmed.into_iter().map(|ticket| Effect::Leads { ticket }));
     }
 
-    /// The log refused the last append, for want of space: takes it back. Returns who waited.
-    pub fn take_back(&mut self, last: Head) -> Vec<Ticket> {
+    /// Rolls the log back to `last` after an append failed for lack of space. Returns the writers
+    /// that waited for the removed entries.
+    pub fn roll_back(&mut self, last: Head) -> Vec<Ticket> {
         assert!(self.durable <= last.index(), "durable entries cannot be rolled back");
         self.head = last;
         self.epochs.truncate(last.index());
-        self.tokens.take_back(last.index());
+        self.tokens.roll_back(last.index());
         self.waiting.take_after(last.index())
     }
 
-    /// The log has made this durable, and everything before it.
+    /// Reports that all log writes up to `token` are durable.
     pub fn persisted(&mut self, token: IoToken) {
         if let Some(durable) = self.tokens.durable(token) {
             self.durable = self.durable.max(durable);
-            self.progress();
+            self.advance_commit();
         }
     }
 
-    /// A replica has joined and will stream. Returns the name of the connection.
+    /// Registers a replica that has completed the handshake. Returns the connection's session
+    /// number.
     pub fn connected(&mut self, member: MemberId) -> u64 {
         self.sessions += 1;
         let progress = Progress { session: self.sessions, connected: true, ..Progress::default() };
@@ -260,14 +275,15 @@ impl Primary {
         self.sessions
     }
 
-    /// The connection is gone. What it confirmed stays confirmed.
+    /// Marks a connection as closed. Its acknowledgements remain valid.
     pub fn disconnected(&mut self, member: MemberId, session: u64) {
-        if let Some(progress) = self.streaming(member, session) {
+        if let Some(progress) = self.session_progress(member, session) {
             progress.connected = false;
         }
     }
 
-    /// A replica says how far it is. Returns whether it may be true: if not, hang up.
+    /// Records a replica's progress. Returns false if the report is stale or impossible. The caller
+    /// should then close the connection.
     #[must_use]
     pub fn report(
         &mut self,
@@ -277,51 +293,58 @@ impl Primary {
         applied: Index,
     ) -> bool {
         let head = self.head.index();
-        let Some(progress) = self.streaming(member, session) else { return false };
+        let Some(progress) = self.session_progress(member, session) else { return false };
         if head < confirmed.received || confirmed.received < confirmed.durable {
             return false;
         }
         progress.confirmed = Some(confirmed);
         progress.applied = Some(applied);
-        self.progress();
+        self.advance_commit();
         true
     }
 
-    fn streaming(&mut self, member: MemberId, session: u64) -> Option<&mut Progress> {
+    fn session_progress(&mut self, member: MemberId, session: u64) -> Option<&mut Progress> {
         self.replicas.get_mut(&member).filter(|progress| progress.session == session)
     }
 
-    /// Somebody follows another epoch. If that is newer, this primary's time is over.
+    /// Records an epoch seen on another member. A newer epoch fences this primary.
     pub fn observe(&mut self, epoch: Epoch) {
         if epoch <= self.epoch || self.fenced_by.is_some_and(|by| epoch <= by) {
             return;
         }
         self.fenced_by = Some(epoch);
-        self.give_up();
+        self.fail_waiters();
     }
 
-    fn give_up(&mut self) {
+    fn fail_waiters(&mut self) {
         let writers = self.waiting.take_after(Index::ZERO);
         let lost = writers.into_iter().chain(self.rounds.take_all());
         self.effects.extend(lost.map(|ticket| Effect::Lost { ticket }));
     }
 
-    fn progress(&mut self) {
+    /// Advances the commit index and acknowledges the writes that have reached their level.
+    fn advance_commit(&mut self) {
         if self.fenced_by.is_some() {
             return;
         }
         let quorum = self.reached().up_to(AckLevel::Quorum);
-        // Entries of earlier epochs are committed by the first of ours, never by counting
-        // their copies: a later primary might still drop them.
-        let own = self.begin <= quorum || mutants::is(Mutant::CommitsOldEpochs);
-        if own && self.commit < quorum {
+        if quorum > self.commit && self.may_commit_by_counting(quorum) {
             self.commit = quorum;
             self.effects.push(Effect::Commit { through: quorum });
         }
-        self.answer_reached();
+        self.acknowledge_writes();
     }
 
-    fn answer_reached(&mut self) {
+    /// Counting replicas commits only entries of this epoch, as in Raft (§5.4.2). A later primary
+    /// could still discard an older entry that a majority has.
+    fn may_commit_by_counting(&self, index: Index) -> bool {
+        if mutants::is(Mutant::CommitsOldEpochs) {
+            return true;
+        }
+        index >= self.epoch_start
+    }
+
+    fn acknowledge_writes(&mut self) {
         let reached = self.reached();
         let replicas = self.confirmed();
         for (level, index, ticket) in self.waiting.take_reached(&reached) {
@@ -338,62 +361,68 @@ impl Primary {
         Reached::new(self.durable, &self.confirmed())
     }
 
-    /// How many members have `index` as `level` asks.
+    /// Returns the number of members that have `index` as `level` requires.
     #[must_use]
     pub fn acked_by(&self, level: AckLevel, index: Index) -> u32 {
         count(level, index, self.durable, &self.confirmed())
     }
 
-    /// What to do now, in order.
+    /// Takes the pending effects, to be executed in order.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         if !self.unlogged.is_empty() {
             let entries = std::mem::take(&mut self.unlogged);
             let token = self.tokens.next(self.head.index());
-            // In front: nobody is answered before the log was asked.
+            // The append goes first, so that no writer gets a response before the log write is
+            // submitted.
             let at = usize::from(matches!(self.effects.first(), Some(Effect::KeepEpoch { .. })));
             self.effects.insert(at, Effect::Append { token, entries });
         }
         std::mem::take(&mut self.effects)
     }
 
-    /// Whether the epoch and its first entry are durable. Before that nobody may see either.
+    /// Returns true once the epoch and its first entry are durable. Until then, neither may be
+    /// exposed to replicas or clients.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.begin <= self.durable || mutants::is(Mutant::OpensEarly)
+        if mutants::is(Mutant::OpensEarly) {
+            return true;
+        }
+        self.durable >= self.epoch_start
     }
 
-    /// The epoch of this primary.
+    /// Returns this primary's epoch.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// The newer epoch that ended this primary's time, if one did.
+    /// Returns the newer epoch that fenced this primary, if any.
     #[must_use]
     pub const fn fenced_by(&self) -> Option<Epoch> {
         self.fenced_by
     }
 
-    /// Where the log ends, durable or not.
+    /// Returns the end of the log, including entries that are not durable yet.
     #[must_use]
     pub const fn head(&self) -> Head {
         self.head
     }
 
-    /// Up to where the own log is durable.
+    /// Returns the last locally durable index.
     #[must_use]
     pub const fn durable(&self) -> Index {
         self.durable
     }
 
-    /// Up to where a quorum has the log.
+    /// Returns the commit index.
     #[must_use]
     pub const fn commit(&self) -> Index {
         self.commit
     }
 
-    /// Whether a replica may take over without anybody losing the answer to a write: it has all there is, and
-    /// so have this node's disk and a quorum. Only who waits for every replica may wait for one that is away.
+    /// Returns true if a switchover to `to` would fail no pending write: the whole log is
+    /// committed, and durable on both nodes. Only writes at level `all` may still wait for an
+    /// unavailable replica.
     #[must_use]
     pub fn may_hand_over(&self, to: MemberId) -> bool {
         let head = self.head.index();
@@ -402,13 +431,13 @@ impl Primary {
         has_all && head <= self.durable && head <= self.commit
     }
 
-    /// Where the epochs of the log begin.
+    /// Returns the epoch boundaries of the log.
     #[must_use]
     pub const fn epochs(&self) -> &Epochs {
         &self.epochs
     }
 
-    /// Every configured replica.
+    /// Iterates over the progress of every configured replica.
     pub fn replicas(&self) -> impl Iterator<Item = (MemberId, &Progress)> {
         self.replicas.iter().map(|(member, progress)| (*member, progress))
     }

@@ -1,3 +1,5 @@
+//! Unit tests of [`Primary`].
+
 use super::*;
 
 fn fresh(replicas: u32) -> Primary {
@@ -11,7 +13,7 @@ fn fresh(replicas: u32) -> Primary {
     Primary::start(replicas, recovered, 7)
 }
 
-/// Everything the primary has asked of its log is on disk now.
+/// Completes every pending log write and returns all effects.
 fn settle(primary: &mut Primary) -> Vec<Effect> {
     let mut all = Vec::new();
     loop {
@@ -34,7 +36,7 @@ fn confirm(primary: &mut Primary, member: u32, session: u64, received: u64, dura
 }
 
 #[test]
-fn the_epoch_is_kept_before_its_first_entry_and_both_before_anyone_hears_of_it() {
+fn primary_opens_only_after_epoch_and_first_entry_are_durable() {
     let mut primary = fresh(0);
     let effects = primary.take_effects();
     assert!(
@@ -46,11 +48,11 @@ fn the_epoch_is_kept_before_its_first_entry_and_both_before_anyone_hears_of_it()
     assert!(!primary.is_open());
     primary.persisted(IoToken(2));
     assert!(primary.is_open());
-    assert_eq!(primary.commit(), Index(1), "alone, its own disk is the quorum");
+    assert_eq!(primary.commit(), Index(1), "a single member is a quorum");
 }
 
 #[test]
-fn a_restart_begins_a_new_epoch() {
+fn restart_starts_new_epoch() {
     let mut primary = fresh(0);
     settle(&mut primary);
     let recovered = Recovered {
@@ -60,12 +62,12 @@ fn a_restart_begins_a_new_epoch() {
         epochs: primary.epochs().clone(),
         is_filling: false,
     };
-    let again = Primary::start(0, recovered, 8);
-    assert_eq!(again.head().position, Position { epoch: Epoch(2), index: Index(2) });
+    let restarted = Primary::start(0, recovered, 8);
+    assert_eq!(restarted.head().position, Position { epoch: Epoch(2), index: Index(2) });
 }
 
 #[test]
-fn each_level_is_answered_when_it_is_reached_and_not_before() {
+fn each_level_is_acknowledged_exactly_when_reached() {
     let mut primary = fresh(2);
     settle(&mut primary);
     let [one, two] = [0, 1].map(|member| primary.connected(MemberId(member)));
@@ -73,25 +75,26 @@ fn each_level_is_answered_when_it_is_reached_and_not_before() {
     for (ticket, level) in AckLevel::ALL.into_iter().enumerate() {
         primary.wait(Ticket(ticket as u64), index, level);
     }
-    let answered = |primary: &mut Primary| -> Vec<_> {
+    let acknowledged = |primary: &mut Primary| -> Vec<_> {
         let acked = |effect| match effect {
             Effect::Acked { ticket, acked_by } => Some((ticket.0, acked_by)),
             _ => None,
         };
         settle(primary).into_iter().filter_map(acked).collect()
     };
-    assert_eq!(answered(&mut primary), [(0, 1)], "async");
+    assert_eq!(acknowledged(&mut primary), [(0, 1)], "async");
     assert!(confirm(&mut primary, 0, one, 2, 1));
-    assert_eq!(answered(&mut primary), [(1, 2)], "semi");
+    assert_eq!(acknowledged(&mut primary), [(1, 2)], "semi");
     assert!(confirm(&mut primary, 0, one, 2, 2));
-    assert_eq!(answered(&mut primary), [(2, 2)], "quorum");
+    assert_eq!(acknowledged(&mut primary), [(2, 2)], "quorum");
     assert!(confirm(&mut primary, 1, two, 2, 2));
-    assert_eq!(answered(&mut primary), [(3, 3)], "all");
+    assert_eq!(acknowledged(&mut primary), [(3, 3)], "all");
 }
 
-/// A successor's disk may be faster than our own, whose writers are not answered then.
+/// The successor's disk may be faster than the primary's, whose writers would then get no
+/// acknowledgement.
 #[test]
-fn nobody_takes_over_before_every_writer_is_answered() {
+fn switchover_waits_until_all_writes_are_acknowledged() {
     let mut primary = fresh(2);
     settle(&mut primary);
     let [one, two] = [0, 1].map(|member| primary.connected(MemberId(member)));
@@ -99,14 +102,14 @@ fn nobody_takes_over_before_every_writer_is_answered() {
     primary.wait(Ticket(1), index, AckLevel::Async);
     primary.take_effects();
     assert!(confirm(&mut primary, 0, one, 2, 2) && confirm(&mut primary, 1, two, 2, 1));
-    assert!(!primary.may_hand_over(MemberId(0)), "its own disk is still writing");
+    assert!(!primary.may_hand_over(MemberId(0)), "the primary's write is not durable yet");
     primary.persisted(IoToken(3));
     assert!(primary.may_hand_over(MemberId(0)));
-    assert!(!primary.may_hand_over(MemberId(1)), "it has not stored all");
+    assert!(!primary.may_hand_over(MemberId(1)), "the replica has not persisted the whole log");
 }
 
 #[test]
-fn a_late_report_of_an_old_connection_counts_for_nothing() {
+fn report_from_old_connection_is_ignored() {
     let mut primary = fresh(1);
     settle(&mut primary);
     let old = primary.connected(MemberId(0));
@@ -119,7 +122,7 @@ fn a_late_report_of_an_old_connection_counts_for_nothing() {
 }
 
 #[test]
-fn a_report_beyond_the_log_is_a_lie() {
+fn impossible_report_is_rejected() {
     let mut primary = fresh(1);
     settle(&mut primary);
     let session = primary.connected(MemberId(0));
@@ -128,7 +131,7 @@ fn a_report_beyond_the_log_is_a_lie() {
 }
 
 #[test]
-fn a_newer_epoch_ends_its_time() {
+fn newer_epoch_fences_primary() {
     let mut primary = fresh(2);
     settle(&mut primary);
     let index = primary.append(Bytes::from_static(b"w")).unwrap().index;
@@ -137,15 +140,15 @@ fn a_newer_epoch_ends_its_time() {
     assert_eq!(primary.fenced_by(), None);
     primary.observe(Epoch(2));
     assert!(settle(&mut primary).contains(&Effect::Lost { ticket: Ticket(1) }));
-    let refused = primary.append(Bytes::new());
-    assert_eq!(refused, Err(Refused::Fenced { by: Epoch(2) }));
+    let result = primary.append(Bytes::new());
+    assert_eq!(result, Err(Refused::Fenced { by: Epoch(2) }));
     let session = primary.connected(MemberId(0));
     confirm(&mut primary, 0, session, 2, 2);
-    assert_eq!(primary.commit(), Index::ZERO, "it confirms nothing any more");
+    assert_eq!(primary.commit(), Index::ZERO, "a fenced primary commits nothing");
 }
 
 #[test]
-fn a_repeat_of_an_earlier_epochs_write_is_confirmed_with_the_first_entry_of_this_one() {
+fn retried_write_of_earlier_epoch_waits_for_first_entry_of_new_epoch() {
     let mut primary = fresh(2);
     settle(&mut primary);
     let old = primary.append(Bytes::from_static(b"w")).unwrap().index;
@@ -162,13 +165,13 @@ fn a_repeat_of_an_earlier_epochs_write_is_confirmed_with_the_first_entry_of_this
     primary.wait(Ticket(1), old, AckLevel::Quorum);
     let session = primary.connected(MemberId(0));
     assert!(confirm(&mut primary, 0, session, old.0, old.0));
-    assert_eq!(settle(&mut primary), [], "a newer log of the third would still win");
+    assert_eq!(settle(&mut primary), [], "a newer log on the third member could still win");
     assert!(confirm(&mut primary, 0, session, old.0 + 1, old.0 + 1));
     assert!(settle(&mut primary).contains(&Effect::Acked { ticket: Ticket(1), acked_by: 2 }));
 }
 
 #[test]
-fn demoted_it_goes_on_as_a_replica_with_what_is_on_its_way_to_the_disk() {
+fn demotion_carries_over_pending_log_writes() {
     let mut primary = fresh(2);
     settle(&mut primary);
     let index = primary.append(Bytes::from_static(b"w")).unwrap().index;
@@ -176,7 +179,8 @@ fn demoted_it_goes_on_as_a_replica_with_what_is_on_its_way_to_the_disk() {
     let appended = primary.take_effects();
     let [Effect::Append { token, .. }] = appended[..] else { panic!("{appended:?}") };
     let (epoch, head) = (primary.epoch(), primary.head());
-    let mut replica = primary.demote(("g".into(), "a".into()), None, Index::ZERO);
+    let mut replica =
+        crate::Replica::from_primary(primary, "g".into(), "a".into(), None, Index::ZERO);
     assert_eq!(replica.take_effects(), [Effect::Lost { ticket: Ticket(1) }]);
     assert_eq!((replica.epoch(), replica.head()), (epoch, head));
     assert!(replica.durable() < index);
@@ -185,14 +189,14 @@ fn demoted_it_goes_on_as_a_replica_with_what_is_on_its_way_to_the_disk() {
 }
 
 #[test]
-fn a_refused_append_leaves_no_trace() {
+fn rolled_back_append_leaves_no_trace() {
     let mut primary = fresh(0);
     settle(&mut primary);
     let before = primary.head();
     let index = primary.append(Bytes::from_static(b"w")).unwrap().index;
     primary.wait(Ticket(1), index, AckLevel::Async);
     primary.take_effects();
-    assert_eq!(primary.take_back(before), [Ticket(1)]);
+    assert_eq!(primary.roll_back(before), [Ticket(1)]);
     assert_eq!(primary.append(Bytes::from_static(b"x")).unwrap().index, index);
     settle(&mut primary);
     assert_eq!(primary.commit(), index);

@@ -1,78 +1,83 @@
-//! Writes that wait while the last of a slot's records are copied.
+//! Write fences, which block writes to migrating slots while their last records are copied.
 
 use super::{Refused, Slot, SlotSet};
 use crate::Epoch;
 use crate::mutants::{self, Mutant};
 
-/// Groups that may be given slots at the same time.
+/// Maximum number of concurrent fences. Each destination group has at most one.
 const FENCES_MAX: usize = 64;
 
-/// Slots that are about to be given to a group.
+/// A write fence on slots that are about to be handed over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
-    /// Known to who asked for it: with this they may be given.
+    /// The token that the destination must present to get the slots.
     pub token: u64,
-    /// The group.
+    /// The destination group.
     pub to: String,
-    /// What it gets.
+    /// The fenced slots.
     pub slots: SlotSet,
-    /// By the primary's clock. Then writes go on, and nothing is given.
+    /// Expiry on the primary's clock. Afterwards writes resume and the handover is rejected.
     pub until_ms: u64,
-    /// The epoch it was raised in. A later one, though of the same node, knows nothing of what was
-    /// written in between.
+    /// The epoch in which the fence was raised. It is invalid in later epochs, even on the same
+    /// node, because another primary may have accepted writes in between.
     pub epoch: Epoch,
 }
 
-/// A primary's fences. They are in memory only: without them nothing is given away.
+/// A primary's fences. They are not persisted: losing one only prevents its handover.
 #[derive(Clone, Debug, Default)]
 pub struct Fences(Vec<Fence>);
 
 impl Fences {
-    /// Whether writes of `slot` have to wait.
+    /// Returns true if writes to `slot` are blocked.
     #[must_use]
     pub fn holds(&self, slot: Slot, epoch: Epoch, now_ms: u64) -> bool {
         !mutants::is(Mutant::FencedWritesGoOn)
-            && self.0.iter().any(|it| it.is_up(epoch, now_ms) && it.slots.contains(slot))
+            && self
+                .0
+                .iter()
+                .any(|fence| fence.is_valid(epoch, now_ms) && fence.slots.contains(slot))
     }
 
-    /// Raises a fence, in place of the one that there may be for the same group.
+    /// Raises a fence, replacing any fence for the same destination.
     pub fn raise(&mut self, fence: Fence, now_ms: u64) -> Result<(), Refused> {
         self.expire(fence.epoch, now_ms);
         self.lift(&fence.to);
-        let is_taken = |other: &Fence| !other.slots.common(&fence.slots).is_empty();
-        if self.0.iter().any(is_taken) || self.0.len() >= FENCES_MAX {
+        let overlaps = |other: &Fence| !other.slots.intersection(&fence.slots).is_empty();
+        if self.0.iter().any(overlaps) || self.0.len() >= FENCES_MAX {
             return Err(Refused::Busy);
         }
         self.0.push(fence);
         Ok(())
     }
 
-    /// Nothing is given to this group any more.
+    /// Removes the fence for the destination `to`, which prevents its handover.
     pub fn lift(&mut self, to: &str) {
         if !mutants::is(Mutant::SettlingLeavesFences) {
             self.0.retain(|fence| fence.to != to);
         }
     }
 
-    /// Those whose time is over are gone. Whether there were any.
+    /// Removes expired fences. Returns true if there were any.
     pub fn expire(&mut self, epoch: Epoch, now_ms: u64) -> bool {
         let before = self.0.len();
-        self.0.retain(|fence| fence.is_up(epoch, now_ms));
+        self.0.retain(|fence| fence.is_valid(epoch, now_ms));
         self.0.len() < before
     }
 
-    /// Takes a fence away in order to give what is behind it.
+    /// Removes and returns a valid fence, in order to hand its slots over.
     pub fn take(&mut self, token: u64, epoch: Epoch, now_ms: u64) -> Result<Fence, Refused> {
         let found = self.0.iter().position(|fence| fence.token == token);
-        let found = found.filter(|at| self.0[*at].is_up(epoch, now_ms));
+        let found = found.filter(|at| self.0[*at].is_valid(epoch, now_ms));
         found.map(|at| self.0.remove(at)).ok_or(Refused::NotFenced)
     }
 }
 
 impl Fence {
-    fn is_up(&self, epoch: Epoch, now_ms: u64) -> bool {
-        let same = self.epoch == epoch || mutants::is(Mutant::FencesOutliveTheirEpoch);
-        same && now_ms < self.until_ms
+    fn is_valid(&self, epoch: Epoch, now_ms: u64) -> bool {
+        if mutants::is(Mutant::FencesOutliveTheirEpoch) {
+            return now_ms < self.until_ms;
+        }
+        self.epoch == epoch && now_ms < self.until_ms
     }
 }
 
@@ -86,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fence_is_worth_something_for_its_time_in_its_epoch_to_who_raised_it() {
+    fn fence_is_valid_only_for_its_token_epoch_and_duration() {
         let mut fences = Fences::default();
         fences.raise(fence(1, "b", "0-9"), 0).unwrap();
         assert_eq!(fences.raise(fence(2, "c", "9-10"), 99), Err(Refused::Busy));
@@ -99,6 +104,6 @@ mod tests {
         assert_eq!(fences.take(1, Epoch(1), 99), Err(Refused::NotFenced), "replaced");
         assert!(fences.take(3, Epoch(1), 99).is_ok() && !fences.holds(slot, Epoch(1), 0));
         fences.raise(fence(4, "b", "0-9"), 0).unwrap();
-        assert_eq!(fences.raise(fence(5, "c", "0-9"), 100), Ok(()), "its time was over");
+        assert_eq!(fences.raise(fence(5, "c", "0-9"), 100), Ok(()), "the old fence expired");
     }
 }

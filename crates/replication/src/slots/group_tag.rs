@@ -1,37 +1,40 @@
-//! Versions that tell which group gave them.
+//! Group tags, which make record versions unique across groups.
 //!
-//! A version is a position in a group's history, so those of two groups may look the same although they
-//! mean different values. With several groups, what users are told carries a mark of the group in the
-//! upper half of the epoch: a condition on a version then holds or fails as it would have where the key
-//! came from, and never holds by accident.
+//! A version is a position in one group's history, so two groups can use the same version for
+//! different values. In a sharded store, client-visible versions carry a group tag in the upper 32
+//! bits of the epoch. A version condition then has the same result after a migration, and never
+//! matches by accident.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{Epoch, Position};
 
-/// A group has fewer epochs than this.
+/// Bits reserved for the epoch itself.
 const EPOCH_BITS: u32 = 32;
-/// So that a marked epoch is exact in every program that has no integers but doubles.
-const MARKS: u64 = 1 << 20;
+/// Number of distinct tags. It keeps a tagged epoch below 2^53, exact in clients that have only
+/// doubles.
+const TAG_COUNT: u64 = 1 << 20;
 
-/// What tells a group's versions from others': a hash of its name.
+/// A hash of a group's name that marks its versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Mark(u64);
+pub struct GroupTag(u64);
 
-impl Mark {
-    /// That of the group with this name. Two names may have the same: see that yours do not.
+impl GroupTag {
+    /// Returns the tag of a group. Names can collide, so the caller must check that its groups'
+    /// tags differ.
     #[must_use]
     pub fn of(group: &str) -> Self {
-        Self(1 + xxh3_64(group.as_bytes()) % (MARKS - 1))
+        Self(1 + xxh3_64(group.as_bytes()) % (TAG_COUNT - 1))
     }
 
-    /// That which a version has, if any.
+    /// Returns the tag on a version, if it has one.
     #[must_use]
     pub const fn on(version: Position) -> Option<Self> {
         if is_foreign(version) { Some(Self(version.epoch.0 >> EPOCH_BITS)) } else { None }
     }
 
-    /// A version as it is told to others. One of another group has its mark already.
+    /// Converts a stored version to its client-visible form. An imported version keeps its original
+    /// tag.
     #[must_use]
     pub const fn put(self, version: Position) -> Position {
         if is_foreign(version) {
@@ -41,7 +44,8 @@ impl Mark {
         Position { epoch, index: version.index }
     }
 
-    /// A version as this group keeps it: its own without a mark, others' with theirs.
+    /// Converts a client-visible version to its stored form: removes this group's tag and keeps any
+    /// other.
     #[must_use]
     pub const fn take(self, version: Position) -> Position {
         if version.epoch.0 >> EPOCH_BITS != self.0 {
@@ -52,7 +56,7 @@ impl Mark {
     }
 }
 
-/// Whether a version has the mark of a group.
+/// Returns true if a version carries a group tag.
 #[must_use]
 pub const fn is_foreign(version: Position) -> bool {
     version.epoch.0 >> EPOCH_BITS != 0
@@ -64,14 +68,14 @@ mod tests {
     use crate::Index;
 
     #[test]
-    fn a_version_comes_home_as_it_left() {
-        let (a, b) = (Mark::of("a"), Mark::of("b"));
+    fn tagged_version_round_trips_through_another_group() {
+        let (a, b) = (GroupTag::of("a"), GroupTag::of("b"));
         let version = Position { epoch: Epoch(3), index: Index(7) };
-        let told = a.put(version);
-        assert!(is_foreign(told) && !is_foreign(version));
-        assert_eq!((b.put(told), b.take(told)), (told, told));
-        assert_eq!(a.take(told), version);
-        assert_ne!(b.put(version), told);
-        assert!(told.epoch.0 < 1 << 53);
+        let tagged = a.put(version);
+        assert!(is_foreign(tagged) && !is_foreign(version));
+        assert_eq!((b.put(tagged), b.take(tagged)), (tagged, tagged));
+        assert_eq!(a.take(tagged), version);
+        assert_ne!(b.put(version), tagged);
+        assert!(tagged.epoch.0 < 1 << 53);
     }
 }

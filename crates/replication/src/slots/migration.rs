@@ -1,100 +1,106 @@
-//! The destination's part of a move.
+//! The destination's state machine for a slot migration.
 
-use super::{Arrival, Fate, Table};
+use super::{Arrival, HandoverState, Table};
 use crate::Position;
 use crate::mutants::{self, Mutant};
 
-/// What to do next. Whatever does not succeed: [`Course::failed`].
+/// The next step of a migration. If a step fails, call [`Migration::failed`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
-    /// Ask the source's primary for its table. It lifts our fence first, and a quorum of its group confirms
-    /// an entry that is younger than the question: so nothing is given from then on that is not in the
-    /// answer. Then [`Course::settled`].
+pub enum MigrationStep {
+    /// Reconcile: request the source's table from its primary, then call [`Migration::settled`].
+    ///
+    /// The source first lifts this group's fence and commits an entry that is newer than the
+    /// request. No handover can therefore take effect that the reply does not show.
     Settle,
-    /// Copy what is committed there; all of it, or up to `through`. What has come goes on from where it
-    /// was. A quorum of this group must have confirmed an entry since the copy reached its end, also if
-    /// there was nothing to copy. Then [`Course::copied`].
+    /// Copy the source's committed records, resuming an earlier copy, then call
+    /// [`Migration::copied`].
+    ///
+    /// A quorum of this group must acknowledge an entry after the copy has ended, even if there was
+    /// nothing to copy.
     Copy {
-        /// The last entry that has to be there.
+        /// The last source entry that must be copied. `None` copies until the destination has
+        /// caught up.
         through: Option<Position>,
     },
-    /// Have the source's primary raise a fence. Then [`Course::fenced`].
+    /// Request a fence from the source's primary, then call [`Migration::fenced`].
     Fence,
-    /// Have it give away what is behind the fence. Then [`Course::given`].
+    /// Request the handover of the fenced slots, then call [`Migration::given`].
     Give,
-    /// Log that the slots are ours: [`Table::claim`] with these.
+    /// Log the ownership of the slots with [`Table::claim`].
     Claim {
-        /// The source's.
+        /// The source's table.
         table: Box<Table>,
-        /// Where it says so, or later.
+        /// A source position at or after the handover.
         at: Position,
     },
-    /// Log that nothing came of it: [`Table::abandon`].
+    /// Log the end of the failed migration with [`Table::abandon`].
     Abandon,
 }
 
-/// Where a move is. Begins anew with every primary of the destination.
+/// The progress of one migration. Each new primary of the destination restarts it.
 #[derive(Clone, Debug)]
-pub struct Course {
+pub struct Migration {
     me: String,
     arrival: Arrival,
-    next: Next,
+    next: MigrationStep,
 }
 
-impl Course {
-    /// The move to the group `me` that its table expects.
+impl Migration {
+    /// Starts a migration that the table of the destination group `me` expects.
     #[must_use]
     pub const fn new(me: String, arrival: Arrival) -> Self {
-        Self { me, arrival, next: Next::Settle }
+        Self { me, arrival, next: MigrationStep::Settle }
     }
 
-    /// What is moved.
+    /// Returns the description of the migration.
     #[must_use]
     pub const fn arrival(&self) -> &Arrival {
         &self.arrival
     }
 
-    /// What to do.
+    /// Returns the next step.
     #[must_use]
-    pub const fn next(&self) -> &Next {
+    pub const fn next(&self) -> &MigrationStep {
         &self.next
     }
 
-    /// It did not succeed, or nobody knows.
+    /// Reports that the step failed or has an unknown outcome.
     pub fn failed(&mut self) {
-        self.next = Next::Settle;
+        self.next = MigrationStep::Settle;
     }
 
-    /// The source's table, and ours.
-    pub fn settled(&mut self, theirs: Table, ours: &Table, at: Position) {
-        let expected = ours.arrivals().iter().find(|arrival| arrival.id == self.arrival.id);
+    /// Reports the source's table as of `at`, along with this group's table.
+    pub fn settled(&mut self, source: Table, own: &Table, at: Position) {
+        let expected = own.arrivals().iter().find(|arrival| arrival.id == self.arrival.id);
         self.arrival.unwanted |= expected.is_some_and(|arrival| arrival.unwanted);
-        self.next = match theirs.fate(&self.me, &self.arrival.slots, ours) {
-            Fate::Given => Next::Claim { table: Box::new(theirs), at },
-            Fate::Here if !self.arrival.unwanted => Next::Copy { through: None },
-            Fate::Here | Fate::Gone => Next::Abandon,
+        self.next = match source.fate(&self.me, &self.arrival.slots, own) {
+            HandoverState::Given => MigrationStep::Claim { table: Box::new(source), at },
+            HandoverState::Here if !self.arrival.unwanted => MigrationStep::Copy { through: None },
+            HandoverState::Here | HandoverState::Gone => MigrationStep::Abandon,
         };
     }
 
-    /// A quorum has the copy up to here.
+    /// Reports that a quorum has the records up to source position `at`.
     pub fn copied(&mut self, at: Position) {
         match self.next {
-            Next::Copy { through: None } => self.next = Next::Fence,
-            Next::Copy { through: Some(through) } if through.index <= at.index => {
-                self.next = Next::Give;
+            MigrationStep::Copy { through: None } => self.next = MigrationStep::Fence,
+            MigrationStep::Copy { through: Some(through) } if through.index <= at.index => {
+                self.next = MigrationStep::Give;
             }
             _ => (),
         }
     }
 
-    /// No write is accepted behind `last`, for a while.
+    /// Reports that the source has temporarily blocked writes after `last`.
     pub fn fenced(&mut self, last: Position) {
-        let early = mutants::is(Mutant::GivesBeforeTheEnd);
-        self.next = if early { Next::Give } else { Next::Copy { through: Some(last) } };
+        self.next = MigrationStep::Copy { through: Some(last) };
+        if mutants::is(Mutant::GivesBeforeTheEnd) {
+            self.next = MigrationStep::Give;
+        }
     }
 
-    /// The slots are given: this is the source's table since.
-    pub fn given(&mut self, theirs: Table, at: Position) {
-        self.next = Next::Claim { table: Box::new(theirs), at };
+    /// Reports the handover, with the source's updated table.
+    pub fn given(&mut self, source: Table, at: Position) {
+        self.next = MigrationStep::Claim { table: Box::new(source), at };
     }
 }

@@ -1,23 +1,26 @@
-//! Hash slots: which of several groups has which keys, and how keys change hands while they are used.
+//! Sharding by hash slots, with live slot migration between groups.
 //!
-//! A key is in one of [`SLOTS`] slots, and a slot belongs to one group. That is data in the groups' own
-//! logs: a group has a slot if its [`Table`] says so, and every change of a table is an entry that a
-//! quorum has. A slot moves in this order:
+//! Each key maps to one of [`SLOTS`] slots, and each slot belongs to one group. Ownership is stored
+//! in the groups' own logs: a group owns a slot if its [`Table`] says so, and every table change is
+//! a quorum-acknowledged entry. A migration has five steps:
 //!
-//! 1. the destination logs that it [expects](Table::expect) the slots, and copies their records while the
-//!    source goes on writing them;
-//! 2. when little is missing, the source's primary raises a [fence](Fences): writes of these slots wait;
-//! 3. the destination copies up to the fence, and has a quorum confirm that;
-//! 4. the source logs that it has [given](Table::give) the slots away, each with a higher epoch;
-//! 5. the destination logs that they are [its own](Table::claim).
+//! 1. The destination logs that it [expects](Table::expect) the slots, and copies their records
+//!    while the source still accepts writes.
+//! 2. When the copy has nearly caught up, the source's primary raises a [fence](Fences), which
+//!    blocks writes to these slots.
+//! 3. The destination copies up to the fence and waits for its quorum.
+//! 4. The source logs that it has [given](Table::give) the slots away, which increments their
+//!    epochs.
+//! 5. The destination logs that it [claims](Table::claim) them.
 //!
-//! Between 4 and 5 nobody has them. [`Course`] is the destination's part. Whatever fails, it begins by
-//! [settling](Next::Settle) with the source what has happened, so that nothing has to be remembered but
-//! what is in the two logs.
+//! Between steps 4 and 5 the slots have no owner. [`Migration`] is the destination's state machine.
+//! After any failure it first [reconciles](MigrationStep::Settle) with the source, so the two logs
+//! are the only persistent state.
 //!
-//! **Invariant:** a slot is nobody's sooner than it is two groups'.
-//! **Invariant:** nothing is given away that a quorum of the destination does not have.
-//! **Invariant:** a fence is worth nothing in another epoch than the one it was raised in.
+//! **Invariant:** a slot may have no owner, but never two.
+//! **Invariant:** the source gives slots away only when a quorum of the destination has their
+//! records.
+//! **Invariant:** a fence is valid only in the epoch in which it was raised.
 
 mod fences;
 mod group_tag;
@@ -32,39 +35,40 @@ use serde::{Deserialize, Serialize};
 use crate::command::{Record, Space};
 
 pub use fences::{Fence, Fences};
-pub use group_tag::{Mark, is_foreign};
-pub use migration::{Course, Next};
+pub use group_tag::{GroupTag, is_foreign};
+pub use migration::{Migration, MigrationStep};
 pub use plan::{Holding, balance};
 pub use set::{InvalidSlots, SlotSet};
-pub use table::{Arrival, Fate, InvalidTable, Refused, Table};
+pub use table::{Arrival, HandoverState, InvalidTable, Refused, Table};
 
-/// How many slots there are.
+/// The number of slots.
 pub const SLOTS: u16 = 1024;
 
-/// One of them.
+/// A hash slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Slot(u16);
 
 impl Slot {
-    /// The slot of a user's key: CRC-16 (XMODEM) of it, modulo [`SLOTS`]. Of a key with `{...}` in it, only
-    /// what is in the first pair of braces counts, unless that is empty: so keys can be kept together.
+    /// Returns the slot of a user key: its CRC-16 (XMODEM) modulo [`SLOTS`], as in Redis Cluster
+    /// but with 1,024 slots.
     ///
-    /// It is what Redis Cluster computes, modulo 1,024.
+    /// If the key has a non-empty hash tag in its first `{...}`, only the tag is hashed. This keeps
+    /// related keys in one slot.
     #[must_use]
     pub fn of(key: &[u8]) -> Self {
         Self(crc16(tag(key)) % SLOTS)
     }
 
-    /// The slot that a stored record moves with; none if it belongs to the group.
+    /// Returns the slot with which a stored record migrates, or `None` if it stays with the group.
     ///
-    /// `value` is the record's. What is left of an idempotency key that was removed tells no slot.
+    /// An idempotency key stores its slot in `value`, so a removed one has no slot.
     #[must_use]
     pub fn of_stored(key: &[u8], value: Option<&[u8]>) -> Option<Self> {
         let (space, name) = key.split_first()?;
         match (*space, value) {
             (space, _) if space == Space::User as u8 => Some(Self::of(name)),
             (space, Some(value)) if space == Space::Request as u8 => {
-                // More may follow.
+                // Further fields may follow the slot.
                 let slot = value.get(FINGERPRINT_BYTES..)?.first_chunk()?;
                 Self::new(u16::from_le_bytes(*slot))
             }
@@ -72,19 +76,19 @@ impl Slot {
         }
     }
 
-    /// The slot of this number, if there is one.
+    /// Returns the slot with this number, if it is in range.
     #[must_use]
     pub fn new(number: u16) -> Option<Self> {
         (number < SLOTS).then_some(Self(number))
     }
 
-    /// From 0 to 1,023.
+    /// Returns the slot number, from 0 to 1,023.
     #[must_use]
     pub const fn number(self) -> u16 {
         self.0
     }
 
-    /// All of them, in order.
+    /// Iterates over all slots in order.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..SLOTS).map(Self)
     }
@@ -92,7 +96,8 @@ impl Slot {
 
 const FINGERPRINT_BYTES: usize = size_of::<u128>();
 
-/// The value of an idempotency key: what was asked, and in which slot if there are several groups.
+/// Encodes the value of an idempotency key: the request's fingerprint and, in a sharded store, its
+/// slot.
 #[must_use]
 pub fn request(fingerprint: u128, slot: Option<Slot>) -> Bytes {
     let mut value = BytesMut::with_capacity(FINGERPRINT_BYTES + size_of::<u16>());
@@ -103,13 +108,13 @@ pub fn request(fingerprint: u128, slot: Option<Slot>) -> Bytes {
     value.freeze()
 }
 
-/// Whether `record` is of an idempotency key that was used for the same request.
+/// Returns true if the idempotency key `record` was used for a request with this fingerprint.
 #[must_use]
 pub fn is_request(record: &Record, fingerprint: u128) -> bool {
     record.value.starts_with(&fingerprint.to_le_bytes())
 }
 
-/// The part of a key that its slot depends on.
+/// Returns the key's hash tag, or the whole key if it has none.
 fn tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
     let inner = &key[open + 1..];
@@ -139,12 +144,28 @@ fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| (crc << 8) ^ CRC16[usize::from((crc >> 8) as u8 ^ byte)])
 }
 
+/// Former name of [`Migration`].
+#[deprecated(note = "use `Migration`")]
+pub type Course = Migration;
+
+/// Former name of [`GroupTag`].
+#[deprecated(note = "use `GroupTag`")]
+pub type Mark = GroupTag;
+
+/// Former name of [`MigrationStep`].
+#[deprecated(note = "use `MigrationStep`")]
+pub type Next = MigrationStep;
+
+/// Former name of [`HandoverState`].
+#[deprecated(note = "use `HandoverState`")]
+pub type Fate = HandoverState;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_the_one_that_others_compute() {
+    fn hash_matches_redis_cluster() {
         assert_eq!(crc16(b"123456789"), 0x31c3);
         // Redis Cluster has `foo` in 12182 and `hello` in 866 of its 16384 slots.
         assert_eq!(Slot::of(b"foo").number(), 12182 % SLOTS);
@@ -152,18 +173,18 @@ mod tests {
     }
 
     #[test]
-    fn keys_with_the_same_tag_are_in_one_slot() {
+    fn keys_with_same_hash_tag_share_slot() {
         let slot = Slot::of(b"user1000");
         assert_eq!(Slot::of(b"{user1000}.following"), slot);
         assert_eq!(Slot::of(b"a{user1000}b{c}"), slot);
-        for whole in [&b"foo{}{bar}"[..], b"{", b"}{", b"a{b"] {
-            assert_eq!(tag(whole), whole);
+        for untagged in [&b"foo{}{bar}"[..], b"{", b"}{", b"a{b"] {
+            assert_eq!(tag(untagged), untagged);
         }
         assert_eq!(tag(b"foo{{bar}}zap"), b"{bar");
     }
 
     #[test]
-    fn a_repeatable_request_moves_with_its_key() {
+    fn idempotency_key_migrates_with_its_user_key() {
         let slot = Slot::of(b"a");
         let key = Space::Request.key(b"once");
         assert_eq!(Slot::of_stored(&key, Some(&request(7, Some(slot)))), Some(slot));

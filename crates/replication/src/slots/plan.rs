@@ -1,45 +1,45 @@
-//! Which slots to move so that every group has its share.
+//! Slot rebalancing across groups.
 
 use super::SlotSet;
 
-/// What a group has.
+/// The slots that one group owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holding {
-    /// Its name.
+    /// The group's name.
     pub group: String,
     /// Its slots.
     pub slots: SlotSet,
 }
 
-/// The fewest moves after which no group has more than one slot more than another: from whom, to whom,
-/// which. Slots that nobody has stay out of it.
+/// Returns the fewest moves, as (source, destination, slots), after which the groups' slot counts
+/// differ by at most one. Unowned slots are ignored.
 #[must_use]
 pub fn balance(holdings: &[Holding]) -> Vec<(String, String, SlotSet)> {
-    let all: u32 = holdings.iter().map(|holding| holding.slots.len()).sum();
-    let Some(share) = all.checked_div(holdings.len() as u32) else { return Vec::new() };
-    let mut over = all - share * holdings.len() as u32;
-    // Who has most keeps what cannot be divided.
+    let total: u32 = holdings.iter().map(|holding| holding.slots.len()).sum();
+    let Some(share) = total.checked_div(holdings.len() as u32) else { return Vec::new() };
+    let mut remainder = total - share * holdings.len() as u32;
+    // The largest groups keep the remainder.
     let mut order: Vec<&Holding> = holdings.iter().collect();
     order.sort_by_key(|holding| std::cmp::Reverse(holding.slots.len()));
-    let (mut givers, mut takers) = (Vec::new(), Vec::new());
+    let (mut sources, mut destinations) = (Vec::new(), Vec::new());
     for holding in order {
-        let due = share + u32::from(over > 0);
-        over = over.saturating_sub(1);
-        match holding.slots.len().checked_sub(due) {
+        let target = share + u32::from(remainder > 0);
+        remainder = remainder.saturating_sub(1);
+        match holding.slots.len().checked_sub(target) {
             Some(excess) => {
-                // From the end: what is left stays in one piece.
+                // Take slots from the end, so that the remaining range stays contiguous.
                 let slots: Vec<_> = holding.slots.iter().collect();
                 let spare = slots[slots.len() - excess as usize..].iter().copied();
-                givers.push((&holding.group, spare.collect::<Vec<_>>()));
+                sources.push((&holding.group, spare.collect::<Vec<_>>()));
             }
-            None => takers.push((&holding.group, (due - holding.slots.len()) as usize)),
+            None => destinations.push((&holding.group, (target - holding.slots.len()) as usize)),
         }
     }
     let mut moves = Vec::new();
-    for (to, mut lacks) in takers {
-        for (from, spare) in &mut givers {
-            let taken: SlotSet = spare.drain(..lacks.min(spare.len())).collect();
-            lacks -= taken.len() as usize;
+    for (to, mut deficit) in destinations {
+        for (from, spare) in &mut sources {
+            let taken: SlotSet = spare.drain(..deficit.min(spare.len())).collect();
+            deficit -= taken.len() as usize;
             if !taken.is_empty() {
                 moves.push(((*from).clone(), to.clone(), taken));
             }
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_gets_a_share_and_no_more_moves_than_has_to() {
+    fn balance_evens_out_slots_with_fewest_moves() {
         check(&[("a", "0-1023"), ("b", "")], &[("a", "b", "512-1023")]);
         check(
             &[("a", "0-1023"), ("b", ""), ("c", "")],

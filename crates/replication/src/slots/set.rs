@@ -1,4 +1,4 @@
-//! Sets of slots.
+//! A bitset of hash slots, with a text form.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,12 +9,12 @@ use super::{SLOTS, Slot};
 
 const WORDS: usize = SLOTS as usize / 64;
 
-/// Some of the slots. Written `0-511,700`.
+/// A set of slots. Its text form lists numbers and ranges: `0-511,700`.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SlotSet([u64; WORDS]);
 
-/// Not a list of slots.
+/// Error for a malformed slot list.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "slots must be a comma-separated list of numbers and ranges from 0 to 1023, such as 0-511,700"
@@ -25,64 +25,64 @@ impl SlotSet {
     /// Every slot.
     pub const ALL: Self = Self([u64::MAX; WORDS]);
 
-    const fn place(slot: Slot) -> (usize, u64) {
+    const fn word_and_bit(slot: Slot) -> (usize, u64) {
         (slot.0 as usize / 64, 1 << (slot.0 % 64))
     }
 
-    /// Adds one.
+    /// Adds a slot.
     pub const fn insert(&mut self, slot: Slot) {
-        let (word, bit) = Self::place(slot);
+        let (word, bit) = Self::word_and_bit(slot);
         self.0[word] |= bit;
     }
 
-    /// Whether it is one of them.
+    /// Returns true if `slot` is in the set.
     #[must_use]
     pub const fn contains(&self, slot: Slot) -> bool {
-        let (word, bit) = Self::place(slot);
+        let (word, bit) = Self::word_and_bit(slot);
         self.0[word] & bit != 0
     }
 
-    /// Whether there are none.
+    /// Returns true if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// How many there are.
+    /// Returns the number of slots.
     #[must_use]
     pub fn len(&self) -> u32 {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
 
-    fn with(&self, other: &Self, join: fn(u64, u64) -> u64) -> Self {
+    fn combine(&self, other: &Self, join: fn(u64, u64) -> u64) -> Self {
         Self(std::array::from_fn(|word| join(self.0[word], other.0[word])))
     }
 
-    /// Those of either.
+    /// Returns the slots that are in either set.
     #[must_use]
-    pub fn and(&self, other: &Self) -> Self {
-        self.with(other, |own, others| own | others)
+    pub fn union(&self, other: &Self) -> Self {
+        self.combine(other, |own, others| own | others)
     }
 
-    /// Those of both.
+    /// Returns the slots that are in both sets.
     #[must_use]
-    pub fn common(&self, other: &Self) -> Self {
-        self.with(other, |own, others| own & others)
+    pub fn intersection(&self, other: &Self) -> Self {
+        self.combine(other, |own, others| own & others)
     }
 
-    /// Those that `other` does not have.
+    /// Returns the slots that are not in `other`.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
-        self.with(other, |own, others| own & !others)
+        self.combine(other, |own, others| own & !others)
     }
 
-    /// Whether all of `other` are among them.
+    /// Returns true if this set is a superset of `other`.
     #[must_use]
     pub fn has_all(&self, other: &Self) -> bool {
         other.without(self).is_empty()
     }
 
-    /// In order.
+    /// Iterates in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
         Slot::all().filter(|slot| self.contains(*slot))
     }
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_reads_what_it_writes() {
+    fn text_form_round_trips() {
         for text in ["", "0", "0-1023", "1-2,4,63-64,1023"] {
             assert_eq!(text.parse::<SlotSet>().unwrap().to_string(), text);
         }
@@ -160,11 +160,11 @@ mod tests {
     }
 
     #[test]
-    fn sets_are_joined_and_cut() {
+    fn union_intersection_and_difference_are_correct() {
         let set = |text: &str| text.parse::<SlotSet>().unwrap();
         let (left, right) = (set("0-99"), set("50-149"));
-        assert_eq!(left.and(&right), set("0-149"));
-        assert_eq!(left.common(&right), set("50-99"));
+        assert_eq!(left.union(&right), set("0-149"));
+        assert_eq!(left.intersection(&right), set("50-99"));
         assert_eq!(left.without(&right), set("0-49"));
         assert!(left.has_all(&set("7")) && !left.has_all(&right));
         assert_eq!((left.len(), SlotSet::ALL.len()), (100, u32::from(SLOTS)));

@@ -1,4 +1,4 @@
-//! What a group's log says about slots.
+//! The slot table: a group's replicated record of slot ownership.
 
 use std::collections::BTreeMap;
 
@@ -8,78 +8,80 @@ use super::{SLOTS, Slot, SlotSet};
 use crate::Position;
 use crate::mutants::{self, Mutant};
 
-/// Moves to one group that may wait for each other.
+/// Maximum number of queued migrations to one group.
 const ARRIVALS_MAX: usize = 64;
 /// The first byte of an encoded table.
 const FORMAT: u8 = 1;
 
-/// The slots of a group, those it gave away and those it expects. A record of its own space in the group's
-/// state: replicated, digested and in snapshots like any other.
+/// The slots that a group owns, has given away and expects. The table is stored as a record in its
+/// own namespace, so it is replicated, digested and snapshotted like any other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     mine: SlotSet,
-    /// Former slots of this group, by who got them.
+    /// Slots that this group gave away, by destination.
     given: BTreeMap<String, SlotSet>,
-    /// By slot: how often it had changed hands when this group had to do with it last.
+    /// Each slot's ownership epoch (the number of owner changes) when this group last owned it or
+    /// gave it away.
     epochs: Vec<u64>,
     arrivals: Vec<Arrival>,
-    /// Slots of others of which there are still records here.
+    /// Slots owned elsewhere whose records still have to be deleted here.
     litter: SlotSet,
-    /// By group: up to where its history has to be known to know what it gave to this one.
+    /// For each source group, a position at or after its last handover to this group.
     seen: BTreeMap<String, Position>,
 }
 
-/// Slots that are on their way to a group.
+/// A pending migration of slots to this group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arrival {
-    /// Random.
+    /// A random ID.
     pub id: u64,
-    /// Who has them.
+    /// The source group.
     pub from: String,
-    /// Which.
+    /// The slots to import.
     pub slots: SlotSet,
-    /// Somebody has changed their mind: if it is not too late, they stay.
+    /// True if the migration was cancelled. The slots stay at the source unless it has already
+    /// handed them over.
     pub unwanted: bool,
 }
 
-/// What has become of slots that were to be given.
+/// The state of a handover, according to the source's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// They are still with the group that was asked.
+pub enum HandoverState {
+    /// The source still owns the slots.
     Here,
-    /// They are given.
+    /// The source has handed the slots to this destination.
     Given,
-    /// Others have them, or some of them.
+    /// Another group owns some or all of the slots.
     Gone,
 }
 
-/// A change of slots that is not possible. Nothing happened.
+/// A rejected slot operation. The table is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// By now, or always.
+    /// The group does not own the slots.
     #[error("the group does not own these slots")]
     NotMine,
-    /// It has them, or expects them.
+    /// The group already owns or expects the slots.
     #[error("the group already owns these slots or is already importing them")]
     Mine,
-    /// The fence is down, or was never up.
+    /// The fence has expired or never existed.
     #[error("the write fence on these slots has expired")]
     NotFenced,
-    /// Another move has to end first.
+    /// Another migration must finish first.
     #[error("other slot moves must finish first")]
     Busy,
-    /// It has ended.
+    /// The migration does not exist or has ended.
     #[error("the slot move does not exist or has ended")]
     NoMove,
 }
 
-/// A table that this version cannot read.
+/// Error for a table that this version cannot decode.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot decode the slot table; it is corrupt or was written by a newer version")]
 pub struct InvalidTable(#[source] Option<postcard::Error>);
 
 impl Default for Table {
-    /// That of a group that never had a slot.
+    /// Returns the table of a group that has never owned a slot.
     fn default() -> Self {
         Self {
             mine: SlotSet::default(),
@@ -93,13 +95,13 @@ impl Default for Table {
 }
 
 impl Table {
-    /// For the log.
+    /// Encodes the table for the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_extend(self, vec![FORMAT]).expect("a slot table is always serializable")
     }
 
-    /// From the log.
+    /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidTable> {
         let table = match bytes.split_first() {
             Some((&FORMAT, rest)) => postcard::from_bytes::<Self>(rest),
@@ -112,7 +114,7 @@ impl Table {
         }
     }
 
-    /// Whether the group never had to do with slots.
+    /// Returns true if the group has never owned or expected a slot.
     #[must_use]
     pub fn is_new(&self) -> bool {
         self.mine.is_empty()
@@ -122,25 +124,25 @@ impl Table {
             && self.seen.is_empty()
     }
 
-    /// Whether the group has this slot.
+    /// Returns true if the group owns `slot`.
     #[must_use]
     pub const fn owns(&self, slot: Slot) -> bool {
         self.mine.contains(slot)
     }
 
-    /// All that it has.
+    /// Returns the slots that the group owns.
     #[must_use]
     pub const fn mine(&self) -> &SlotSet {
         &self.mine
     }
 
-    /// How often the slot had changed hands, as far as this group knows; 0: it never had to do with it.
+    /// Returns the slot's last known ownership epoch, or 0 if this group has never owned it.
     #[must_use]
     pub fn epoch(&self, slot: Slot) -> u64 {
         self.epochs[usize::from(slot.number())]
     }
 
-    /// Who has the slot as far as this group, whose name is `me`, can tell, and since which epoch.
+    /// Returns the slot's last known owner and ownership epoch. `me` is this group's name.
     #[must_use]
     pub fn holder<'a>(&'a self, me: &'a str, slot: Slot) -> Option<(&'a str, u64)> {
         let given = || self.given.iter().find(|(_, slots)| slots.contains(slot));
@@ -148,38 +150,40 @@ impl Table {
         holder.map(|holder| (holder, self.epoch(slot)))
     }
 
-    /// Moves to this group, the first of which is under way.
+    /// Returns the queued migrations to this group. The first one is in progress.
     #[must_use]
     pub fn arrivals(&self) -> &[Arrival] {
         &self.arrivals
     }
 
-    /// Slots whose records nobody needs here.
+    /// Returns the slots whose leftover records can be deleted.
     #[must_use]
     pub fn litter(&self) -> SlotSet {
         self.arrivals.iter().fold(self.litter, |litter, arrival| litter.without(&arrival.slots))
     }
 
-    /// By group: whoever has read what came from there must not see it older than this.
+    /// Returns, for each source group, a position at or after its last handover. A client that has
+    /// read imported records must not read an older state of that group.
     pub fn seen(&self) -> impl Iterator<Item = (&str, Position)> {
         self.seen.iter().map(|(group, position)| (&**group, *position))
     }
 
-    /// The slots that nobody else has, for the group that begins with them and whose name is `me`. `others`
-    /// are the tables of every other group: it may be one that came back without its log.
+    /// Returns the initial table of the first group, `me`: all slots that no other group owns or
+    /// expects. `others` must hold every other group's table, because `me` may be restarting after
+    /// losing its log.
     #[must_use]
-    pub fn found(me: &str, others: &[Self]) -> Self {
+    pub fn bootstrap(me: &str, others: &[Self]) -> Self {
         let theirs = others.iter().fold(SlotSet::default(), |all, other| {
             let expected = other.arrivals.iter().filter(|arrival| arrival.from != me);
-            expected.fold(all.and(&other.mine), |all, arrival| all.and(&arrival.slots))
+            expected.fold(all.union(&other.mine), |all, arrival| all.union(&arrival.slots))
         });
         let mut table = Self::default();
-        table.begin(&SlotSet::ALL.without(&theirs), others);
+        table.take_ownership(&SlotSet::ALL.without(&theirs), others);
         table
     }
 
-    /// The slots that no group has or expects any more, because one has lost its log. `all` are the tables of
-    /// every group, at one moment.
+    /// Returns the slots that no group owns or expects, because their owner lost its log. `all`
+    /// must be a consistent snapshot of every group's table.
     #[must_use]
     pub fn lost(all: &[Self]) -> SlotSet {
         all.iter().fold(SlotSet::ALL, |lost, table| {
@@ -188,22 +192,22 @@ impl Table {
         })
     }
 
-    /// Begins anew with all [lost](Self::lost) slots. For one group only, always the same: two that do so at the
-    /// same time would both have them.
+    /// Takes ownership of all [lost](Self::lost) slots. Only one designated group may do this: two
+    /// concurrent adopters would both own them.
     pub fn adopt(&self, all: &[Self]) -> Result<Self, Refused> {
         let lost = Self::lost(all);
-        // It may be long ago that `all` was true.
-        if !all.contains(self) || !lost.common(&self.litter).is_empty() {
+        // `all` may be stale.
+        if !all.contains(self) || !lost.intersection(&self.litter).is_empty() {
             return Err(Refused::Busy);
         }
         let mut table = self.clone();
-        table.begin(&lost, all);
+        table.take_ownership(&lost, all);
         Ok(table)
     }
 
-    /// Has `slots` from now on, with epochs that nobody has heard of.
-    fn begin(&mut self, slots: &SlotSet, all: &[Self]) {
-        self.mine = self.mine.and(slots);
+    /// Takes ownership of `slots`, with epochs higher than any in `all`.
+    fn take_ownership(&mut self, slots: &SlotSet, all: &[Self]) {
+        self.mine = self.mine.union(slots);
         self.forget_given(slots);
         for slot in slots.iter() {
             let newest = all.iter().map(|table| table.epoch(slot)).max().unwrap_or_default();
@@ -216,13 +220,13 @@ impl Table {
         self.given.retain(|_, given| !given.is_empty());
     }
 
-    /// Expects slots of other groups.
+    /// Queues migrations from other groups.
     pub fn expect(&self, arrivals: Vec<Arrival>) -> Result<Self, Refused> {
         let mut table = self.clone();
         for arrival in arrivals {
-            let expected = table.arrivals.iter().map(|it| it.slots);
-            let taken = expected.fold(table.mine, |all, slots| all.and(&slots));
-            if !taken.common(&arrival.slots).is_empty() || arrival.slots.is_empty() {
+            let expected = table.arrivals.iter().map(|queued| queued.slots);
+            let taken = expected.fold(table.mine, |all, slots| all.union(&slots));
+            if !taken.intersection(&arrival.slots).is_empty() || arrival.slots.is_empty() {
                 return Err(Refused::Mine);
             }
             if table.arrivals.len() >= ARRIVALS_MAX {
@@ -233,47 +237,52 @@ impl Table {
         Ok(table)
     }
 
-    /// Nobody wants the slots any more that are on their way.
+    /// Cancels all queued migrations.
     #[must_use]
-    pub fn refuse(&self) -> Self {
+    pub fn cancel_arrivals(&self) -> Self {
         let mut table = self.clone();
         table.arrivals.iter_mut().for_each(|arrival| arrival.unwanted = true);
         table
     }
 
-    /// Gives slots to another group.
+    /// Hands `slots` over to the group `to`.
     pub fn give(&self, to: &str, slots: &SlotSet) -> Result<Self, Refused> {
         if !self.mine.has_all(slots) || slots.is_empty() {
             return Err(Refused::NotMine);
         }
         let mut table = self.clone();
         table.mine = self.mine.without(slots);
-        table.litter = self.litter.and(slots);
+        table.litter = self.litter.union(slots);
         let given = table.given.entry(to.to_owned()).or_default();
-        *given = given.and(slots);
+        *given = given.union(slots);
         slots.iter().for_each(|slot| table.epochs[usize::from(slot.number())] += 1);
         Ok(table)
     }
 
-    /// What has become of `slots` that this group was to give to `to`, whose own table is `theirs`.
+    /// Returns the state of the handover of `slots` from this group to `to`, whose table is
+    /// `theirs`.
     #[must_use]
-    pub fn fate(&self, to: &str, slots: &SlotSet, theirs: &Self) -> Fate {
+    pub fn handover_state(&self, to: &str, slots: &SlotSet, theirs: &Self) -> HandoverState {
         if self.mine.has_all(slots) {
-            return if mutants::is(Mutant::ClaimsWithoutGift) { Fate::Given } else { Fate::Here };
+            if mutants::is(Mutant::ClaimsWithoutGift) {
+                return HandoverState::Given;
+            }
+            return HandoverState::Here;
         }
         let given = self.given.get(to).is_some_and(|given| given.has_all(slots));
-        let is_news = |slot: Slot| theirs.epoch(slot) < self.epoch(slot);
-        match given && slots.iter().all(is_news) {
-            true => Fate::Given,
-            false => Fate::Gone,
+        let is_newer = |slot: Slot| theirs.epoch(slot) < self.epoch(slot);
+        match given && slots.iter().all(is_newer) {
+            true => HandoverState::Given,
+            false => HandoverState::Gone,
         }
     }
 
-    /// Takes what `from`, a group with this table, has given. `at`: where its history says so, or later.
+    /// Completes migration `id`. `from` is the source's table, and `at` a source position at or
+    /// after the handover.
     pub fn claim(&self, id: u64, from: &Self, at: Position) -> Result<Self, Refused> {
         let mut table = self.clone();
-        let arrival = table.end(id)?;
-        table.mine = table.mine.and(&arrival.slots);
+        let arrival = table.remove_arrival(id)?;
+        table.mine = table.mine.union(&arrival.slots);
         table.litter = table.litter.without(&arrival.slots);
         table.forget_given(&arrival.slots);
         for slot in arrival.slots.iter() {
@@ -284,20 +293,20 @@ impl Table {
         Ok(table)
     }
 
-    /// Ends a move that came to nothing.
+    /// Ends a failed migration. The records copied so far become garbage.
     pub fn abandon(&self, id: u64) -> Result<Self, Refused> {
         let mut table = self.clone();
-        let arrival = table.end(id)?;
-        table.litter = table.litter.and(&arrival.slots);
+        let arrival = table.remove_arrival(id)?;
+        table.litter = table.litter.union(&arrival.slots);
         Ok(table)
     }
 
-    fn end(&mut self, id: u64) -> Result<Arrival, Refused> {
+    fn remove_arrival(&mut self, id: u64) -> Result<Arrival, Refused> {
         let found = self.arrivals.iter().position(|arrival| arrival.id == id);
         found.map(|at| self.arrivals.remove(at)).ok_or(Refused::NoMove)
     }
 
-    /// There is nothing left here of these slots.
+    /// Records that the leftover records of `slots` are deleted.
     #[must_use]
     pub fn swept(&self, slots: &SlotSet) -> Self {
         Self { litter: self.litter.without(slots), ..self.clone() }
@@ -320,18 +329,22 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_goes_from_hand_to_hand_with_a_higher_epoch_each_time() {
-        let a = Table::found("a", &[Table::default()]);
+    fn each_handover_increments_slot_epoch() {
+        let a = Table::bootstrap("a", &[Table::default()]);
         let b = Table::default().expect(vec![arrival(1, "a", "0-9")]).unwrap();
         let (slot, moving) = (Slot::new(5).unwrap(), slots("0-9"));
-        assert_eq!(a.fate("b", &moving, &b), Fate::Here);
+        assert_eq!(a.handover_state("b", &moving, &b), HandoverState::Here);
         let a = a.give("b", &moving).unwrap();
         assert_eq!(a.give("c", &moving), Err(Refused::NotMine));
-        assert_eq!(a.fate("b", &moving, &b), Fate::Given);
-        assert_eq!(a.fate("c", &moving, &Table::default()), Fate::Gone);
+        assert_eq!(a.handover_state("b", &moving, &b), HandoverState::Given);
+        assert_eq!(a.handover_state("c", &moving, &Table::default()), HandoverState::Gone);
         let b = b.claim(1, &a, AT).unwrap();
         assert_eq!((a.holder("a", slot), b.holder("b", slot)), (Some(("b", 2)), Some(("b", 2))));
-        assert_eq!(a.fate("b", &moving, &b), Fate::Gone, "that was the last time");
+        assert_eq!(
+            a.handover_state("b", &moving, &b),
+            HandoverState::Gone,
+            "the handover was already claimed"
+        );
         assert_eq!(b.seen().collect::<Vec<_>>(), [("a", AT)]);
         assert_eq!((a.litter(), b.litter()), (moving, SlotSet::default()));
         let a = a.swept(&moving).expect(vec![arrival(2, "b", "5")]).unwrap();
@@ -342,35 +355,35 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_lost_its_log_takes_only_what_nobody_has() {
-        let first = Table::found("a", &[]);
+    fn group_that_lost_its_log_takes_only_unowned_slots() {
+        let first = Table::bootstrap("a", &[]);
         let expecting = Table::default().expect(vec![arrival(1, "a", "0-99")]).unwrap();
         let b = expecting.claim(1, &first.give("b", &slots("0-99")).unwrap(), AT).unwrap();
-        let again = Table::found("a", std::slice::from_ref(&b));
-        assert_eq!(*again.mine(), slots("100-1023"));
-        assert_eq!(again.holder("a", Slot::new(0).unwrap()), None);
+        let restarted = Table::bootstrap("a", std::slice::from_ref(&b));
+        assert_eq!(*restarted.mine(), slots("100-1023"));
+        assert_eq!(restarted.holder("a", Slot::new(0).unwrap()), None);
     }
 
     #[test]
-    fn what_a_group_has_lost_goes_to_who_asks_for_it_while_nothing_changes() {
-        let a = Table::found("a", &[]).give("b", &slots("0-99")).unwrap();
+    fn lost_slots_are_adopted_only_with_current_tables() {
+        let a = Table::bootstrap("a", &[]).give("b", &slots("0-99")).unwrap();
         let b = Table::default().expect(vec![arrival(1, "a", "0-99")]).unwrap();
-        assert!(Table::lost(&[a.clone(), b]).is_empty(), "it is on its way");
+        assert!(Table::lost(&[a.clone(), b]).is_empty(), "the slots are being migrated");
         let all = [a.clone(), Table::default()];
         assert_eq!(Table::lost(&all), slots("0-99"));
         assert_eq!(a.adopt(&all), Err(Refused::Busy), "there are old records");
         let a = a.swept(&slots("0-99"));
-        assert_eq!(a.adopt(&all), Err(Refused::Busy), "it was another table");
+        assert_eq!(a.adopt(&all), Err(Refused::Busy), "the tables are stale");
         let adopted = a.adopt(&[a.clone(), Table::default()]).unwrap();
         assert_eq!(*adopted.mine(), SlotSet::ALL);
         assert_eq!(adopted.holder("a", Slot::new(5).unwrap()), Some(("a", 3)));
     }
 
     #[test]
-    fn what_is_not_wanted_is_litter_and_what_is_here_does_not_arrive() {
+    fn duplicate_import_is_rejected_and_abandoned_import_leaves_garbage() {
         let table = Table::default().expect(vec![arrival(1, "a", "0-9")]).unwrap();
         assert_eq!(table.expect(vec![arrival(2, "c", "9")]), Err(Refused::Mine));
-        assert!(table.refuse().arrivals()[0].unwanted);
+        assert!(table.cancel_arrivals().arrivals()[0].unwanted);
         let table = table.abandon(1).unwrap();
         assert_eq!(table.litter(), slots("0-9"));
         assert_eq!(table.abandon(1), Err(Refused::NoMove));
