@@ -1,11 +1,12 @@
-//! What one log costs, and against what: `cargo bench -p storage`.
+//! WAL benchmarks: `cargo bench -p storage`.
 //!
-//! First a table for the README: the raw write-and-fdatasync rate of the disk, then appends through
-//! [`Wal`] with 1, 64 and 1,000 groups and 1 and 64 writers, each of whom waits until its entry is
-//! durable. Rounds alternate, so that a noisy machine hurts all alike; medians count. Target: one
-//! writer gets near the raw rate, 64 share its fsyncs, and 1,000 groups need no more than one.
+//! The first prints a table: the disk's raw write-and-fdatasync rate, then the append rate through
+//! [`Wal`] with 1, 64 and 1,000 groups and with 1 and 64 writers, each of which waits for its entry
+//! to be durable. Rounds are interleaved so that noise affects all cases, and medians are reported.
+//! Targets: one writer approaches the raw rate, 64 writers share fsyncs, and 1,000 groups need no
+//! more fsyncs than one.
 //!
-//! Then criterion measures reads: from the tail cache, and from disk.
+//! Criterion then measures reads from the tail cache and from disk.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -34,21 +35,21 @@ fn raw_rate(dir: &Path) -> f64 {
     let file = RealFileSystem.create(&dir.join("raw")).expect("a temporary file");
     file.write_at(&vec![0; SIZE as usize], 0).expect("space");
     file.sync_data().expect("a working disk");
-    let (begin, mut syncs) = (now(), 0);
-    while begin.elapsed() < ROUND {
+    let (start, mut syncs) = (now(), 0);
+    while start.elapsed() < ROUND {
         file.write_at(&[1; 512], syncs * 512 % SIZE).expect("inside the file");
         file.sync_data().expect("a working disk");
         syncs += 1;
     }
-    per_second(syncs, begin)
+    per_second(syncs, start)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a rate for people")]
-fn per_second(count: u64, begin: Instant) -> f64 {
-    count as f64 / begin.elapsed().as_secs_f64()
+#[expect(clippy::cast_precision_loss, reason = "an approximate rate")]
+fn per_second(count: u64, start: Instant) -> f64 {
+    count as f64 / start.elapsed().as_secs_f64()
 }
 
-/// A log whose groups are written by many: whoever holds the lock knows the next index.
+/// A log with concurrent writers. Each group's next index has its own lock.
 struct Shared {
     wal: Wal,
     next: Vec<Mutex<u64>>,
@@ -70,11 +71,11 @@ impl Shared {
         Ok(token)
     }
 
-    async fn append_until(self: Arc<Self>, mut turn: usize, begin: Instant) -> u64 {
+    async fn append_until(self: Arc<Self>, mut turn: usize, start: Instant) -> u64 {
         let payload = Bytes::from(vec![7; PAYLOAD]);
         let mut durable = self.wal.durable();
         let mut appended = 0;
-        while begin.elapsed() < ROUND {
+        while start.elapsed() < ROUND {
             turn += 1;
             match self.append(turn, &payload) {
                 Ok(token) => {
@@ -92,22 +93,22 @@ impl Shared {
 /// Appends and fsyncs per second.
 fn append_rate(runtime: &Runtime, dir: &Path, groups: u64, writers: u64) -> (f64, f64) {
     let shared = Shared::open(dir, groups);
-    // Until the spares are ready: a service that just started is not what is measured.
+    // Warm up until the spares are ready, to measure the steady state.
     for turn in 0..20 {
         let token = shared.append(turn, &Bytes::new()).expect("empty log");
         let mut durable = shared.wal.durable();
         runtime.block_on(durable.wait_for(|durable| durable.token >= token)).expect("it runs");
     }
-    let (before, begin) = (shared.wal.stats().fsyncs, now());
+    let (before, start) = (shared.wal.stats().fsyncs, now());
     let appended = runtime.block_on(async {
         let mut tasks = JoinSet::new();
         for writer in 0..writers {
             let first = usize::try_from(writer * groups / writers).expect("small");
-            tasks.spawn(Arc::clone(&shared).append_until(first, begin));
+            tasks.spawn(Arc::clone(&shared).append_until(first, start));
         }
         tasks.join_all().await.into_iter().sum()
     });
-    (per_second(appended, begin), per_second(shared.wal.stats().fsyncs - before, begin))
+    (per_second(appended, start), per_second(shared.wal.stats().fsyncs - before, start))
 }
 
 fn median(mut rates: Vec<f64>) -> f64 {

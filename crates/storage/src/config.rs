@@ -1,22 +1,23 @@
 //! Sizes and limits of one log.
 
-/// Sizes are in bytes. The defaults suit a service; tests make everything small.
+/// The settings of a log. Sizes are in bytes, and the defaults suit a production service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Space that a segment reserves before it is used. At most 1 GiB, at least 8 KiB.
+    /// The preallocated size of a segment: 8 KiB to 1 GiB.
     pub segment_bytes: u64,
-    /// What may wait for the disk before [`SubmitError::QueueFull`](crate::SubmitError). Also the
-    /// largest submit. At most a quarter of `segment_bytes`.
+    /// Capacity of the write queue, beyond which a submit fails with
+    /// [`SubmitError::QueueFull`](crate::SubmitError). Also the maximum size of a submit. At most
+    /// 25% of `segment_bytes`.
     pub queue_bytes: usize,
-    /// A batch stops growing here. It bounds how long one fsync takes, and so the wait of whoever
-    /// came just too late. A single larger submit makes a batch of its own.
+    /// Size at which a batch is closed. It bounds the duration of an fsync, and thus the wait of
+    /// the next batch. A larger submit forms its own batch.
     pub batch_bytes: usize,
-    /// Payloads that stay in memory for readers of the tail, over all groups.
+    /// Capacity of the tail cache, for all groups together.
     pub cache_bytes: usize,
-    /// Segments in arrival order that are kept before the oldest is sorted into a cold one, live
-    /// as it may be. Bounds what a start has to scan.
+    /// Maximum number of hot (arrival-order) segments. Beyond it, the oldest are rewritten into a
+    /// cold segment even if they are fully live. Bounds the scan at startup.
     pub hot_segments: usize,
-    /// A sealed segment is rewritten once at most this much of it, in percent, is live.
+    /// A sealed segment is rewritten once at most this percentage of it is live.
     pub rewrite_live_percent: u8,
 }
 
@@ -34,7 +35,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Says which setting cannot work, and why.
+    /// Returns a description of the first invalid setting.
     pub(crate) fn validate(&self) -> Result<(), &'static str> {
         if !(8 << 10..=1 << 30).contains(&self.segment_bytes) {
             return Err("segment_bytes must be between 8 KiB and 1 GiB");
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_valid_and_a_queue_that_overruns_the_reserve_is_not() {
+    fn queue_above_quarter_of_segment_is_rejected() {
         assert_eq!(Config::default().validate(), Ok(()));
         let config = Config { queue_bytes: 17 << 20, ..Config::default() };
         assert!(config.validate().unwrap_err().contains("queue_bytes"));

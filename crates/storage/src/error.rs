@@ -1,4 +1,4 @@
-//! What can go wrong, one type per operation. The cause is in `source()`, not in the text.
+//! Error types, one per operation. The cause is in `source()`, not in the message.
 
 use std::fmt;
 use std::io;
@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use consensus::{GroupId, Index};
 
-/// A damaged place on disk.
+/// The location of corruption on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// Name of the file inside the data directory.
     pub file: String,
-    /// Where the damage begins, in bytes from the start of the file.
+    /// The byte offset at which the corruption starts.
     pub offset: u64,
 }
 
@@ -21,10 +21,10 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Why a log could not be opened.
+/// The log could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process, or another log of this one, owns the directory.
+    /// Another process, or another log in this process, has locked the directory.
     #[error(
         "the data directory {} is in use by another process; stop that process or set a different \
          data_dir",
@@ -41,14 +41,14 @@ pub enum OpenError {
         file.display()
     )]
     Version {
-        /// The file that says so.
+        /// The file.
         file: PathBuf,
         /// Its version.
         found: u32,
-        /// The newest one known here.
+        /// The newest version that this release supports.
         supported: u32,
     },
-    /// So much is damaged that not even the list of groups can be read.
+    /// The log is too corrupt to recover the list of groups.
     #[error(
         "the write-ahead log {} is corrupt at byte {offset} and has no intact checkpoint; keep \
          this directory, and use a new data_dir to rebuild the node from healthy peers or to \
@@ -56,42 +56,42 @@ pub enum OpenError {
         file.display()
     )]
     Corrupt {
-        /// The damaged file.
+        /// The corrupt file.
         file: PathBuf,
-        /// Where.
+        /// The byte offset of the corruption.
         offset: u64,
     },
-    /// A setting that cannot work.
+    /// A setting is invalid.
     #[error("invalid write-ahead log settings: {0}")]
     Config(&'static str),
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation, as a verb.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// The operating system's answer.
+        /// The cause.
         #[source]
         source: io::Error,
     },
 }
 
-/// Why nothing was submitted. Whatever the variant: none of the writes will ever take effect.
+/// A submit was rejected. None of its writes will take effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
-    /// Too many bytes wait for the disk.
+    /// The write queue is full.
     #[error("too many writes are waiting for the disk; retry with backoff")]
     QueueFull,
-    /// No space for new entries. Compactions, removals and hard states are still taken.
+    /// There is no space for new entries. Compactions, removals and hard states are still accepted.
     #[error(
         "the disk is full; add free space, or acknowledge or delete unneeded data through the API"
     )]
     DiskFull,
-    /// More than one batch can hold.
+    /// The submit exceeds the capacity of the write queue.
     #[error("the write batch is {bytes} bytes, but the limit is {max}")]
     TooLarge {
-        /// Their encoded size.
+        /// Its encoded size.
         bytes: usize,
         /// The limit.
         max: usize,
@@ -99,22 +99,22 @@ pub enum SubmitError {
     /// The entries do not continue the log, or a position lies outside of it.
     #[error("out-of-order log write: got index {found}, expected {expected}")]
     OutOfOrder {
-        /// Whose log.
+        /// The group.
         group: GroupId,
-        /// What would have been right, or the nearest to it.
+        /// The expected index, or the nearest valid one.
         expected: Index,
-        /// What was asked for.
+        /// The index in the write.
         found: Index,
     },
-    /// The group is damaged; only a reset or a removal heals it.
+    /// The group's log is corrupt. Only a reset or a removal is accepted.
     #[error(
         "the log is corrupt in {fault}; keep the data directory until the data is recovered from \
          another replica or a backup"
     )]
     Faulty {
-        /// Which.
+        /// The group.
         group: GroupId,
-        /// Where.
+        /// The location of the corruption.
         fault: Fault,
     },
     /// The log failed or was closed.
@@ -122,51 +122,51 @@ pub enum SubmitError {
     Failed,
 }
 
-/// Why the log stopped for good.
+/// The I/O error that stopped the log permanently.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot {action} {}; the process must exit, and a restart recovers the data on disk",
     path.display()
 )]
 pub struct WriteError {
-    /// What was tried.
+    /// The operation, as a verb.
     pub action: &'static str,
-    /// On what.
+    /// The file or directory.
     pub path: PathBuf,
-    /// The operating system's answer.
+    /// The cause.
     #[source]
     pub source: io::Error,
 }
 
-/// Why entries could not be read.
+/// Entries could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The log has no such group.
     #[error("this node has no log for the replica")]
     UnknownGroup {
-        /// Which.
+        /// The group.
         group: GroupId,
     },
-    /// The bytes on disk are not those that were written.
+    /// The data on disk is corrupt.
     #[error(
         "the log is corrupt in {} at byte {offset}; keep the data directory until the data is \
          recovered from another replica or a backup",
         file.display()
     )]
     Corrupt {
-        /// Whose entries.
+        /// The group.
         group: GroupId,
-        /// The damaged file.
+        /// The corrupt file.
         file: PathBuf,
-        /// Where.
+        /// The byte offset of the corruption.
         offset: u64,
     },
-    /// The file system refused.
+    /// A read from the file failed.
     #[error("cannot read {}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// The operating system's answer.
+        /// The cause.
         #[source]
         source: io::Error,
     },

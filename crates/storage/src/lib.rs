@@ -1,24 +1,43 @@
-//! The write-ahead log: one per process, shared by every group in it; and their snapshots.
+//! The segmented write-ahead log (WAL) that all Raft groups of a process share, and their
+//! snapshots.
 //!
-//! 1. [`Wal::open`] takes the data directory, recovers, and says what it found: a torn tail that
-//!    was cut, damage, and the groups that lost something to it.
-//! 2. [`Wal::submit`] queues writes of any groups, all or none, and returns a token at once.
-//! 3. [`Wal::durable`] reports the newest durable token. Tokens are durable in order. Only then may
-//!    anything be acknowledged, and only then do readers see it.
-//! 4. [`Wal::read`] and [`Wal::cached`] give entries back: the tail from memory, older ones from
-//!    disk. A message store needs no second copy: what a compaction keeps stays readable.
-//! 5. When [`Durable::failed`] is set, the process has to end. A restart recovers.
+//! # Modules
 //!
-//! The log without threads is [`Log`]: the simulator drives it over a disk that loses, tears,
-//! reorders, flips and fills up. `tests/` says what must hold whatever that disk does.
+//! - `wal`: the log: group commit, segments, recovery, reads and garbage collection.
+//! - [`snapshot`]: checksummed snapshot files, one per group.
+//! - [`data_dir`]: the manifest and the restore staging area of a data directory.
+//! - `file_system`: the file operations, behind a trait that the simulator also implements.
+//! - `space`: free disk space and the reserve file.
+//! - `types`: the writes, tokens and group state of the log's interface.
+//! - `config`: sizes and limits.
+//! - `error`: one error type per operation.
+//! - `mutants`: injected bugs for mutation testing.
 //!
-//! **Invariant:** acknowledged means synced: a token is durable only after the fsync of its batch.
-//! **Invariant:** a damaged byte of a batch is detected and never served; once the log has come to
-//! rest, it is never mistaken for a torn tail either.
-//! **Invariant:** the first failed write or fsync is the last; a full disk is not a failure.
-//! **Invariant:** one fsync serves all groups, however many there are.
-//! **Invariant:** memory is bounded by configuration, by the number of groups and segments, and by
-//! the ranges that compactions keep; never by the number of entries.
+//! # Contract
+//!
+//! 1. [`Wal::open`] locks the directory, recovers, and reports a truncated torn tail, corruption,
+//!    and the groups that lost data to it.
+//! 2. [`Wal::submit`] atomically queues writes of any groups and returns a token immediately.
+//! 3. [`Wal::durable`] reports the newest durable token. Tokens become durable in order. Only then
+//!    may the caller acknowledge a write, and only then do readers see it.
+//! 4. [`Wal::read`] and [`Wal::cached`] return recent entries from memory and older ones from disk.
+//!    Entries that a compaction retains stay readable, so a message store needs no second copy.
+//! 5. When [`Durable::failed`] is set, the process must exit. A restart recovers.
+//!
+//! [`Log`] is the same log without threads. The tests drive it on a simulated disk that loses,
+//! tears and reorders writes, flips bits and fills up.
+//!
+//! **Invariant:** a token is durable only after the fsync of its batch.
+//!
+//! **Invariant:** a corrupt byte in a batch is detected and never served. Once the log has been
+//! idle, corruption is also never mistaken for a torn tail.
+//!
+//! **Invariant:** a failed write or fsync stops the log permanently. A full disk does not.
+//!
+//! **Invariant:** one fsync serves all groups.
+//!
+//! **Invariant:** memory is bounded by the configuration, the number of groups and segments, and
+//! the ranges that compactions retain; never by the number of entries.
 
 mod config;
 mod types;
@@ -41,4 +60,8 @@ pub use error::{Fault, OpenError, ReadError, SubmitError, WriteError};
 pub use file_system::{File, FileSystem, Lock, RealFileSystem};
 pub use space::{SpaceReserve, free_bytes};
 pub use types::{Durable, GroupState, IoToken, Write};
-pub use wal::{DurableLsn, Job, JobDone, Log, LogView, Recovery, Stats, Told, Wal, WalFiles};
+pub use wal::{DurableLsn, Job, JobControl, JobDone, Log, LogView, Recovery, Stats, Wal, WalFiles};
+
+/// Former name of [`JobControl`].
+#[deprecated(note = "use `JobControl`")]
+pub type Told = JobControl;

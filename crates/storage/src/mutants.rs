@@ -1,6 +1,6 @@
-//! Bugs to plant, to see that the tests would notice: `cargo test -p storage --features mutants`.
+//! Injected bugs that the tests must detect: `cargo test -p storage --features mutants`.
 //!
-//! Without the feature every question here is answered with a constant `false`.
+//! Without the feature, every switch is a constant `false`.
 
 /// One deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,33 +10,33 @@ pub enum Mutant {
     AckBeforeSync,
     /// A new segment's name is not made durable.
     NoDirectorySync,
-    /// What was read at the start is not synced before it is relied on.
+    /// Recovery does not sync the data that it has read.
     NoSyncOnOpen,
-    /// A failed fsync is tried again (B33).
+    /// A failed fsync is retried.
     RetriedSync,
-    /// Damage is cut like a torn tail (B35).
+    /// Corruption is truncated like a torn tail.
     DamageCut,
-    /// The last batch of a log at rest stays the last.
+    /// An idle log does not write the confirming empty batch.
     NoConfirm,
-    /// Batches need not continue each other.
+    /// Recovery does not check that a batch continues the previous one.
     NoChainCheck,
-    /// The payload's checksum is not looked at.
+    /// A read does not verify the payload checksum.
     PayloadUnchecked,
-    /// A compaction drops what it was told to keep.
+    /// A compaction drops the entries that it must retain.
     KeptDropped,
-    /// A reset drops what it was told to keep.
+    /// A reset drops the entries that it must retain.
     ResetDropsKept,
-    /// A log that was being filled when its process ended is taken for whole.
+    /// An interrupted backfill is reported as complete.
     FillingForgotten,
-    /// What is filled in does not end the run it falls into.
+    /// A backfilled entry does not split the run that it falls into.
     RefillNoSplit,
     /// A compaction also drops the entry after it.
     CompactOneMore,
-    /// Rewritten segments are given up before the move is logged.
+    /// Rewritten segments are released before the rewrite is logged.
     MoveNotLogged,
-    /// A run goes on across what was truncated.
+    /// A run continues across a truncation.
     NoSplit,
-    /// Entries are taken although they use up the reserve.
+    /// Ordinary entries may use up the space reserve.
     NoReserve,
 }
 

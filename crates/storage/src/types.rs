@@ -1,4 +1,4 @@
-//! What goes into the log and what comes out.
+//! The writes, tokens and group state of the log's interface.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -10,71 +10,70 @@ use crate::error::{Fault, WriteError};
 /// One change of one group. The writes of one submit become durable together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Adds entries at the end. The first index is the one after the last entry; an unknown group
-    /// begins at 1.
+    /// Appends entries. The first index must follow the last entry, or be 1 for a new group.
     Append {
-        /// Whose log.
+        /// The group.
         group: GroupId,
-        /// Without gaps, in order.
+        /// Entries with consecutive indexes.
         entries: Vec<Entry>,
     },
-    /// Replaces the promise of this node to the group.
+    /// Replaces the group's Raft hard state.
     HardState {
-        /// Whose.
+        /// The group.
         group: GroupId,
         /// Term, vote and commit hint, atomically.
         hard_state: HardState,
     },
     /// Drops the entries `from..=last`, which conflict with the leader's.
     Truncate {
-        /// Whose log.
+        /// The group.
         group: GroupId,
-        /// The first to go. Never below the first entry of the unbroken tail.
+        /// The first index to drop. It must not be compacted.
         from: Index,
     },
-    /// Declares the entries up to `through` dead, except those in `keep`: a snapshot covers them.
+    /// Drops the entries up to `through`, which a snapshot covers, except those in `keep`.
     Compact {
-        /// Whose log.
+        /// The group.
         group: GroupId,
         /// The last index the snapshot covers, at most the last entry.
         through: Index,
-        /// What is still read although the snapshot covers it: sorted, disjoint, complete. What an
-        /// earlier compaction has dropped does not come back.
+        /// All entries that the state machine still reads, as sorted, disjoint ranges. Entries that
+        /// an earlier compaction dropped are not restored.
         keep: Vec<RangeInclusive<Index>>,
     },
-    /// Drops the entries, except those in `keep`: a snapshot is installed, and the log goes on
-    /// behind it. Heals a group whose entries were damaged, of which nothing is kept; the hard state
-    /// stays. See also [`Write::reset`].
+    /// Restarts the log after an installed snapshot, and drops all entries except those in `keep`.
+    /// The hard state is kept. A reset also repairs a corrupt group, which retains no entries. See
+    /// also [`Write::reset`].
     Reset {
-        /// Whose log.
+        /// The group.
         group: GroupId,
         /// The next index to append, one after the snapshot's.
         next: Index,
         /// The term of the snapshot's last entry.
         term: Term,
-        /// What the snapshot's reader still reads, of which this log may have a part already: sorted,
-        /// disjoint. The caller vouches that what this log has of it is what the snapshot means.
+        /// The entries that the snapshot refers to, as sorted, disjoint ranges. The caller
+        /// guarantees that those already in this log are the ones that the snapshot means.
         keep: Vec<RangeInclusive<Index>>,
-        /// Entries that the snapshot's reader needs are still missing: [`Write::Refill`] brings
-        /// them, [`Write::Filled`] ends that. Until then the group says so after every start.
+        /// Starts a backfill of the missing ones: [`Write::Refill`] adds them, and
+        /// [`Write::Filled`] ends it. The flag survives restarts.
         filling: bool,
     },
-    /// Adds entries below the next index, from another member's log, to one that was reset as
-    /// `filling`. An entry that is there already is left as it is.
+    /// Backfills entries from another member's log below the start of a log that was reset as
+    /// `filling`. Entries that are already present are ignored.
     Refill {
-        /// Whose log.
+        /// The group.
         group: GroupId,
-        /// In ascending order, with gaps.
+        /// Entries in ascending order, possibly with gaps.
         entries: Vec<Entry>,
     },
-    /// Nothing is missing any more of what the snapshot's reader needs.
+    /// Ends a backfill.
     Filled {
-        /// Whose log.
+        /// The group.
         group: GroupId,
     },
-    /// Forgets the group. Its id is never used again. Unknown groups are fine.
+    /// Removes the group, if it exists. Its id must never be reused.
     Remove {
-        /// Which.
+        /// The group.
         group: GroupId,
     },
 }
@@ -102,38 +101,39 @@ impl Write {
     }
 }
 
-/// Names one submit. Tokens are durable in order, so one stands for all before it.
+/// Identifies a submit. Tokens become durable in order, so each implies all earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IoToken(pub u64);
 
-/// How far the log is on disk.
+/// The durability watermark of the log.
 #[derive(Clone, Debug, Default)]
 pub struct Durable {
-    /// Everything up to this token is.
+    /// All submits up to this token are durable.
     pub token: IoToken,
-    /// The log failed and takes nothing any more. What was submitted after `token` may or may not
-    /// be on disk. The process has to end: only a restart finds out.
+    /// Set if the log has failed. The outcome of submits after `token` is unknown until recovery,
+    /// so the process must exit.
     pub failed: Option<Arc<WriteError>>,
 }
 
-/// What the log holds of one group, as far as it is durable.
+/// The durable state of one group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupState {
-    /// The newest durable promise.
+    /// The Raft hard state.
     pub hard_state: HardState,
-    /// The first entry of the unbroken tail; `last + 1` if there is none. Entries that a
-    /// compaction kept lie below.
+    /// The first entry of the contiguous tail, or `last + 1` if it is empty. Retained entries lie
+    /// below it.
     pub first: Index,
     /// The newest entry; `first - 1` if the tail is empty.
     pub last: Index,
-    /// The term of `last`, also where that is only known from a snapshot.
+    /// The term of `last`, even if a snapshot has replaced that entry.
     pub last_term: Term,
     /// The term of the entry before `first`; 0 if `first` is 1.
     pub compacted_term: Term,
-    /// What a compaction kept below `first`: sorted, disjoint.
+    /// The entries that compaction retained below `first`, as sorted, disjoint ranges.
     pub retained: Vec<RangeInclusive<Index>>,
-    /// It was reset behind a snapshot whose reader needs entries that are still missing here.
+    /// True during a backfill, while entries that the snapshot refers to are missing.
     pub filling: bool,
-    /// Damaged on disk: it must neither vote nor serve until it is reset or removed.
+    /// Set if the log is corrupt. The group must neither vote nor serve until it is reset or
+    /// removed.
     pub faulty: Option<Fault>,
 }

@@ -1,12 +1,13 @@
-//! The file system as the log sees it: few operations, each with its durability spelled out.
+//! The file system abstraction of the log, with explicit durability semantics.
 //!
-//! [`RealFileSystem`] is the one that services run on. `sim::disk::SimDisk` is the other: it loses
-//! what was not synced, tears and reorders writes, flips bits, fills up and fails on demand.
+//! Services use [`RealFileSystem`]. Tests use `sim::disk::SimDisk`, which loses unsynced data,
+//! tears and reorders writes, flips bits, fills up and fails on demand.
 //!
-//! **Invariant:** what a write stored is durable only after [`File::sync_data`] of that file, and a
-//! name (created, renamed, removed) only after [`FileSystem::sync_dir`] of its directory.
-//! **Invariant:** nothing retries a failed sync. The kernel may have dropped the pages and would
-//! report success the second time (B33).
+//! **Invariant:** written data is durable only after [`File::sync_data`], and a create, rename or
+//! remove only after [`FileSystem::sync_dir`].
+//!
+//! **Invariant:** a failed sync is never retried. The kernel may have dropped the dirty pages and
+//! would then report success.
 
 mod real;
 
@@ -16,40 +17,38 @@ use std::sync::Arc;
 
 pub use real::RealFileSystem;
 
-/// A multiple of what disks and file systems write at once, in bytes.
+/// The alignment for direct I/O, in bytes: a multiple of common disk and file system block sizes.
 pub(crate) const BLOCK: u64 = 4096;
 
-/// What the log asks of a file system.
+/// The directory operations that the log needs.
 pub trait FileSystem: Send + Sync + 'static {
     /// Creates `dir` and its missing parents, durably.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// The names of the files in `dir`, in no order. Subdirectories are left out.
+    /// Lists the files in `dir`, without subdirectories, in arbitrary order.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Creates an empty file, or empties the one that is there.
+    /// Creates a file, or truncates an existing one.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
-    /// Gives a file another name in the same directory and replaces what has that name. After a
-    /// crash either the old or the new file has the name, never a mixture.
+    /// Atomically renames a file within its directory, replacing any file named `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a name. Whoever has the file open reads on.
+    /// Unlinks a file. Open handles stay readable.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Makes every create, rename and remove in `dir` so far durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Takes the exclusive lock `path`, until the returned value is dropped or the process ends.
-    /// `None` if somebody else holds it.
+    /// Locks `path` exclusively until the guard is dropped or the process exits. Returns `None` if
+    /// it is already locked.
     fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Lock>>>;
 
-    /// A number that nobody can guess from the outside and that does not repeat. The log mixes it
-    /// into checksums, so that neither the former content of a recycled file nor a payload that
-    /// imitates the format is ever taken for a record.
+    /// Returns an unpredictable, unique number. The log salts checksums with it, so neither the old
+    /// content of a recycled file nor a payload that imitates the format validates as a record.
     fn nonce(&self) -> u64;
 
     /// Replaces the file at `path` atomically and durably, through a temporary file with the
@@ -67,25 +66,25 @@ pub trait FileSystem: Send + Sync + 'static {
 
 /// An open file. Positions are in bytes from its start.
 pub trait File: Send + Sync {
-    /// How long it is.
+    /// Returns the length in bytes.
     fn size(&self) -> io::Result<u64>;
 
-    /// Reads into `buffer` from `position` and returns how much it got. Less than asked for means
-    /// that the file ends there.
+    /// Reads into `buffer` from `position` and returns the byte count, which is short only at the
+    /// end of the file.
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
 
-    /// Writes all of `bytes` at `position`, and makes the file longer where needed.
+    /// Writes all of `bytes` at `position`, extending the file if necessary.
     fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()>;
 
-    /// As [`write_at`](Self::write_at), for what is synced at once and hardly read again: takes no
-    /// memory for it, where the disk can have it as it is. That wants position, length and address to
-    /// be multiples of 4 KiB.
+    /// Like [`write_at`](Self::write_at), but uses direct I/O where possible, for data that is
+    /// synced immediately and rarely read. That needs position, length and address to be multiples
+    /// of 4 KiB.
     fn write_blocks(&self, bytes: &[u8], position: u64) -> io::Result<()> {
         self.write_at(bytes, position)
     }
 
-    /// As [`write_blocks`](Self::write_blocks), for long writes that nobody waits for: leaves the disk
-    /// to others again and again. What is written at once stands between the log and its next fsync.
+    /// Like [`write_blocks`](Self::write_blocks), but throttled, for long background writes that
+    /// would otherwise delay the log's next fsync.
     fn write_unhurried(&self, bytes: &[u8], position: u64) -> io::Result<()> {
         self.write_at(bytes, position)
     }
@@ -93,10 +92,10 @@ pub trait File: Send + Sync {
     /// Makes everything written so far durable, and the length if it changed.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Makes the file `len` bytes long, the new part reading as zeros, with the space for all of
-    /// it reserved: a later write inside does not run out of space. Never shortens it.
+    /// Preallocates the file to at least `len` bytes, so that later writes within it cannot run out
+    /// of space. The new part reads as zeros.
     fn allocate(&self, len: u64) -> io::Result<()>;
 }
 
-/// Held for as long as the lock is. See [`FileSystem::lock`].
+/// The guard of a [`FileSystem::lock`].
 pub trait Lock: Send + Sync {}

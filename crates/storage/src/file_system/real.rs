@@ -1,4 +1,4 @@
-//! The operating system's files.
+//! The [`FileSystem`] implementation on the operating system's files.
 
 use std::collections::hash_map::RandomState;
 use std::fs::{self, OpenOptions};
@@ -14,32 +14,32 @@ use rustix::io::Errno;
 
 use super::{BLOCK, File, FileSystem, Lock};
 
-/// How file systems say that they cannot reserve space.
+/// The errors with which a file system reports that it does not support `fallocate`.
 const NO_FALLOCATE: [Errno; 4] = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS, Errno::INVAL];
 
-/// Zeros are written in pieces of this size where space cannot be reserved otherwise.
+/// The buffer for preallocating without `fallocate`.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
-/// What a disk is given at once of a write that nobody waits for: about a millisecond of its time.
-const UNHURRIED_BYTES: usize = 512 * 1024;
-/// Less of it needs no pause.
-const UNHURRIED_MIN: usize = 64 * 1024;
-/// The longest pause between two pieces. A disk that needs longer for one is slow, or busy enough
-/// for the log to need what is being written here.
-const PAUSE_MAX: Duration = Duration::from_millis(10);
+/// The chunk size of a throttled write: about 1 ms of disk time.
+const THROTTLED_CHUNK_BYTES: usize = 512 * 1024;
+/// Chunks below this size are not followed by a pause.
+const THROTTLED_MIN_BYTES: usize = 64 * 1024;
+/// The longest pause between chunks. If a chunk takes longer, the disk is slow, or so busy that the
+/// log will soon need the file being written.
+const MAX_THROTTLE_DELAY: Duration = Duration::from_millis(10);
 
-/// The file system of the machine.
+/// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFileSystem;
 
 struct RealFile {
     file: fs::File,
-    /// The same past the kernel's cache, if there is such a way. Made when first needed.
+    /// An `O_DIRECT` handle of the same file, opened on first use, if supported.
     direct: OnceLock<Option<fs::File>>,
 }
 
 struct RealLock {
-    /// The lock belongs to the open file and goes with it.
+    /// Closing the file releases the lock.
     _file: fs::File,
 }
 
@@ -137,11 +137,11 @@ impl File for RealFile {
     }
 
     fn write_blocks(&self, bytes: &[u8], position: u64) -> io::Result<()> {
-        if are_blocks(bytes, position)
+        if is_block_aligned(bytes, position)
             && let Some(direct) = self.direct.get_or_init(|| open_direct(&self.file))
         {
             match direct.write_all_at(bytes, position) {
-                // A disk with larger blocks.
+                // The disk needs a larger alignment; fall back to a buffered write.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => (),
                 outcome => return outcome,
             }
@@ -151,10 +151,10 @@ impl File for RealFile {
 
     fn write_unhurried(&self, bytes: &[u8], position: u64) -> io::Result<()> {
         let mut at = position;
-        for piece in bytes.chunks(UNHURRIED_BYTES) {
-            self.write_blocks(piece, at)?;
-            at += piece.len() as u64;
-            if piece.len() >= UNHURRIED_MIN {
+        for chunk in bytes.chunks(THROTTLED_CHUNK_BYTES) {
+            self.write_blocks(chunk, at)?;
+            at += chunk.len() as u64;
+            if chunk.len() >= THROTTLED_MIN_BYTES {
                 self.sync_and_pause()?;
             }
         }
@@ -167,13 +167,13 @@ impl File for RealFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        let now = self.file.metadata()?.len();
-        if now >= len {
+        let current_len = self.file.metadata()?.len();
+        if current_len >= len {
             return Ok(());
         }
         match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
             Ok(()) => Ok(()),
-            Err(error) if NO_FALLOCATE.contains(&error) => self.write_zeros(now, len),
+            Err(error) if NO_FALLOCATE.contains(&error) => self.write_zeros(current_len, len),
             Err(error) => Err(error.into()),
         }
     }
@@ -185,13 +185,13 @@ impl From<fs::File> for RealFile {
     }
 }
 
-fn are_blocks(bytes: &[u8], position: u64) -> bool {
+fn is_block_aligned(bytes: &[u8], position: u64) -> bool {
     let addresses = [bytes.as_ptr().addr() as u64, bytes.len() as u64, position];
     addresses.iter().all(|address| address.is_multiple_of(BLOCK))
 }
 
-/// Opens a file once more, for writes that go past the kernel's cache. Reads through `file` still see
-/// them: the kernel forgets what it had of their place.
+/// Reopens a file with `O_DIRECT`. Reads through `file` still see direct writes, because the kernel
+/// invalidates the affected pages.
 #[cfg(target_os = "linux")]
 fn open_direct(file: &fs::File) -> Option<fs::File> {
     use std::os::fd::AsRawFd as _;
@@ -208,16 +208,17 @@ fn open_direct(_: &fs::File) -> Option<fs::File> {
 }
 
 impl RealFile {
-    /// Takes half of the disk's time at most.
-    #[expect(clippy::disallowed_methods, reason = "a thread of its own gives way to others")]
+    /// Syncs and then sleeps for as long as that took, so the write uses about 50% of the disk's
+    /// time.
+    #[expect(clippy::disallowed_methods, reason = "throttles a background thread")]
     fn sync_and_pause(&self) -> io::Result<()> {
-        let begin = Instant::now();
+        let start = Instant::now();
         self.file.sync_data()?;
-        std::thread::sleep(begin.elapsed().min(PAUSE_MAX));
+        std::thread::sleep(start.elapsed().min(MAX_THROTTLE_DELAY));
         Ok(())
     }
 
-    /// Reserves space by using it: not every file system knows fallocate.
+    /// Preallocates by writing zeros.
     fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
         let mut position = from;
         while position < to {
@@ -234,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allocated_space_reads_as_zeros_and_what_was_written_stays() {
+    fn allocate_zero_fills_and_keeps_content() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealFileSystem.create(&dir.path().join("f")).unwrap();
         file.write_at(b"abc", 0).unwrap();
@@ -247,10 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn an_unhurried_write_writes_all_of_it_where_it_belongs() {
+    fn throttled_write_stores_all_bytes() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealFileSystem.create(&dir.path().join("f")).unwrap();
-        let bytes: Vec<u8> = (0..2 * UNHURRIED_BYTES + 7).map(|at| (at % 251) as u8).collect();
+        let bytes: Vec<u8> =
+            (0..2 * THROTTLED_CHUNK_BYTES + 7).map(|at| (at % 251) as u8).collect();
         file.write_unhurried(&bytes, 3).unwrap();
         let mut back = vec![0; bytes.len() + 1];
         assert_eq!(file.read_at(&mut back, 3).unwrap(), bytes.len());
@@ -258,13 +260,13 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_exclusive_until_dropped() {
+    fn lock_is_exclusive_until_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lock");
-        let held = RealFileSystem.lock(&path).unwrap();
-        assert!(held.is_some());
+        let guard = RealFileSystem.lock(&path).unwrap();
+        assert!(guard.is_some());
         assert!(RealFileSystem.lock(&path).unwrap().is_none());
-        drop(held);
+        drop(guard);
         assert!(RealFileSystem.lock(&path).unwrap().is_some());
     }
 

@@ -1,11 +1,11 @@
-//! Snapshots of state machines: one checksummed file per group, replaced atomically.
+//! Snapshot files: one checksummed file per group, replaced atomically.
 //!
-//! A snapshot is written under a temporary name, piece by piece, its header last; then it is synced,
-//! renamed over the old one, and the directory is synced: after a crash there is the old one or the
-//! new one. The log may be compacted only after [`SnapshotStore::save`] has returned.
+//! A snapshot is written to a temporary file in chunks, with its header last. The file is then
+//! synced and renamed over the old one, and the directory is synced, so a crash leaves either the
+//! old or the new snapshot. The log may be compacted only after [`SnapshotStore::save`] returns.
 //!
-//! **Invariant:** [`SnapshotStore::load`] returns exactly the bytes that were saved, or an error
-//! that names the file. A damaged snapshot is never treated as a missing one.
+//! **Invariant:** [`SnapshotStore::load`] returns exactly the saved bytes, or an error that names
+//! the file. A corrupt snapshot is never treated as missing.
 
 mod staged;
 
@@ -25,8 +25,8 @@ const MAGIC: [u8; 8] = *b"QTSNAPSH";
 const VERSION: u32 = 1;
 /// Magic 8, version 4, header crc 4, group 8, index 8, term 8, body length 8, body crc 4.
 const HEADER: usize = 52;
-/// Bytes written to the file at a time, and held in memory until then.
-const PIECE: usize = 256 * 1024;
+/// Size of the write buffer.
+const CHUNK_BYTES: usize = 256 * 1024;
 const SUFFIX: &str = ".snapshot";
 const TEMPORARY: &str = ".snapshot-new";
 
@@ -41,8 +41,8 @@ pub struct Snapshot {
     pub bytes: Bytes,
 }
 
-/// A snapshot's file, to be read in pieces. It stays this snapshot when a newer one takes the
-/// file's name. Cloning it is cheap.
+/// Reads a snapshot file in chunks. It stays valid after a newer snapshot replaces the file.
+/// Cloning is cheap.
 #[derive(Clone)]
 pub struct SnapshotReader {
     file: Arc<dyn File>,
@@ -51,7 +51,7 @@ pub struct SnapshotReader {
     header: Header,
 }
 
-/// What the file says about its body.
+/// The header of a snapshot file.
 #[derive(Clone, Copy)]
 struct Header {
     group: GroupId,
@@ -61,19 +61,19 @@ struct Header {
     crc: u32,
 }
 
-/// Why a snapshot could not be saved, loaded or removed.
+/// A snapshot could not be saved, loaded or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The bytes on disk are not those that were saved.
+    /// The file is corrupt.
     #[error(
         "the snapshot {} is corrupt; keep the data directory until the data is recovered from \
          another replica or a backup",
         file.display()
     )]
     Corrupt {
-        /// Whose.
+        /// The group.
         group: GroupId,
-        /// The damaged file.
+        /// The file.
         file: PathBuf,
     },
     /// The file comes from a newer release.
@@ -83,26 +83,27 @@ pub enum SnapshotError {
         file.display()
     )]
     Version {
-        /// The file that says so.
+        /// The file.
         file: PathBuf,
         /// Its version.
         found: u32,
     },
-    /// The file system refused. After a failed save the former snapshot is still there.
+    /// A file system operation failed. A failed save leaves the previous snapshot in place.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation, as a verb.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// The operating system's answer.
+        /// The cause.
         #[source]
         source: io::Error,
     },
 }
 
 impl SnapshotError {
-    /// True if there was no space: the former snapshot stays valid, try again later.
+    /// Returns true if the disk is full. The previous snapshot stays valid, and the save can be
+    /// retried.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
@@ -118,8 +119,8 @@ pub struct SnapshotStore {
 }
 
 impl SnapshotStore {
-    /// Opens or creates the directory and removes what unfinished saves left behind. The caller
-    /// holds the data directory: there is no lock of its own.
+    /// Opens or creates the directory and removes the files of unfinished saves. It takes no lock,
+    /// so the caller must have locked the data directory.
     pub fn open(file_system: Arc<dyn FileSystem>, dir: &Path) -> Result<Self, SnapshotError> {
         let store = Self { file_system, dir: dir.to_owned() };
         store.file_system.create_dir_all(dir).map_err(io_error("create", dir))?;
@@ -132,17 +133,15 @@ impl SnapshotStore {
         Ok(store)
     }
 
-    /// Saves the state of a group as of `snapshot.index` and drops the former one. Durable once it
-    /// returns.
+    /// Durably replaces the snapshot of a group.
     pub fn save(&self, group: GroupId, snapshot: &Snapshot) -> Result<(), SnapshotError> {
         let Snapshot { index, term, bytes } = snapshot;
         self.save_with(group, (*index, *term), |body| body.write_all(bytes))?;
         Ok(())
     }
 
-    /// As [`save`](Self::save), but the state is written by `encode`, in pieces of any size, so
-    /// that nobody has to hold all of it. When `encode` fails, the former snapshot stays. Returns
-    /// the length of the encoding in bytes.
+    /// Like [`save`](Self::save), but `encode` streams the state, which therefore need not fit in
+    /// memory. If `encode` fails, the previous snapshot stays. Returns the encoded length in bytes.
     pub fn save_with(
         &self,
         group: GroupId,
@@ -151,9 +150,9 @@ impl SnapshotStore {
     ) -> Result<u64, SnapshotError> {
         let temporary = self.dir.join(format!("{:016x}{TEMPORARY}", group.0));
         let path = self.path(group);
-        let written = self.write(&temporary, (group, through), encode);
+        let written = self.write(&temporary, group, through.0, through.1, encode);
         if written.is_err() {
-            // Half a file only takes space; the next open would remove it as well.
+            // Free the space now. If this fails, the next open removes the file.
             let _ = self.file_system.remove(&temporary);
         }
         let len = written?;
@@ -165,7 +164,9 @@ impl SnapshotStore {
     fn write(
         &self,
         path: &Path,
-        (group, (index, term)): (GroupId, (Index, Term)),
+        group: GroupId,
+        index: Index,
+        term: Term,
         encode: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<u64, SnapshotError> {
         let file = self.file_system.create(path).map_err(io_error("create", path))?;
@@ -198,8 +199,8 @@ impl SnapshotStore {
         decode(group, bytes, path).map(Some)
     }
 
-    /// The newest snapshot of a group, to be read in pieces, or `None` if there never was one. Only
-    /// the header is checked now: whoever has read all of it compares [`SnapshotReader::crc`].
+    /// Opens the snapshot of a group for chunked reads, or returns `None` if there is none. Only
+    /// the header is verified; the caller must check the body against [`SnapshotReader::crc`].
     pub fn reader(&self, group: GroupId) -> Result<Option<SnapshotReader>, SnapshotError> {
         let path = self.path(group);
         let file = match self.file_system.open(&path) {
@@ -249,21 +250,21 @@ fn io_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Snapshot
     move |source| SnapshotError::Io { action, path: path.clone(), source }
 }
 
-/// The body of a snapshot on its way to the file. It is behind the place of the header, which
-/// follows when length and checksum are known.
+/// Buffers and checksums the body of a snapshot. The header is written afterwards, when the length
+/// and checksum are known.
 struct BodyWriter<'a> {
     file: &'a dyn File,
-    /// Less than [`PIECE`].
-    piece: Vec<u8>,
+    /// Holds less than [`CHUNK_BYTES`].
+    buffer: Vec<u8>,
     /// Bytes that are in the file.
     written: u64,
-    /// Of those.
+    /// The checksum of the written bytes.
     crc: u32,
 }
 
 impl<'a> BodyWriter<'a> {
     fn new(file: &'a dyn File) -> Self {
-        Self { file, piece: Vec::with_capacity(PIECE), written: 0, crc: 0 }
+        Self { file, buffer: Vec::with_capacity(CHUNK_BYTES), written: 0, crc: 0 }
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -276,21 +277,21 @@ impl<'a> BodyWriter<'a> {
 
 impl Write for BodyWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.piece.len() + bytes.len() >= PIECE {
+        if self.buffer.len() + bytes.len() >= CHUNK_BYTES {
             self.flush()?;
         }
-        match bytes.len() >= PIECE {
+        match bytes.len() >= CHUNK_BYTES {
             true => self.append(bytes)?,
-            false => self.piece.extend_from_slice(bytes),
+            false => self.buffer.extend_from_slice(bytes),
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let mut piece = std::mem::take(&mut self.piece);
-        let appended = if piece.is_empty() { Ok(()) } else { self.append(&piece) };
-        piece.clear();
-        self.piece = piece;
+        let mut buffer = std::mem::take(&mut self.buffer);
+        let appended = if buffer.is_empty() { Ok(()) } else { self.append(&buffer) };
+        buffer.clear();
+        self.buffer = buffer;
         appended
     }
 }
@@ -311,7 +312,7 @@ impl Header {
     }
 }
 
-/// Covers all of the header but itself.
+/// Returns the checksum of the header without its checksum field.
 fn header_crc(header: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&header[0..12]), &header[16..HEADER])
 }
@@ -379,8 +380,8 @@ impl SnapshotReader {
     pub fn verify(&self) -> Result<(), SnapshotError> {
         let size = self.file.size().map_err(io_error("read", &self.path))?;
         let mut crc = 0;
-        for position in (0..self.header.len).step_by(PIECE) {
-            crc = crc32c::crc32c_append(crc, &self.read(position, PIECE)?);
+        for position in (0..self.header.len).step_by(CHUNK_BYTES) {
+            crc = crc32c::crc32c_append(crc, &self.read(position, CHUNK_BYTES)?);
         }
         if size != HEADER as u64 + self.header.len || crc != self.header.crc {
             return Err(SnapshotError::Corrupt { group: self.group, file: self.path.clone() });
@@ -388,8 +389,7 @@ impl SnapshotReader {
         Ok(())
     }
 
-    /// Bytes of that encoding from `position` on: `len`, or fewer where it ends. Blocks on the
-    /// disk.
+    /// Reads up to `len` bytes of the body from `position`. Blocks on the disk.
     pub fn read(&self, position: u64, len: usize) -> Result<Bytes, SnapshotError> {
         let left = self.header.len.saturating_sub(position);
         let len = usize::try_from(left).map_or(len, |left| left.min(len));
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_save_is_loaded_also_after_a_restart() {
+    fn latest_snapshot_is_loaded_after_restart() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(store(dir.path()).load(GROUP).unwrap(), None);
         store(dir.path()).save(GROUP, &snapshot(7, b"seven")).unwrap();
@@ -439,17 +439,17 @@ mod tests {
         assert_eq!(store(dir.path()).load(GROUP).unwrap(), None);
     }
 
-    /// A body whose pieces fit those of the file in no way.
+    /// Writes a body in parts that do not align with the chunks.
     fn encode(body: &mut dyn Write) -> io::Result<()> {
         for at in 0..40 {
             body.write_all(&vec![at; usize::from(at) * 1_999])?;
         }
-        body.write_all(&[255; 2 * PIECE + 1])?;
+        body.write_all(&[255; 2 * CHUNK_BYTES + 1])?;
         body.write_all(b"end")
     }
 
     #[test]
-    fn what_is_written_in_pieces_is_loaded_whole() {
+    fn streamed_snapshot_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let (store, mut bytes) = (store(dir.path()), Vec::new());
         encode(&mut bytes).unwrap();
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_breaks_off_leaves_the_former_one_and_nothing_else() {
+    fn failed_encoding_keeps_previous_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         let store = store(dir.path());
         store.save(GROUP, &snapshot(7, b"seven")).unwrap();
@@ -474,13 +474,13 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_piece_is_reported_wherever_it_is() {
+    fn corruption_in_any_chunk_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let store = store(dir.path());
         store.save_with(GROUP, (Index(7), Term(2)), encode).unwrap();
         let path = store.path(GROUP);
         let good = std::fs::read(&path).unwrap();
-        for at in (HEADER..good.len()).step_by(PIECE / 3).chain([good.len() - 1]) {
+        for at in (HEADER..good.len()).step_by(CHUNK_BYTES / 3).chain([good.len() - 1]) {
             let mut bad = good.clone();
             bad[at] ^= 1;
             std::fs::write(&path, &bad).unwrap();
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_in_pieces_also_after_a_newer_one_has_come() {
+    fn reader_outlives_replacement_of_file() {
         let dir = tempfile::tempdir().unwrap();
         let store = store(dir.path());
         assert!(store.reader(GROUP).unwrap().is_none());
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_reported() {
+    fn every_bit_flip_and_truncation_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let store = store(dir.path());
         store.save(GROUP, &snapshot(7, b"state of the machine")).unwrap();
@@ -532,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_refused_by_name() {
+    fn newer_format_version_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let store = store(dir.path());
         store.save(GROUP, &snapshot(7, b"x")).unwrap();

@@ -1,24 +1,25 @@
-//! What may be submitted: the shape of every log as it will be once everything queued is durable.
+//! Admission control: validates writes against the bounds that each log will have once all queued
+//! writes are durable.
 //!
-//! **Invariant:** whatever passes here can be applied; the writer never meets an impossible write.
+//! **Invariant:** an admitted write can always be applied, so the writer never sees an invalid one.
 
 use std::collections::BTreeMap;
 
 use consensus::{Entry, GroupId, Index};
 
-use super::format::{BATCH_OVERHEAD, RECORD};
+use super::format::{BATCH_OVERHEAD, RECORD_HEADER};
 use super::index::state::{Group, State};
 use crate::error::{Fault, SubmitError};
 use crate::types::Write;
 
-/// Where each log will stand.
+/// The bounds of each group's log after all admitted writes.
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
-    heads: BTreeMap<GroupId, Head>,
+    bounds: BTreeMap<GroupId, LogBounds>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Head {
+struct LogBounds {
     base: u64,
     last: u64,
     fault: Option<Fault>,
@@ -29,32 +30,32 @@ impl Admission {
     pub(crate) fn new(state: &State) -> Self {
         let head = |log: &Group| {
             let Group { base, last, filling, .. } = *log;
-            Head { base, last, fault: log.fault.clone(), filling }
+            LogBounds { base, last, fault: log.fault.clone(), filling }
         };
-        Self { heads: state.groups.iter().map(|(group, log)| (*group, head(log))).collect() }
+        Self { bounds: state.groups.iter().map(|(group, log)| (*group, head(log))).collect() }
     }
 
-    /// Marks a group that was found damaged after the log was opened.
+    /// Marks a group in which corruption was found after the log was opened.
     pub(crate) fn mark(&mut self, group: GroupId, fault: Fault) {
-        if let Some(head) = self.heads.get_mut(&group) {
+        if let Some(head) = self.bounds.get_mut(&group) {
             head.fault.get_or_insert(fault);
         }
     }
 
-    /// Takes all writes or none.
+    /// Admits all writes or none.
     pub(crate) fn admit(&mut self, writes: &[Write]) -> Result<(), SubmitError> {
         if let [write] = writes {
             let group = write.group();
-            let head = check(write, self.heads.get(&group).cloned())?;
+            let head = check(write, self.bounds.get(&group).cloned())?;
             self.set(group, head);
             return Ok(());
         }
-        let mut changed: BTreeMap<GroupId, Option<Head>> = BTreeMap::new();
+        let mut changed: BTreeMap<GroupId, Option<LogBounds>> = BTreeMap::new();
         for write in writes {
             let group = write.group();
             let head = match changed.get(&group) {
                 Some(head) => head.clone(),
-                None => self.heads.get(&group).cloned(),
+                None => self.bounds.get(&group).cloned(),
             };
             changed.insert(group, check(write, head)?);
         }
@@ -62,32 +63,32 @@ impl Admission {
         Ok(())
     }
 
-    fn set(&mut self, group: GroupId, head: Option<Head>) {
+    fn set(&mut self, group: GroupId, head: Option<LogBounds>) {
         match head {
-            Some(head) => self.heads.insert(group, head),
-            None => self.heads.remove(&group),
+            Some(head) => self.bounds.insert(group, head),
+            None => self.bounds.remove(&group),
         };
     }
 }
 
-/// The head after this write.
-fn check(write: &Write, head: Option<Head>) -> Result<Option<Head>, SubmitError> {
+/// Validates a write and returns the resulting bounds, or `None` if it removes the group.
+fn check(write: &Write, head: Option<LogBounds>) -> Result<Option<LogBounds>, SubmitError> {
     let group = write.group();
-    let heals = matches!(write, Write::Reset { .. } | Write::Remove { .. });
-    if let Some(Head { fault: Some(fault), .. }) = &head
-        && !heals
+    let repairs = matches!(write, Write::Reset { .. } | Write::Remove { .. });
+    if let Some(LogBounds { fault: Some(fault), .. }) = &head
+        && !repairs
     {
         return Err(SubmitError::Faulty { group, fault: fault.clone() });
     }
     let mut head = head.unwrap_or_default();
-    let wrong = |expected: u64, found: Index| {
+    let out_of_order = |expected: u64, found: Index| {
         Err(SubmitError::OutOfOrder { group, expected: Index(expected), found })
     };
     match write {
         Write::Append { entries, .. } => {
             for entry in entries {
                 if entry.index.0 != head.last + 1 {
-                    return wrong(head.last + 1, entry.index);
+                    return out_of_order(head.last + 1, entry.index);
                 }
                 head.last += 1;
             }
@@ -95,26 +96,26 @@ fn check(write: &Write, head: Option<Head>) -> Result<Option<Head>, SubmitError>
         Write::HardState { .. } => (),
         Write::Truncate { from, .. } => {
             if from.0 <= head.base || from.0 > head.last + 1 {
-                return wrong(from.0.clamp(head.base + 1, head.last + 1), *from);
+                return out_of_order(from.0.clamp(head.base + 1, head.last + 1), *from);
             }
             head.last = from.0 - 1;
         }
         Write::Compact { through, .. } => {
             if through.0 > head.last {
-                return wrong(head.last, *through);
+                return out_of_order(head.last, *through);
             }
             head.base = head.base.max(through.0);
         }
         Write::Reset { next, filling, .. } => {
             if next.0 == 0 {
-                return wrong(1, *next);
+                return out_of_order(1, *next);
             }
             let (base, filling) = (next.0 - 1, *filling);
-            head = Head { base, last: base, fault: None, filling };
+            head = LogBounds { base, last: base, fault: None, filling };
         }
         Write::Refill { entries, .. } => {
             if let Err((expected, found)) = check_refill(&head, entries) {
-                return wrong(expected, found);
+                return out_of_order(expected, found);
             }
         }
         Write::Filled { .. } => head.filling = false,
@@ -123,9 +124,9 @@ fn check(write: &Write, head: Option<Head>) -> Result<Option<Head>, SubmitError>
     Ok(Some(head))
 }
 
-/// Entries that are filled in stand below the log, in order, while it is being filled. Else what was
-/// expected, and what was found.
-fn check_refill(head: &Head, entries: &[Entry]) -> Result<(), (u64, Index)> {
+/// Checks that a backfill is in progress and that `entries` ascend below the start of the log. The
+/// error contains the expected and the actual index.
+fn check_refill(head: &LogBounds, entries: &[Entry]) -> Result<(), (u64, Index)> {
     let mut least = 1;
     for entry in entries {
         if !head.filling || entry.index.0 < least || head.base < entry.index.0 {
@@ -136,7 +137,7 @@ fn check_refill(head: &Head, entries: &[Entry]) -> Result<(), (u64, Index)> {
     Ok(())
 }
 
-/// Bytes that these writes take on disk at most, if they make a batch of their own.
+/// Returns an upper bound on the size of these writes on disk, as a batch of their own.
 pub(crate) fn encoded_len(writes: &[Write]) -> usize {
     BATCH_OVERHEAD + writes.iter().map(write_len).sum::<usize>()
 }
@@ -144,33 +145,35 @@ pub(crate) fn encoded_len(writes: &[Write]) -> usize {
 fn write_len(write: &Write) -> usize {
     match write {
         Write::Append { entries, .. } | Write::Refill { entries, .. } => {
-            entries.iter().map(|entry| RECORD + entry.payload.len()).sum()
+            entries.iter().map(|entry| RECORD_HEADER + entry.payload.len()).sum()
         }
-        Write::Compact { keep, .. } | Write::Reset { keep, .. } => RECORD + 10 + 20 * keep.len(),
-        _ => RECORD + 16,
+        Write::Compact { keep, .. } | Write::Reset { keep, .. } => {
+            RECORD_HEADER + 10 + 20 * keep.len()
+        }
+        _ => RECORD_HEADER + 16,
     }
 }
 
-/// What writes are for, which decides how much of the last space they may use.
+/// The class of a submit, which determines how much of the space reserve it may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// Entries. Refused early on a full disk.
+pub(crate) enum WriteClass {
+    /// Ordinary entries. They never use the reserve.
     Grow,
-    /// Entries that let others go: acknowledgements, deletes. They may use part of the reserve.
+    /// Space-reclaiming entries, such as acks and deletes. They may use part of the reserve.
     Free,
-    /// No entries: promises, compactions, removals. They may use all of the reserve.
-    Upkeep,
+    /// Hard states, compactions and removals. They may use all of the reserve.
+    Control,
 }
 
-impl Purpose {
-    /// Of these writes; `freeing` is the caller's word that their entries let others go.
+impl WriteClass {
+    /// Classifies writes. `freeing` is the caller's declaration that their entries reclaim space.
     pub(crate) fn of(writes: &[Write], freeing: bool) -> Self {
         let adds = |write: &Write| match write {
             Write::Append { entries, .. } | Write::Refill { entries, .. } => !entries.is_empty(),
             _ => false,
         };
         match (writes.iter().any(adds), freeing) {
-            (false, _) => Self::Upkeep,
+            (false, _) => Self::Control,
             (true, false) => Self::Grow,
             (true, true) => Self::Free,
         }
@@ -191,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_refused_and_says_what_was_expected() {
+    fn gap_is_rejected_with_expected_index() {
         let mut admission = Admission::default();
         admission.admit(&[append(1..=3)]).unwrap();
         assert_eq!(
@@ -202,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_write_refuses_all_of_them() {
+    fn one_invalid_write_rejects_whole_submit() {
         let mut admission = Admission::default();
         let compact = Write::Compact { group: GROUP, through: Index(9), keep: vec![] };
         assert!(admission.admit(&[append(1..=3), compact]).is_err());
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_group_takes_nothing_but_what_heals_it() {
+    fn corrupt_group_rejects_appends_until_reset() {
         let mut admission = Admission::default();
         admission.admit(&[append(1..=3)]).unwrap();
         admission.mark(GROUP, Fault { file: "f".to_owned(), offset: 7 });
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_snapshot_covers_cannot_be_truncated() {
+    fn compacted_entries_cannot_be_truncated() {
         let mut admission = Admission::default();
         let compact = Write::Compact { group: GROUP, through: Index(2), keep: vec![] };
         admission.admit(&[append(1..=3), compact]).unwrap();

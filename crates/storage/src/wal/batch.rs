@@ -1,16 +1,16 @@
-//! The buffer of the batch that is being collected. Records are encoded straight into it; their
-//! checksums follow when it is known which segment takes them.
+//! The buffer of the next batch. Records are encoded directly into it; their header checksums are
+//! added when the target segment, and thus its salt, is known.
 
 use super::format::{
-    BATCH_OVERHEAD, Kind, RECORD, RecordHeader, SECTOR, TRAILER, Trailer, chain, seal,
+    BATCH_OVERHEAD, Kind, RECORD_HEADER, RecordHeader, SECTOR, TRAILER_LEN, Trailer, chain, seal,
 };
 
-/// Where the log stands: what the next batch continues.
+/// The end of the log, where the next batch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     /// Offset in the segment.
     pub(crate) at: u64,
-    /// Number of the next batch.
+    /// The log sequence number (LSN) of the next batch.
     pub(crate) lsn: u64,
     /// Checksum of all record headers so far.
     pub(crate) chain: u32,
@@ -32,7 +32,7 @@ impl BatchBuffer {
         self.bytes.len()
     }
 
-    /// Bytes on disk if it were finished now, at most.
+    /// Returns an upper bound on the size of the finished batch.
     pub(crate) fn len_on_disk(&self) -> u64 {
         (self.bytes.len() + BATCH_OVERHEAD) as u64
     }
@@ -45,18 +45,18 @@ impl BatchBuffer {
         at
     }
 
-    /// Seals all records for the segment with this salt, adds the commit record, and returns the
-    /// bytes to write and what comes behind them.
+    /// Seals all records with the segment's `salt` and adds the commit record. Returns the bytes to
+    /// write and the position after them.
     pub(crate) fn finish(&mut self, salt: u32, from: Position) -> (&[u8], Position) {
         let mut chained = from.chain;
         let mut at = 0;
         while at < self.bytes.len() {
             let len = super::format::u32_at(&self.bytes, at + 4) as usize;
-            seal(&mut self.bytes[at..at + RECORD], salt);
-            chained = chain(chained, &self.bytes[at..at + RECORD]);
-            at += RECORD + len;
+            seal(&mut self.bytes[at..at + RECORD_HEADER], salt);
+            chained = chain(chained, &self.bytes[at..at + RECORD_HEADER]);
+            at += RECORD_HEADER + len;
         }
-        let end = (at + RECORD + TRAILER).next_multiple_of(SECTOR as usize);
+        let end = (at + RECORD_HEADER + TRAILER_LEN).next_multiple_of(SECTOR as usize);
         let trailer = Trailer {
             lsn: from.lsn,
             bytes: u32::try_from(end).expect("a batch is smaller than a segment"),
@@ -64,15 +64,16 @@ impl BatchBuffer {
             chain: chained,
         };
         self.bytes.resize(end, 0);
-        self.bytes[end - TRAILER..].copy_from_slice(&trailer.encode(salt));
-        let commit = RecordHeader::new(Kind::Commit, 0, 0, from.lsn).of(&self.bytes[at + RECORD..]);
-        self.bytes[at..at + RECORD].copy_from_slice(&commit.encode());
-        seal(&mut self.bytes[at..at + RECORD], salt);
+        self.bytes[end - TRAILER_LEN..].copy_from_slice(&trailer.encode(salt));
+        let commit =
+            RecordHeader::new(Kind::Commit, 0, 0, from.lsn).of(&self.bytes[at + RECORD_HEADER..]);
+        self.bytes[at..at + RECORD_HEADER].copy_from_slice(&commit.encode());
+        seal(&mut self.bytes[at..at + RECORD_HEADER], salt);
         let next = Position { at: from.at + end as u64, lsn: from.lsn + 1, chain: chained };
         (&self.bytes, next)
     }
 
-    /// Empties it, and gives back memory that only an outsized batch needed.
+    /// Empties the buffer and shrinks its capacity to `keep` bytes.
     pub(crate) fn clear(&mut self, keep: usize) {
         self.bytes.clear();
         self.bytes.shrink_to(keep);

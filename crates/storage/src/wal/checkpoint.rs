@@ -1,4 +1,4 @@
-//! The payloads of control records: operations, and the checkpoint at the head of each segment.
+//! The encoding of control records: operations, and the checkpoint at the start of each segment.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use super::index::ranges::Ranges;
 use super::index::state::{Group, Install, Op, Segment, State};
 use crate::error::Fault;
 
-/// Everything that a reader has to know before the first batch of a segment.
+/// The state of the log before the first batch of a segment.
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoint {
     pub(crate) groups: BTreeMap<GroupId, Group>,
-    pub(crate) segments: Vec<Listed>,
+    pub(crate) segments: Vec<ListedSegment>,
 }
 
 /// A segment as the checkpoint lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct ListedSegment {
     pub(crate) number: u64,
     pub(crate) cold: bool,
-    /// Behind its last record.
+    /// The offset after its last record.
     pub(crate) end: u64,
 }
 
@@ -43,14 +43,14 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     encoder.into_bytes()
 }
 
-/// What is special about a group.
+/// Flags of an encoded group.
 const HAS_FAULT: u64 = 1;
 const IS_FILLING: u64 = 2;
 
 fn encode_group(encoder: &mut Encoder, group: &Group) {
     let HardState { term, commit, .. } = group.hard_state;
     encoder.number(term.0);
-    encode_promise(encoder, &group.hard_state);
+    encode_vote(encoder, &group.hard_state);
     encoder.number(commit.0);
     for number in [group.base, group.base_term, group.last, group.last_term] {
         encoder.number(number);
@@ -65,12 +65,12 @@ fn encode_group(encoder: &mut Encoder, group: &Group) {
     encoder.list(&group.runs, Encoder::run);
 }
 
-/// What follows in the bytes of a promise.
+/// Flags of an encoded vote.
 const HAS_VOTED: u64 = 1;
 const HAS_FORGOTTEN: u64 = 2;
 
-/// The vote, and what was forgotten, which is rare.
-fn encode_promise(encoder: &mut Encoder, hard_state: &HardState) {
+/// Encodes the vote and the rarely set [`HardState::forgotten`].
+fn encode_vote(encoder: &mut Encoder, hard_state: &HardState) {
     let HardState { voted_for, forgotten: (term, index), .. } = *hard_state;
     let has_forgotten = (term, index) != Default::default();
     encoder.number(
@@ -83,24 +83,28 @@ fn encode_promise(encoder: &mut Encoder, hard_state: &HardState) {
     }
 }
 
-fn decode_promise(decoder: &mut Decoder<'_>) -> Option<(Option<NodeId>, (Term, Index))> {
-    let has = decoder.number()?;
-    if has > HAS_VOTED + HAS_FORGOTTEN {
+fn decode_vote(decoder: &mut Decoder<'_>) -> Option<(Option<NodeId>, (Term, Index))> {
+    let flags = decoder.number()?;
+    if flags > HAS_VOTED + HAS_FORGOTTEN {
         return None;
     }
     let node = NodeId(decoder.number()?);
-    let forgotten = match has & HAS_FORGOTTEN {
+    let forgotten = match flags & HAS_FORGOTTEN {
         0 => Default::default(),
         _ => (Term(decoder.number()?), Index(decoder.number()?)),
     };
-    Some(((has & HAS_VOTED != 0).then_some(node), forgotten))
+    Some(((flags & HAS_VOTED != 0).then_some(node), forgotten))
 }
 
-/// `None` if the payload is no checkpoint.
+/// Decodes a checkpoint, or returns `None` if the payload is invalid.
 pub(crate) fn decode(payload: &[u8]) -> Option<Checkpoint> {
     let mut decoder = Decoder::new(payload);
     let segments = decoder.list(|decoder| {
-        Some(Listed { number: decoder.number()?, cold: decoder.flag()?, end: decoder.number()? })
+        Some(ListedSegment {
+            number: decoder.number()?,
+            cold: decoder.flag()?,
+            end: decoder.number()?,
+        })
     })?;
     let groups =
         decoder.list(|decoder| Some((GroupId(decoder.number()?), decode_group(decoder)?)))?;
@@ -109,7 +113,7 @@ pub(crate) fn decode(payload: &[u8]) -> Option<Checkpoint> {
 
 fn decode_group(decoder: &mut Decoder<'_>) -> Option<Group> {
     let term = Term(decoder.number()?);
-    let (voted_for, forgotten) = decode_promise(decoder)?;
+    let (voted_for, forgotten) = decode_vote(decoder)?;
     let hard_state = HardState { term, voted_for, commit: Index(decoder.number()?), forgotten };
     let mut group = Group {
         hard_state,
@@ -119,12 +123,12 @@ fn decode_group(decoder: &mut Decoder<'_>) -> Option<Group> {
         last_term: decoder.number()?,
         ..Group::default()
     };
-    let has = decoder.number()?;
-    if has > HAS_FAULT + IS_FILLING {
+    let flags = decoder.number()?;
+    if flags > HAS_FAULT + IS_FILLING {
         return None;
     }
-    group.filling = has & IS_FILLING != 0;
-    if has & HAS_FAULT != 0 {
+    group.filling = flags & IS_FILLING != 0;
+    if flags & HAS_FAULT != 0 {
         group.fault = Some(Fault { file: decoder.text()?, offset: decoder.number()? });
     }
     group.retained = decoder.ranges()?;
@@ -132,12 +136,12 @@ fn decode_group(decoder: &mut Decoder<'_>) -> Option<Group> {
     Some(group)
 }
 
-/// The record of an operation.
+/// Encodes an operation as a record header and payload.
 pub(crate) fn encode_op(op: &Op) -> (RecordHeader, Vec<u8>) {
     let mut encoder = Encoder::default();
     let header = match op {
         Op::HardState { group, hard_state } => {
-            encode_promise(&mut encoder, hard_state);
+            encode_vote(&mut encoder, hard_state);
             RecordHeader::new(Kind::HardState, group.0, hard_state.term.0, hard_state.commit.0)
         }
         Op::Truncate { group, from } => RecordHeader::new(Kind::Truncate, group.0, 0, *from),
@@ -165,13 +169,13 @@ pub(crate) fn encode_op(op: &Op) -> (RecordHeader, Vec<u8>) {
     (header, encoder.into_bytes())
 }
 
-/// The operation of a record, or `None` if it is none.
+/// Decodes an operation, or returns `None` if the record is not a valid one.
 pub(crate) fn decode_op(header: &RecordHeader, payload: &[u8]) -> Option<Op> {
     let mut decoder = Decoder::new(payload);
     let group = GroupId(header.group);
     Some(match header.kind {
         Kind::HardState => {
-            let (voted_for, forgotten) = decode_promise(&mut decoder)?;
+            let (voted_for, forgotten) = decode_vote(&mut decoder)?;
             let (term, commit) = (Term(header.term), Index(header.index));
             let hard_state = HardState { term, voted_for, commit, forgotten };
             Op::HardState { group, hard_state }

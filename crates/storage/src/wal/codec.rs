@@ -1,9 +1,10 @@
-//! Numbers, ranges and runs as bytes. Decoding trusts nothing, although checksums come first.
+//! Varint encoding of numbers, ranges and runs. Decoding validates its input, even though checksums
+//! are verified first.
 
 use super::index::ranges::{Ranges, Span};
 use super::index::runs::{Point, Run};
 
-/// Appends to a payload. Numbers take 7 bits per byte, the lowest first.
+/// Builds a payload. Numbers are LEB128 varints.
 #[derive(Debug, Default)]
 pub(crate) struct Encoder {
     bytes: Vec<u8>,
@@ -31,23 +32,24 @@ impl Encoder {
         self.bytes.extend_from_slice(text.as_bytes());
     }
 
-    /// The count, then each item.
+    /// Encodes the count and then each item.
     pub(crate) fn list<T>(&mut self, items: &[T], mut each: impl FnMut(&mut Self, &T)) {
         self.number(items.len() as u64);
         items.iter().for_each(|item| each(self, item));
     }
 
-    /// Gaps and lengths, so that ranges that lie close together take two bytes each.
+    /// Encodes gaps and lengths, so that nearby ranges take two bytes each.
     pub(crate) fn ranges(&mut self, ranges: &Ranges) {
         let mut from = 0;
-        self.list(ranges.spans(), |encoder, span| {
-            encoder.number(span.start - from);
-            encoder.number(span.end - span.start);
+        self.number(ranges.len() as u64);
+        for span in ranges.spans() {
+            self.number(span.start - from);
+            self.number(span.end - span.start);
             from = span.end;
-        });
+        }
     }
 
-    /// Without its points: they are found again in the segment itself.
+    /// Encodes a run without its points, which recovery rebuilds from the segment.
     pub(crate) fn run(&mut self, run: &Run) {
         for number in [
             run.span.start,
@@ -72,7 +74,7 @@ impl Encoder {
     }
 }
 
-/// Takes a payload apart. `None` where it ends too early or says something impossible.
+/// Reads a payload. Each method returns `None` for truncated or invalid input.
 pub(crate) struct Decoder<'a> {
     bytes: &'a [u8],
 }
@@ -119,7 +121,7 @@ impl<'a> Decoder<'a> {
         mut each: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<Vec<T>> {
         let count = usize::try_from(self.number()?).ok()?;
-        // Each item takes a byte at least, so a wrong count cannot allocate much.
+        // Each item takes at least one byte, which bounds the allocation for an invalid count.
         let mut items = Vec::with_capacity(count.min(self.bytes.len()));
         for _ in 0..count {
             items.push(each(self)?);
@@ -168,11 +170,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_encoded_is_decoded(
+        fn values_round_trip(
             numbers in proptest::collection::vec(any::<u64>(), 0..20),
             spans in proptest::collection::vec((1u64..1 << 40, 0u64..1000), 0..20),
         ) {
-            let spans = spans.iter().map(|(start, len)| Span::new(*start, start + len)).collect();
+            let spans = spans.iter().map(|(start, len)| Span::new(*start, start + len));
             let ranges = Ranges::from_spans(spans);
             let mut encoder = Encoder::default();
             encoder.list(&numbers, |encoder, number| encoder.number(*number));

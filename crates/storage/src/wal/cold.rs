@@ -1,20 +1,22 @@
-//! Cold segments: written once, sorted by group and index, so that a replay reads sequentially.
+//! Cold segments: immutable and sorted by group and index, so that a replay reads sequentially.
 //!
-//! Behind the entries stands a footer with every run and its sparse points; a start reads that
-//! and not the entries. If the footer is damaged, the entries are read after all.
+//! A footer lists every run with its sparse index, so recovery does not read the entries. It scans
+//! them only if the footer is corrupt.
 
 use std::io;
 
 use consensus::GroupId;
 
 use super::codec::{Decoder, Encoder};
-use super::format::{HEADERS, Kind, RECORD, RecordHeader, SegmentHeader, TRAILER, Trailer, seal};
+use super::format::{
+    HEADERS_LEN, Kind, RECORD_HEADER, RecordHeader, SegmentHeader, TRAILER_LEN, Trailer, seal,
+};
 use super::index::runs::Run;
 use super::source::Source;
 use crate::file_system::File;
 use consensus::Entry;
 
-/// Collected before it is written.
+/// Size of the write buffer.
 const BUFFER: usize = 1 << 20;
 
 /// Runs by group, as a footer lists them.
@@ -25,7 +27,7 @@ pub(crate) struct ColdWriter<'a> {
     file: &'a dyn File,
     header: SegmentHeader,
     buffer: Vec<u8>,
-    /// Where the buffer goes.
+    /// The file offset of the buffer.
     at: u64,
     contents: Contents,
 }
@@ -44,20 +46,12 @@ impl<'a> ColdWriter<'a> {
         Self { file, header, buffer: header.encode().to_vec(), at: 0, contents: Vec::new() }
     }
 
-    /// Adds an entry; groups in order, indexes within a group too.
+    /// Appends an entry. The caller must supply entries sorted by group and index.
     pub(crate) fn push(&mut self, group: GroupId, entry: &Entry) -> io::Result<()> {
         let header = RecordHeader::entry(group.0, entry);
         let at = self.record(header, &entry.payload)?;
-        if self.contents.last().is_none_or(|(last, _)| *last != group) {
-            self.contents.push((group, Vec::new()));
-        }
-        let (_, runs) = self.contents.last_mut().expect("just pushed");
-        let (term, index) = (entry.term.0, entry.index.0);
-        if runs.last().is_none_or(|run| run.term != term) {
-            runs.push(Run::new(term, self.header.number, index));
-        }
-        let run = runs.last_mut().expect("just pushed");
-        run.add(index, at, (RECORD + entry.payload.len()) as u64);
+        let size = (RECORD_HEADER + entry.payload.len()) as u64;
+        index_entry(&mut self.contents, self.header.number, &header, at, size);
         Ok(())
     }
 
@@ -80,20 +74,20 @@ impl<'a> ColdWriter<'a> {
         Ok(())
     }
 
-    /// Forgets a group whose entries could not all be read. What was written of it is dead.
+    /// Omits a group from the footer because some of its entries were unreadable.
     pub(crate) fn drop_group(&mut self, group: GroupId) {
-        self.contents.retain(|(held, _)| *held != group);
+        self.contents.retain(|(listed, _)| *listed != group);
     }
 
-    /// Writes the footer and makes all of it durable. Returns where the footer begins, the length
-    /// of the file, and what is in it.
+    /// Writes the footer and syncs the file. Returns the footer's offset, the file size and the
+    /// runs.
     pub(crate) fn finish(mut self) -> io::Result<(u64, u64, Contents)> {
         let payload = encode_footer(&self.contents);
         let header = RecordHeader::new(Kind::Footer, 0, 0, self.header.number);
         let at = self.record(header, &payload)?;
         let trailer = Trailer {
             lsn: self.header.number,
-            bytes: u32::try_from(RECORD + payload.len()).map_err(io::Error::other)?,
+            bytes: u32::try_from(RECORD_HEADER + payload.len()).map_err(io::Error::other)?,
             previous_chain: 0,
             chain: 0,
         };
@@ -102,6 +96,19 @@ impl<'a> ColdWriter<'a> {
         self.file.sync_data()?;
         Ok((at, self.at, self.contents))
     }
+}
+
+/// Adds the entry record at offset `at` to the last run, or starts a run for a new group or term.
+fn index_entry(contents: &mut Contents, segment: u64, record: &RecordHeader, at: u64, size: u64) {
+    let group = GroupId(record.group);
+    if contents.last().is_none_or(|(last, _)| *last != group) {
+        contents.push((group, Vec::new()));
+    }
+    let (_, runs) = contents.last_mut().expect("just pushed");
+    if runs.last().is_none_or(|run| run.term != record.term) {
+        runs.push(Run::new(record.term, segment, record.index));
+    }
+    runs.last_mut().expect("just pushed").add(record.index, at, size);
 }
 
 fn encode_footer(contents: &Contents) -> Vec<u8> {
@@ -129,20 +136,21 @@ fn decode_footer(payload: &[u8]) -> Option<Contents> {
     })
 }
 
-/// The footer of a cold segment, or `None` if it is damaged.
+/// Reads the footer, or returns `None` if it is corrupt.
 pub(crate) fn read_footer(
     source: &mut impl Source,
     header: &SegmentHeader,
 ) -> io::Result<Option<Contents>> {
-    let Some(trailer_at) = source.size().checked_sub(TRAILER as u64) else { return Ok(None) };
-    let bytes = source.get(trailer_at, TRAILER)?;
-    let trailer = if bytes.len() == TRAILER { Trailer::decode(bytes, header.salt) } else { None };
+    let Some(trailer_at) = source.size().checked_sub(TRAILER_LEN as u64) else { return Ok(None) };
+    let bytes = source.get(trailer_at, TRAILER_LEN)?;
+    let trailer =
+        if bytes.len() == TRAILER_LEN { Trailer::decode(bytes, header.salt) } else { None };
     let Some(trailer) = trailer.filter(|trailer| trailer.lsn == header.number) else {
         return Ok(None);
     };
     let Some(at) = trailer_at.checked_sub(u64::from(trailer.bytes)) else { return Ok(None) };
     let record = source.get(at, trailer.bytes as usize)?;
-    let Some((head, payload)) = record.split_at_checked(RECORD) else { return Ok(None) };
+    let Some((head, payload)) = record.split_at_checked(RECORD_HEADER) else { return Ok(None) };
     let Some(head) = RecordHeader::decode(head, header.salt) else { return Ok(None) };
     let intact = head.kind == Kind::Footer
         && head.len as usize == payload.len()
@@ -150,31 +158,26 @@ pub(crate) fn read_footer(
     Ok(if intact { decode_footer(payload) } else { None })
 }
 
-/// What the entries themselves say, up to the first damaged header. Also where that is, if it is
-/// not the end.
+/// Rebuilds the runs by scanning the entries. Stops at a corrupt header and also returns its
+/// offset.
 pub(crate) fn read_entries(
     source: &mut impl Source,
     header: &SegmentHeader,
     end: u64,
 ) -> io::Result<(Contents, Option<u64>)> {
     let mut contents: Contents = Vec::new();
-    let mut at = HEADERS;
+    let mut at = HEADERS_LEN;
     while at < end {
-        let bytes = source.get(at, RECORD)?;
-        let decoded =
-            if bytes.len() == RECORD { RecordHeader::decode(bytes, header.salt) } else { None };
+        let bytes = source.get(at, RECORD_HEADER)?;
+        let decoded = if bytes.len() == RECORD_HEADER {
+            RecordHeader::decode(bytes, header.salt)
+        } else {
+            None
+        };
         let Some(record) = decoded.filter(|record| record.kind == Kind::Entry) else {
             return Ok((contents, Some(at)));
         };
-        let group = GroupId(record.group);
-        if contents.last().is_none_or(|(last, _)| *last != group) {
-            contents.push((group, Vec::new()));
-        }
-        let (_, runs) = contents.last_mut().expect("just pushed");
-        if runs.last().is_none_or(|run| run.term != record.term) {
-            runs.push(Run::new(record.term, header.number, record.index));
-        }
-        runs.last_mut().expect("just pushed").add(record.index, at, record.size());
+        index_entry(&mut contents, header.number, &record, at, record.size());
         at += record.size();
     }
     Ok((contents, None))

@@ -1,45 +1,44 @@
-//! How a batch goes to the disk: in whole blocks, past the kernel's cache of files.
+//! Writes batches in whole blocks with direct I/O (`O_DIRECT`).
 //!
-//! A batch is written once and, as its entries stay in memory for a while, hardly ever read. In the
-//! kernel's cache it would cost a copy, pages taken from others, and the search for what has to be
-//! written back. Batches end anywhere in a block, so the next one writes its beginning again, as that
-//! cache would.
+//! A batch is written once and rarely read, because the tail cache serves recent entries. The page
+//! cache would cost a copy, evict other data, and add writeback work. A batch can end within a
+//! block, so the next write repeats the start of that block, as the page cache would.
 
 use std::io;
 
-use super::segments::Active;
+use super::segments::ActiveSegment;
 use crate::file_system::{BLOCK, File};
 
-/// Longer writes go through the cache: it gives the disk their parts side by side.
+/// Larger batches use the page cache, which submits their parts to the disk in parallel.
 const MAX_BYTES: usize = 64 << 10;
 /// [`BLOCK`], for offsets in memory.
 const BLOCK_LEN: usize = BLOCK as usize;
 
-/// The blocks that are written next, and with them what the last one on disk holds.
+/// An aligned write buffer that also remembers the last, partly filled block.
 #[derive(Default)]
-pub(crate) struct Blocks {
-    /// A block longer than is used: the blocks begin where memory is aligned as disks want it.
+pub(crate) struct BlockWriter {
+    /// One block larger than needed, so that it contains an aligned region.
     space: Vec<u8>,
-    last: Option<Last>,
+    last: Option<BatchEnd>,
 }
 
-/// Where the last batch ended.
-struct Last {
+/// The end of the previous batch.
+struct BatchEnd {
     segment: u64,
     at: u64,
-    /// The same place in [`Blocks::space`].
+    /// The same position within the aligned region of [`BlockWriter::space`].
     end: usize,
 }
 
-impl Blocks {
-    /// Writes a batch where the segment ends now.
-    pub(crate) fn write(&mut self, active: &Active, batch: &[u8]) -> io::Result<()> {
+impl BlockWriter {
+    /// Writes a batch at the end of the active segment.
+    pub(crate) fn write(&mut self, active: &ActiveSegment, batch: &[u8]) -> io::Result<()> {
         let (file, at) = (&*active.open.file, active.position.at);
         let before = (at % BLOCK) as usize;
-        let begin = at - before as u64;
+        let block_start = at - before as u64;
         let len = (before + batch.len()).next_multiple_of(BLOCK_LEN);
         let last = self.last.take();
-        if active.size < begin + len as u64 {
+        if active.size < block_start + len as u64 {
             return file.write_at(batch, at);
         }
         let space = self.aligned();
@@ -48,15 +47,15 @@ impl Blocks {
                 space.copy_within(last.end - before..last.end, 0);
             }
             _ => {
-                let read = file.read_at(&mut space[..before], begin)?;
+                let read = file.read_at(&mut space[..before], block_start)?;
                 space[read..before].fill(0);
             }
         }
         let end = match len <= MAX_BYTES {
-            true => write_short(file, (&mut space[..len], before), batch, begin),
-            false => write_long(file, (&mut space[..BLOCK_LEN], before), batch, begin),
+            true => write_short(file, &mut space[..len], before, batch, block_start),
+            false => write_long(file, &mut space[..BLOCK_LEN], before, batch, block_start),
         }?;
-        self.last = Some(Last { segment: active.number, at: at + batch.len() as u64, end });
+        self.last = Some(BatchEnd { segment: active.number, at: at + batch.len() as u64, end });
         Ok(())
     }
 
@@ -67,38 +66,40 @@ impl Blocks {
     }
 }
 
-/// Writes all of `blocks`: what stands `before` the batch, the batch, and zeros. Returns where the batch
-/// ends in them.
+/// Writes `blocks` with direct I/O: `before` bytes of earlier data, the batch, and zero padding.
+/// Returns the end of the batch within `blocks`.
 fn write_short(
     file: &dyn File,
-    (blocks, before): (&mut [u8], usize),
+    blocks: &mut [u8],
+    before: usize,
     batch: &[u8],
-    begin: u64,
+    block_start: u64,
 ) -> io::Result<usize> {
     let end = before + batch.len();
     blocks[before..end].copy_from_slice(batch);
     blocks[end..].fill(0);
-    file.write_blocks(blocks, begin)?;
+    file.write_blocks(blocks, block_start)?;
     Ok(end)
 }
 
-/// The same with room for one block: the first and the last are put together there. A part of a block
-/// would have to be read before it could be written. The last one stays in `block`.
+/// Writes a large batch through the page cache. The first and last block are assembled in `block`,
+/// because the kernel would have to read a partly written block. The last one stays in `block`.
 fn write_long(
     file: &dyn File,
-    (block, before): (&mut [u8], usize),
+    block: &mut [u8],
+    before: usize,
     batch: &[u8],
-    begin: u64,
+    block_start: u64,
 ) -> io::Result<usize> {
     let (first, rest) = batch.split_at(BLOCK_LEN - before);
     block[before..].copy_from_slice(first);
-    file.write_at(block, begin)?;
+    file.write_at(block, block_start)?;
     let (middle, last) = rest.split_at(rest.len() / BLOCK_LEN * BLOCK_LEN);
-    file.write_at(middle, begin + BLOCK)?;
+    file.write_at(middle, block_start + BLOCK)?;
     if !last.is_empty() {
         block[..last.len()].copy_from_slice(last);
         block[last.len()..].fill(0);
-        file.write_at(block, begin + BLOCK + middle.len() as u64)?;
+        file.write_at(block, block_start + BLOCK + middle.len() as u64)?;
     }
     Ok(last.len())
 }
@@ -117,10 +118,10 @@ mod tests {
 
     const SIZE: u64 = 40 * BLOCK + 512;
 
-    fn segment(file: &Arc<dyn File>, number: u64) -> Active {
+    fn segment(file: &Arc<dyn File>, number: u64) -> ActiveSegment {
         let open = OpenFile { file: file.clone(), salt: 0 };
         let position = Position { at: 1_024, lsn: 0, chain: 0 };
-        Active { number, open, position, start: 1_024, size: SIZE }
+        ActiveSegment { number, open, position, start: 1_024, size: SIZE }
     }
 
     fn new_file(dir: &Path) -> Arc<dyn File> {
@@ -133,44 +134,44 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Whatever the lengths, and also where somebody else goes on.
+        /// Covers any batch length, and a new writer that resumes within a block.
         #[test]
-        fn batches_stand_one_behind_the_other(
+        fn batches_are_written_contiguously(
             batches in prop::collection::vec((1_usize..200, any::<bool>()), 1..12),
         ) {
             let dir = tempfile::tempdir().unwrap();
             let file = new_file(dir.path());
-            let (mut active, mut blocks) = (segment(&file, 1), Blocks::default());
-            let mut wanted = vec![9; 1_024];
-            for (number, (sectors, anew)) in (1..).zip(batches) {
+            let (mut active, mut blocks) = (segment(&file, 1), BlockWriter::default());
+            let mut expected = vec![9; 1_024];
+            for (number, (sectors, restart)) in (1..).zip(batches) {
                 let batch = vec![number; sectors * 512];
                 if SIZE < active.position.at + batch.len() as u64 {
                     break;
                 }
-                if anew {
-                    blocks = Blocks::default();
+                if restart {
+                    blocks = BlockWriter::default();
                 }
                 blocks.write(&active, &batch).unwrap();
                 active.position.at += batch.len() as u64;
-                wanted.extend(batch);
-                // Also what the kernel has in its cache by now.
-                let mut read = vec![1; wanted.len()];
+                expected.extend(batch);
+                // A buffered read must see the direct writes.
+                let mut read = vec![1; expected.len()];
                 file.read_at(&mut read, 0).unwrap();
-                prop_assert!(read == wanted);
+                prop_assert!(read == expected);
             }
-            prop_assert_eq!(file.size().unwrap(), SIZE, "it takes no more than was reserved");
+            prop_assert_eq!(file.size().unwrap(), SIZE, "the file must not grow");
         }
     }
 
     #[test]
-    fn another_segment_keeps_its_own_beginning() {
+    fn new_segment_does_not_reuse_buffered_block() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let mut blocks = Blocks::default();
+        let mut blocks = BlockWriter::default();
         blocks.write(&segment(&new_file(one.path()), 1), &[1; 512]).unwrap();
         let file = new_file(other.path());
         let next = Position { at: 1_536, lsn: 0, chain: 0 };
         file.write_at(&[8; 512], 1_024).unwrap();
-        blocks.write(&Active { position: next, ..segment(&file, 2) }, &[2; 512]).unwrap();
+        blocks.write(&ActiveSegment { position: next, ..segment(&file, 2) }, &[2; 512]).unwrap();
         let mut read = [0; 2_048];
         file.read_at(&mut read, 0).unwrap();
         assert!(read[..1_024] == [9; 1_024] && read[1_024..1_536] == [8; 512]);

@@ -1,4 +1,4 @@
-//! The bytes of a segment file, and nothing else: no I/O, no state.
+//! The on-disk format of segment files. This module has no I/O and no state.
 //!
 //! ```text
 //! hot:   header  header  checkpoint batch  checkpoint batch  batch  batch  …  zeros or old bytes
@@ -6,33 +6,34 @@
 //! batch: record  record  …  commit record (its payload: zeros up to the sector's end, trailer)
 //! ```
 //!
-//! The header and the checkpoint stand there twice, because without them the rest means nothing.
-//! A batch starts and ends at a sector: a torn write of the next one cannot reach into it, and a
-//! trailer is found by looking at the end of each sector.
+//! The header and the checkpoint are stored twice, because the rest is unreadable without them.
+//! Batches are sector-aligned, so a torn write cannot corrupt the previous batch, and a trailer is
+//! always at the end of a sector.
 //!
-//! **Invariant:** header checksums are seeded with the segment's random salt, so bytes left over
-//! from a recycled file, and payloads that imitate records, do not validate.
-//! **Invariant:** the chain checksum runs over all record headers, which contain the checksums of
-//! the payloads; so it vouches for every byte although it reads few.
+//! **Invariant:** header checksums are seeded with the segment's random salt, so old bytes of a
+//! recycled file and payloads that imitate records do not validate.
+//!
+//! **Invariant:** the chain checksum covers all record headers, which contain the payload
+//! checksums, so it covers every byte without hashing payloads twice.
 
 use consensus::{Entry, EntryKind};
 use crc32c::{crc32c, crc32c_append};
 
-/// The unit that a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 pub(crate) const SECTOR: u64 = 512;
 /// Two header sectors.
-pub(crate) const HEADERS: u64 = 2 * SECTOR;
+pub(crate) const HEADERS_LEN: u64 = 2 * SECTOR;
 /// Newest format this release writes and reads.
 pub(crate) const VERSION: u32 = 1;
-/// Bytes before each payload.
-pub(crate) const RECORD: usize = 40;
-/// Last bytes of each batch.
-pub(crate) const TRAILER: usize = 32;
-/// What a batch adds to its records at most: commit record, padding, trailer.
-pub(crate) const BATCH_OVERHEAD: usize = RECORD + TRAILER + SECTOR as usize;
+/// Length of a record header.
+pub(crate) const RECORD_HEADER: usize = 40;
+/// Length of the trailer that ends each batch.
+pub(crate) const TRAILER_LEN: usize = 32;
+/// Maximum overhead of a batch: commit record, padding and trailer.
+pub(crate) const BATCH_OVERHEAD: usize = RECORD_HEADER + TRAILER_LEN + SECTOR as usize;
 
 const MAGIC: [u8; 8] = *b"QTWALSEG";
-/// Ends every trailer. No byte of it is zero: a written batch does not end in one.
+/// The end marker of a trailer. It has no zero byte, so a complete batch never ends in one.
 const END: [u8; 8] = *b"QTCOMMIT";
 
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -43,7 +44,7 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"))
 }
 
-/// What a record is.
+/// The record type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -55,20 +56,20 @@ pub(crate) enum Kind {
     Truncate = 3,
     /// Entries up to the index are dead except the ranges in the payload.
     Compact = 4,
-    /// The log goes on at the index; term is that of the entry before. Payload: what is kept below,
-    /// and whether more is to come; or nothing.
+    /// Restarts the log at the index, after an entry of the term. The optional payload has the
+    /// retained ranges and the backfill flag.
     Reset = 5,
-    /// The group is gone.
+    /// Removes the group.
     Remove = 6,
     /// Ends a batch.
     Commit = 7,
-    /// Everything a reader has to know before the first batch.
+    /// The state of the log before the segment's first batch.
     Checkpoint = 8,
     /// Entries have moved to a cold segment.
     Install = 9,
     /// Index of a cold segment.
     Footer = 10,
-    /// What was missing below a reset is there.
+    /// Ends a backfill.
     Filled = 11,
 }
 
@@ -100,7 +101,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordHeader {
     pub(crate) kind: Kind,
-    /// Of an entry; else zero.
+    /// Zero unless the record is an entry.
     pub(crate) entry_kind: EntryKind,
     pub(crate) len: u32,
     pub(crate) payload_crc: u32,
@@ -120,16 +121,16 @@ impl RecordHeader {
         Self { entry_kind: entry.kind, ..header }
     }
 
-    /// With length and checksum of this payload.
+    /// Sets the length and checksum of `payload`.
     pub(crate) fn of(mut self, payload: &[u8]) -> Self {
         self.len = u32::try_from(payload.len()).expect("a record is smaller than a segment");
         self.payload_crc = crc32c(payload);
         self
     }
 
-    /// All of it except the header checksum, which needs the segment: see [`seal`].
-    pub(crate) fn encode(&self) -> [u8; RECORD] {
-        let mut bytes = [0; RECORD];
+    /// Encodes all fields but the header checksum, which [`seal`] adds.
+    pub(crate) fn encode(&self) -> [u8; RECORD_HEADER] {
+        let mut bytes = [0; RECORD_HEADER];
         bytes[4..8].copy_from_slice(&self.len.to_le_bytes());
         bytes[8..12].copy_from_slice(&self.payload_crc.to_le_bytes());
         bytes[12] = self.kind as u8;
@@ -140,9 +141,9 @@ impl RecordHeader {
         bytes
     }
 
-    /// `None` if these 40 bytes are not a header of the segment with this salt.
+    /// Decodes a header, or returns `None` if it is not valid under this salt.
     pub(crate) fn decode(bytes: &[u8], salt: u32) -> Option<Self> {
-        if u32_at(bytes, 0) != crc32c_append(salt, &bytes[4..RECORD]) {
+        if u32_at(bytes, 0) != crc32c_append(salt, &bytes[4..RECORD_HEADER]) {
             return None;
         }
         Some(Self {
@@ -156,21 +157,21 @@ impl RecordHeader {
         })
     }
 
-    /// Header and payload.
+    /// Returns the length of the header and payload together.
     pub(crate) fn size(&self) -> u64 {
-        RECORD as u64 + u64::from(self.len)
+        RECORD_HEADER as u64 + u64::from(self.len)
     }
 }
 
 /// Puts the checksum into an encoded record header.
 pub(crate) fn seal(header: &mut [u8], salt: u32) {
-    let crc = crc32c_append(salt, &header[4..RECORD]);
+    let crc = crc32c_append(salt, &header[4..RECORD_HEADER]);
     header[0..4].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Continues the chain with one sealed record header.
 pub(crate) fn chain(previous: u32, header: &[u8]) -> u32 {
-    crc32c_append(previous, &header[..RECORD])
+    crc32c_append(previous, &header[..RECORD_HEADER])
 }
 
 /// The last bytes of a batch. `lsn` counts batches; it never goes back.
@@ -181,15 +182,15 @@ pub(crate) fn chain(previous: u32, header: &[u8]) -> u32 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trailer {
     pub(crate) lsn: u64,
-    /// From the first record to the end of the trailer.
+    /// The length of the whole batch.
     pub(crate) bytes: u32,
     pub(crate) previous_chain: u32,
     pub(crate) chain: u32,
 }
 
 impl Trailer {
-    pub(crate) fn encode(&self, salt: u32) -> [u8; TRAILER] {
-        let mut bytes = [0; TRAILER];
+    pub(crate) fn encode(&self, salt: u32) -> [u8; TRAILER_LEN] {
+        let mut bytes = [0; TRAILER_LEN];
         bytes[0..8].copy_from_slice(&self.lsn.to_le_bytes());
         bytes[8..12].copy_from_slice(&self.bytes.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.previous_chain.to_le_bytes());
@@ -212,7 +213,7 @@ impl Trailer {
     }
 }
 
-/// What a segment file begins with, twice.
+/// The header of a segment file, which is stored twice.
 ///
 /// ```text
 /// 0 magic   8 version   12 crc of the rest   16 cold   17 zeroed   20 salt   24 number
@@ -220,9 +221,9 @@ impl Trailer {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
-    /// Sorted by group, written once; else in arrival order.
+    /// True for a cold segment, false for a hot one in arrival order.
     pub(crate) cold: bool,
-    /// What was not written yet reads as zeros. Recycled files still hold their former bytes.
+    /// True if unwritten space reads as zeros. A recycled file still has its old content.
     pub(crate) zeroed: bool,
     /// Seeds the checksums of this file.
     pub(crate) salt: u32,
@@ -232,22 +233,22 @@ pub(crate) struct SegmentHeader {
     pub(crate) first_lsn: u64,
     /// Length of each of the two checkpoint batches.
     pub(crate) checkpoint_bytes: u32,
-    /// The chain at the end of the segment before: the first batch continues it.
+    /// The chain checksum at the end of the previous segment.
     pub(crate) chain: u32,
 }
 
-/// Why a header was not accepted.
+/// The reason why a segment header was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BadHeader {
-    Damaged,
+    Corrupt,
     Version(u32),
 }
 
 impl SegmentHeader {
     const LEN: usize = 48;
 
-    /// Both copies.
-    pub(crate) fn encode(&self) -> [u8; HEADERS as usize] {
+    /// Encodes both copies.
+    pub(crate) fn encode(&self) -> [u8; HEADERS_LEN as usize] {
         let mut header = [0; Self::LEN];
         header[0..8].copy_from_slice(&MAGIC);
         header[8..12].copy_from_slice(&VERSION.to_le_bytes());
@@ -260,25 +261,25 @@ impl SegmentHeader {
         header[44..48].copy_from_slice(&self.chain.to_le_bytes());
         let crc = Self::crc(&header);
         header[12..16].copy_from_slice(&crc.to_le_bytes());
-        let mut both = [0; HEADERS as usize];
+        let mut both = [0; HEADERS_LEN as usize];
         both[..Self::LEN].copy_from_slice(&header);
         both[SECTOR as usize..SECTOR as usize + Self::LEN].copy_from_slice(&header);
         both
     }
 
-    /// From the first two sectors of a file.
+    /// Decodes the first intact copy in the first two sectors of a file.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, BadHeader> {
-        let copy = |at: usize| bytes.get(at..at + Self::LEN).ok_or(BadHeader::Damaged);
+        let copy = |at: usize| bytes.get(at..at + Self::LEN).ok_or(BadHeader::Corrupt);
         let second = || copy(SECTOR as usize).and_then(Self::decode_one);
         match copy(0).and_then(Self::decode_one) {
-            Err(BadHeader::Damaged) => second(),
+            Err(BadHeader::Corrupt) => second(),
             other => other,
         }
     }
 
     fn decode_one(bytes: &[u8]) -> Result<Self, BadHeader> {
         if bytes[0..8] != MAGIC || u32_at(bytes, 12) != Self::crc(bytes) {
-            return Err(BadHeader::Damaged);
+            return Err(BadHeader::Corrupt);
         }
         let version = u32_at(bytes, 8);
         if version > VERSION {
@@ -295,19 +296,19 @@ impl SegmentHeader {
         })
     }
 
-    /// Covers all but itself. Where it stands is the same in every version, so that an old release
-    /// tells a newer file from a damaged one.
+    /// Returns the checksum of the other fields. Its position is the same in every version, so an
+    /// old release can tell a newer file from a corrupt one.
     fn crc(header: &[u8]) -> u32 {
         crc32c_append(crc32c(&header[0..12]), &header[16..Self::LEN])
     }
 
-    /// Where the batches begin, behind both checkpoints.
+    /// Returns the offset of the first batch after the two checkpoints.
     pub(crate) fn data_start(&self) -> u64 {
-        HEADERS + 2 * u64::from(self.checkpoint_bytes)
+        HEADERS_LEN + 2 * u64::from(self.checkpoint_bytes)
     }
 }
 
-/// The next multiple of a sector.
+/// Rounds up to a multiple of the sector size.
 pub(crate) const fn sector_up(bytes: u64) -> u64 {
     bytes.div_ceil(SECTOR) * SECTOR
 }
@@ -343,7 +344,7 @@ mod tests {
     };
 
     #[test]
-    fn one_damaged_header_copy_is_survived_and_two_are_noticed() {
+    fn header_survives_one_corrupt_copy_but_not_two() {
         let good = HEADER.encode();
         assert_eq!(SegmentHeader::decode(&good), Ok(HEADER));
         for byte in 0..SegmentHeader::LEN {
@@ -351,12 +352,12 @@ mod tests {
             bad[byte] ^= 0x40;
             assert_eq!(SegmentHeader::decode(&bad), Ok(HEADER), "byte {byte}");
             bad[SECTOR as usize + byte] ^= 0x01;
-            assert_eq!(SegmentHeader::decode(&bad), Err(BadHeader::Damaged), "byte {byte}");
+            assert_eq!(SegmentHeader::decode(&bad), Err(BadHeader::Corrupt), "byte {byte}");
         }
     }
 
     #[test]
-    fn a_record_of_another_segment_does_not_validate() {
+    fn record_with_other_salt_is_invalid() {
         let header = RecordHeader::new(Kind::Entry, 1, 2, 3).of(b"payload");
         let mut bytes = header.encode();
         seal(&mut bytes, 1);
@@ -365,16 +366,16 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_of_a_record_header_or_trailer_goes_unnoticed() {
+    fn every_bit_flip_in_record_header_or_trailer_is_detected() {
         let mut record = RecordHeader::new(Kind::Entry, 1, 2, 3).of(b"payload").encode();
         seal(&mut record, 7);
-        for bit in 0..RECORD * 8 {
+        for bit in 0..RECORD_HEADER * 8 {
             let mut bad = record;
             bad[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(RecordHeader::decode(&bad, 7), None, "bit {bit}");
         }
         let trailer = Trailer { lsn: 1, bytes: 512, previous_chain: 3, chain: 4 }.encode(7);
-        for bit in 0..TRAILER * 8 {
+        for bit in 0..TRAILER_LEN * 8 {
             let mut bad = trailer;
             bad[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(Trailer::decode(&bad, 7), None, "bit {bit}");
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn names_name_segments() {
+    fn file_names_round_trip() {
         assert_eq!(parse_name(&file_name(0x1f, true)), Some((0x1f, true)));
         assert_eq!(parse_name(&file_name(3, false)), Some((3, false)));
         assert_eq!(parse_name("1.wal"), None);

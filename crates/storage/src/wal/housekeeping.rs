@@ -1,9 +1,10 @@
-//! Housekeeping off the ack path: spare segments, dead segments, rewriting.
+//! Background jobs, off the write path: preallocating, recycling and rewriting segments.
 //!
-//! The log names one job at a time; whoever owns the log runs it, on another thread or in place,
-//! and brings back the result. A job touches only files that no batch goes to.
+//! The log issues one job at a time. Its owner runs the job, on any thread, and returns the result.
+//! A job never touches the active segment.
 //!
-//! **Invariant:** a segment is given up only after the write that killed its last entry is durable.
+//! **Invariant:** a segment is released only after the write that dropped its last entry is
+//! durable.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,50 +13,50 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use consensus::GroupId;
 
-use super::admission::Purpose;
+use super::admission::WriteClass;
 use super::format::file_name;
 use super::index::state::Segment;
 use super::log::Log;
-use super::rewrite::{Moved, Rewrite};
+use super::rewrite::{Rewrite, Rewritten};
 use super::segments::{Spare, spare_name};
 use crate::error::{Fault, SubmitError, WriteError};
 use crate::file_system::{File, FileSystem};
 use crate::mutants::{self, Mutant};
 
-/// Spares in waiting: one is reserved for what frees space on a full disk.
+/// Number of spare segments. One is reserved for space-reclaiming writes on a full disk.
 pub(crate) const SPARES: usize = 2;
-/// Zeros are written in pieces of this size, so that a job can be stopped soon.
+/// Chunk size for zero-filling, which bounds the time to cancel a job.
 const ZEROS: usize = 1 << 20;
 
-/// In memory aligned as disks want it.
+/// A buffer that is aligned for direct I/O.
 #[repr(align(4096))]
 struct Zeros([u8; ZEROS]);
 
-static NOTHING: Zeros = Zeros([0; ZEROS]);
+static ZERO_BUFFER: Zeros = Zeros([0; ZEROS]);
 
-/// What the log keeps for itself about its files.
+/// The spare segments and the scheduling state of background jobs.
 #[derive(Default)]
 pub(crate) struct Housekeeping {
     spares: Vec<Spare>,
     next_number: u64,
     running: bool,
-    /// The newest attempt to reserve space failed.
+    /// True if the last allocation failed for lack of space.
     full: bool,
-    /// Try again although it is full.
+    /// True if an allocation may be attempted although the disk is full.
     pub(crate) retry: bool,
     /// A rewrite may be attempted although the disk is full.
     retry_rewrite: bool,
     /// Spares to delete because the owner of the log needs the space.
     surplus: Vec<Spare>,
-    /// Something may have become dead.
+    /// True if a segment may have become dead.
     dirty: bool,
-    /// Something may have become worth rewriting.
+    /// True if a segment may have become worth rewriting.
     mostly_dead: bool,
     dead: Vec<(u64, Segment)>,
-    /// Damage that a job met; whoever admits writes has to know.
+    /// Corruption that a job found and that admission control must learn of.
     pub(crate) faults: Vec<(GroupId, Fault)>,
-    /// A cold segment whose install record is on its way.
-    pub(crate) arriving: Option<(u64, Segment)>,
+    /// A cold segment whose install record is not durable yet.
+    pub(crate) pending_install: Option<(u64, Segment)>,
 }
 
 impl Housekeeping {
@@ -63,7 +64,7 @@ impl Housekeeping {
         Self { spares, next_number, dirty: true, mostly_dead: true, ..Self::default() }
     }
 
-    /// Entries have died or moved, or a segment was sealed.
+    /// Schedules a check for garbage after entries were dropped or moved, or a segment was sealed.
     pub(crate) fn note_change(&mut self) {
         self.dirty = true;
         self.mostly_dead = true;
@@ -82,36 +83,32 @@ impl Housekeeping {
         self.spares.iter().map(|spare| spare.size).sum()
     }
 
-    /// Whether the log would soon have to refuse entries, with `left` bytes in its segment, because
-    /// the next ones are not ready.
-    pub(crate) fn is_late(&self, left: u64, queue_bytes: u64) -> bool {
-        // `space` wants twice the queue.
+    /// Returns true if entries will soon be rejected because the spares are not ready. `left` is
+    /// the free space of the active segment.
+    pub(crate) fn is_short_of_spares(&self, left: u64, queue_bytes: u64) -> bool {
+        // `space` requires twice the queue capacity.
         self.spares.len() < SPARES && left < 2 * queue_bytes + queue_bytes / 2
     }
 
-    /// True while new entries have no room because space could not be reserved.
-    pub(crate) fn is_full(&self) -> bool {
-        self.full
-    }
-
-    /// Whether `left` bytes in the segment and the spares are enough to accept writes.
+    /// Checks that the spares and `left` bytes in the active segment suffice for writes of this
+    /// class.
     pub(crate) fn space(
         &self,
         left: u64,
-        purpose: Purpose,
+        class: WriteClass,
         queue_bytes: u64,
     ) -> Result<(), SubmitError> {
-        // What was accepted already, queued and in flight, must still fit.
-        let roomy = left >= 2 * queue_bytes;
+        // Writes that are already queued or in flight must still fit.
+        let has_headroom = left >= 2 * queue_bytes;
         let spares = self.spares.len();
-        let purpose = if mutants::is(Mutant::NoReserve) { Purpose::Upkeep } else { purpose };
-        let grow = spares >= SPARES || (roomy && (spares > 0 || !self.full));
+        let class = if mutants::is(Mutant::NoReserve) { WriteClass::Control } else { class };
+        let grow = spares >= SPARES || (has_headroom && (spares > 0 || !self.full));
         // Once the reserve is in use, most of it is left to compactions.
         let reserve = spares > 0 || left >= 3 * queue_bytes + queue_bytes / 2;
-        let enough = match purpose {
-            Purpose::Grow => grow,
-            Purpose::Free => grow || (self.full && reserve),
-            Purpose::Upkeep => roomy || spares > 0 || !self.full,
+        let enough = match class {
+            WriteClass::Grow => grow,
+            WriteClass::Free => grow || (self.full && reserve),
+            WriteClass::Control => has_headroom || spares > 0 || !self.full,
         };
         match (enough, self.full) {
             (true, _) => Ok(()),
@@ -121,18 +118,18 @@ impl Housekeeping {
     }
 }
 
-/// What a job is told while it runs.
+/// Signals to a running [`Job`].
 #[derive(Debug, Default)]
-pub struct Told {
-    /// Nobody needs it any more.
+pub struct JobControl {
+    /// The job must stop.
     pub(crate) cancel: AtomicBool,
-    /// The log is about to wait for it.
+    /// The log is about to wait for the job's segment.
     pub(crate) hurry: AtomicBool,
     /// Free space that a second spare must leave on the file system.
     pub(crate) keep_free_bytes: AtomicU64,
 }
 
-/// A piece of work that the log wants done.
+/// A background job of the log.
 pub struct Job {
     file_system: Arc<dyn FileSystem>,
     dir: PathBuf,
@@ -140,7 +137,7 @@ pub struct Job {
 }
 
 pub(crate) enum Work {
-    /// Reserve space for a segment.
+    /// Preallocate a spare segment.
     Prepare { number: u64, size: u64, write_zeros: bool },
     /// Recycle (with a new name) or remove dead segments.
     Discard { files: Vec<Discard> },
@@ -150,7 +147,7 @@ pub(crate) enum Work {
 
 pub(crate) struct Discard {
     name: String,
-    /// Becomes a spare of this name.
+    /// The new name, handle and size, if the file is recycled as a spare.
     recycle: Option<(String, Arc<dyn File>, u64)>,
 }
 
@@ -161,23 +158,23 @@ pub struct JobDone {
 
 enum Outcome {
     Spares { spares: Vec<Spare>, freed: bool },
-    Moved(Box<Moved>),
+    Rewritten(Box<Rewritten>),
     Cancelled,
 }
 
 impl Job {
-    /// Does it. Blocks on the disk; returns soon after `told` to end.
+    /// Runs the job. Blocks on the disk, and returns soon after `control` cancels it.
     #[must_use]
-    pub fn run(self, told: &Told) -> JobDone {
-        let cancel = &told.cancel;
+    pub fn run(self, control: &JobControl) -> JobDone {
+        let cancel = &control.cancel;
         let result = match &self.work {
             Work::Prepare { number, size, write_zeros } => {
-                self.prepare(*number, *size, write_zeros.then_some(told))
+                self.prepare(*number, *size, write_zeros.then_some(control))
             }
             Work::Discard { files } => self.discard(files),
             Work::Rewrite(rewrite) => rewrite
                 .run(&*self.file_system, &self.dir, cancel)
-                .map(|moved| moved.map_or(Outcome::Cancelled, |m| Outcome::Moved(Box::new(m)))),
+                .map(|moved| moved.map_or(Outcome::Cancelled, |m| Outcome::Rewritten(Box::new(m)))),
         };
         JobDone { result }
     }
@@ -186,19 +183,20 @@ impl Job {
         &self,
         number: u64,
         size: u64,
-        write_zeros: Option<&Told>,
+        write_zeros: Option<&JobControl>,
     ) -> Result<Outcome, WriteError> {
         let (name, temporary) = (spare_name(number), format!("{number:016x}.new"));
         let (from, to) = (self.dir.join(&temporary), self.dir.join(&name));
-        let keep_free = write_zeros.map_or(0, |told| told.keep_free_bytes.load(Ordering::Relaxed));
+        let keep_free =
+            write_zeros.map_or(0, |control| control.keep_free_bytes.load(Ordering::Relaxed));
         let create = || {
             if keep_free > 0 && crate::free_bytes(&self.dir)? < size.saturating_add(keep_free) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             let file = self.file_system.create(&from)?;
             file.allocate(size)?;
-            if let Some(told) = write_zeros
-                && !fill_with_zeros(&*file, size, told)?
+            if let Some(control) = write_zeros
+                && !fill_with_zeros(&*file, size, control)?
             {
                 return Ok(None);
             }
@@ -214,7 +212,7 @@ impl Job {
             }
             Ok(None) => Ok(Outcome::Cancelled),
             Err(source) => {
-                // Gives back what little space there was; a leftover goes at the next start.
+                // Free the space now. If this fails, the next start removes the file.
                 let _ = self.file_system.remove(&from);
                 Err(WriteError { action: "reserve space in", path: from.clone(), source })
             }
@@ -247,27 +245,27 @@ impl Job {
     }
 }
 
-/// Writes every block once, so that later fsyncs need not record that blocks became valid.
-/// `Ok(false)` if it was cancelled. If the segment is wanted, what is left of it stays reserved.
-fn fill_with_zeros(file: &dyn File, size: u64, told: &Told) -> io::Result<bool> {
+/// Writes every block once, so that later fsyncs need no extent metadata updates. Returns false if
+/// cancelled. If the log needs the segment, the rest stays merely preallocated.
+fn fill_with_zeros(file: &dyn File, size: u64, control: &JobControl) -> io::Result<bool> {
     let mut at = 0;
     while at < size {
-        if told.cancel.load(Ordering::Relaxed) {
+        if control.cancel.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        if told.hurry.load(Ordering::Relaxed) {
+        if control.hurry.load(Ordering::Relaxed) {
             break;
         }
         let len = usize::try_from(size - at).unwrap_or(ZEROS).min(ZEROS);
-        // The log's own fsyncs may have to wait for it (B37).
-        file.write_unhurried(&NOTHING.0[..len], at)?;
+        // Throttled, because the log's own fsyncs may have to wait for this write.
+        file.write_unhurried(&ZERO_BUFFER.0[..len], at)?;
         at += len as u64;
     }
     Ok(true)
 }
 
 impl Log {
-    /// Names the next piece of work, if any and if none is under way.
+    /// Returns the next job, unless there is no work or one is running.
     pub fn next_job(&mut self) -> Option<Job> {
         if self.housekeeping.running || self.failed.is_some() {
             return None;
@@ -280,18 +278,18 @@ impl Log {
     }
 
     fn prepare_work(&mut self) -> Option<Work> {
-        let keep = &mut self.housekeeping;
-        if keep.spares.len() >= SPARES || (keep.full && !keep.retry) {
+        let housekeeping = &mut self.housekeeping;
+        if housekeeping.spares.len() >= SPARES || (housekeeping.full && !housekeeping.retry) {
             return None;
         }
-        // The first is needed soon, so it is only reserved; the second has time to be written, and
-        // a log that hardly grows never needs it.
-        let write_zeros = !keep.spares.is_empty();
+        // The first spare is needed soon, so it is only preallocated. The second is zero-filled,
+        // and only once the log has grown enough to need it.
+        let write_zeros = !housekeeping.spares.is_empty();
         if write_zeros && self.active.position.at < self.active.size / 4 {
             return None;
         }
-        keep.retry = false;
-        let number = keep.take_number();
+        housekeeping.retry = false;
+        let number = housekeeping.take_number();
         Some(Work::Prepare { number, size: self.spare_size(), write_zeros })
     }
 
@@ -325,36 +323,39 @@ impl Log {
             return None;
         }
         let size = self.spare_size();
-        let keep = &mut self.housekeeping;
-        let mut wanted = (SPARES + 1).saturating_sub(keep.spares.len());
+        let housekeeping = &mut self.housekeeping;
+        let mut spares_needed = (SPARES + 1).saturating_sub(housekeeping.spares.len());
         let mut files = Vec::new();
-        for (number, segment) in std::mem::take(&mut keep.dead) {
+        for (number, segment) in std::mem::take(&mut housekeeping.dead) {
             let name = file_name(number, segment.cold);
-            // A reader that still has it open must not see it overwritten: then it is removed.
+            // A file that a reader has open must not be overwritten, so it is removed instead.
             let recycle = segment.open.map(|open| open.file).filter(|file| {
-                !segment.cold && segment.size >= size && Arc::strong_count(file) == 1 && wanted > 0
+                !segment.cold
+                    && segment.size >= size
+                    && Arc::strong_count(file) == 1
+                    && spares_needed > 0
             });
             let recycle = recycle.map(|file| {
-                wanted -= 1;
-                (spare_name(keep.take_number()), file, segment.size)
+                spares_needed -= 1;
+                (spare_name(housekeeping.take_number()), file, segment.size)
             });
             files.push(Discard { name, recycle });
         }
         Some(Work::Discard { files })
     }
 
-    /// Takes a job's result back. What it changed becomes durable with the next flush.
+    /// Applies the result of a job. Its changes become durable with the next flush.
     pub fn finish_job(&mut self, done: JobDone) -> Result<(), Arc<WriteError>> {
         self.housekeeping.running = false;
         match done.result {
             Ok(Outcome::Cancelled) => (),
             Ok(Outcome::Spares { spares, freed }) => {
-                let keep = &mut self.housekeeping;
-                keep.full &= spares.is_empty();
-                keep.retry |= freed;
-                keep.spares.extend(spares);
+                let housekeeping = &mut self.housekeeping;
+                housekeeping.full &= spares.is_empty();
+                housekeeping.retry |= freed;
+                housekeeping.spares.extend(spares);
             }
-            Ok(Outcome::Moved(moved)) => {
+            Ok(Outcome::Rewritten(moved)) => {
                 self.housekeeping.full = false;
                 self.finish_rewrite(*moved);
             }
@@ -368,8 +369,8 @@ impl Log {
         Ok(())
     }
 
-    /// Lets the next job try to reserve space although the last attempt failed. Call it now and
-    /// then while [`is_full`](Self::is_full).
+    /// Lets the next job retry a failed allocation. Call it periodically while
+    /// [`is_full`](Self::is_full).
     pub fn retry_space(&mut self) {
         self.housekeeping.retry = true;
         self.housekeeping.retry_rewrite = true;
@@ -377,16 +378,19 @@ impl Log {
 
     /// Schedules the deletion of all but `spares` spare segments.
     pub(crate) fn release_spares(&mut self, spares: usize) {
-        let keep = &mut self.housekeeping;
-        keep.surplus.extend(keep.spares.drain(spares.min(keep.spares.len())..));
+        let housekeeping = &mut self.housekeeping;
+        housekeeping
+            .surplus
+            .extend(housekeeping.spares.drain(spares.min(housekeeping.spares.len())..));
     }
 
     /// Seals the active segment early if entries are rejected for lack of space although most of
     /// it is dead. Only a sealed segment can be recycled, and without entries it would never fill.
     pub(crate) fn seal_dead_segment(&mut self) -> Result<(), Arc<WriteError>> {
-        let keep = &self.housekeeping;
-        let is_stuck = self.space_for(Purpose::Grow) == Err(SubmitError::DiskFull);
-        if !is_stuck || keep.running || keep.dirty || keep.spares.is_empty() {
+        let housekeeping = &self.housekeeping;
+        let is_stuck = self.space_for(WriteClass::Grow) == Err(SubmitError::DiskFull);
+        if !is_stuck || housekeeping.running || housekeeping.dirty || housekeeping.spares.is_empty()
+        {
             return Ok(());
         }
         let used = self.active.position.at - self.active.start;
@@ -397,10 +401,10 @@ impl Log {
         Ok(())
     }
 
-    /// True while space could not be reserved.
+    /// Returns true if the last allocation failed for lack of space.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.housekeeping.is_full()
+        self.housekeeping.full
     }
 }
 
@@ -408,7 +412,7 @@ impl Log {
 mod tests {
     use super::*;
 
-    /// Counts what is written.
+    /// A file that counts the bytes written.
     #[derive(Default)]
     struct Counter(AtomicU64);
 
@@ -435,14 +439,15 @@ mod tests {
         }
     }
 
-    /// Else large messages that come one after the other are refused until all zeros are written.
+    /// Otherwise, consecutive large writes would be rejected until zero-filling finishes.
     #[test]
-    fn a_segment_that_the_log_waits_for_is_there_at_once() {
+    fn zero_fill_stops_when_segment_is_needed() {
         const SIZE: u64 = 3 * ZEROS as u64 + 5;
         let check = |cancel: bool, hurry: bool, finished: bool, written: u64| {
-            let told = Told { cancel: cancel.into(), hurry: hurry.into(), ..Told::default() };
+            let control =
+                JobControl { cancel: cancel.into(), hurry: hurry.into(), ..JobControl::default() };
             let file = Counter::default();
-            assert_eq!(fill_with_zeros(&file, SIZE, &told).unwrap(), finished);
+            assert_eq!(fill_with_zeros(&file, SIZE, &control).unwrap(), finished);
             assert_eq!(file.0.into_inner(), written);
         };
         check(false, false, true, SIZE);

@@ -1,32 +1,32 @@
-//! The log itself, without threads: stage writes, flush them, do a piece of housekeeping.
+//! The single-threaded core of the log: staging, flushing and confirming batches.
 //!
-//! Its one owner calls
+//! Its owner calls:
 //!
-//! 1. [`Log::stage`] for what arrived; that encodes into the batch buffer and touches no disk;
-//! 2. [`Log::flush`]: one write and one fsync for all of it, then readers see it;
-//! 3. [`Log::next_job`], runs the job, here or on another thread, and hands the result to
-//!    [`Log::finish_job`];
-//! 4. [`Log::confirm`] when there has been nothing to do for a while, and before the end.
+//! 1. [`Log::stage`] for each submit, which encodes it into the batch buffer without I/O;
+//! 2. [`Log::flush`], which makes the batch durable with one write and one fsync, and then visible;
+//! 3. [`Log::next_job`], runs the job on any thread, and passes the result to [`Log::finish_job`];
+//! 4. [`Log::confirm`] when the log is idle, and before shutdown.
 //!
-//! [`Wal`](super::Wal) does so on a thread; the simulator does so with a disk that lies.
+//! The owner is the writer thread of [`Wal`](super::Wal), or a simulation.
 //!
-//! **Invariant:** nothing is visible to readers, and no token is returned, before the fsync.
-//! **Invariant:** after the first failed write or fsync nothing is accepted any more (B33).
+//! **Invariant:** a write is neither visible to readers nor reported as durable before its fsync.
+//!
+//! **Invariant:** after a failed write or fsync, no further write is accepted.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use consensus::GroupId;
 
-use super::admission::{Admission, Purpose, encoded_len};
+use super::admission::{Admission, WriteClass, encoded_len};
 use super::batch::{BatchBuffer, Position};
 use super::checkpoint::encode_op;
-use super::direct_io::Blocks;
+use super::direct_io::BlockWriter;
 use super::format::{Kind, RecordHeader};
 use super::housekeeping::Housekeeping;
 use super::index::ranges::Ranges;
-use super::index::state::{Op, Placed};
-use super::segments::Active;
+use super::index::state::{EntryLocation, Op};
+use super::segments::ActiveSegment;
 use super::stats::Stats;
 use super::view::LogView;
 use crate::config::Config;
@@ -43,10 +43,10 @@ pub struct Log {
     pub(crate) config: Config,
     pub(crate) view: LogView,
     pub(crate) admission: Admission,
-    pub(crate) active: Active,
+    pub(crate) active: ActiveSegment,
     pub(crate) batch: BatchBuffer,
-    pub(crate) blocks: Blocks,
-    /// What the batch does to the state, once it is durable.
+    pub(crate) blocks: BlockWriter,
+    /// The index updates to apply once the batch is durable.
     pub(crate) pending: Vec<Pending>,
     pub(crate) staged: IoToken,
     pub(crate) durable: IoToken,
@@ -55,7 +55,7 @@ pub struct Log {
     pub(crate) confirmed: bool,
     pub(crate) housekeeping: Housekeeping,
     pub(crate) stats: Stats,
-    /// Released last.
+    /// The last field, so that it is dropped last.
     pub(crate) _lock: Box<dyn Lock>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) enum Pending {
 }
 
 impl Log {
-    /// For readers, on any thread.
+    /// Returns a read handle that can be used on any thread.
     #[must_use]
     pub fn view(&self) -> LogView {
         self.view.clone()
@@ -78,7 +78,7 @@ impl Log {
         self.batch.len()
     }
 
-    /// Why the log stopped, if it did.
+    /// Returns the error that stopped the log, if any.
     #[must_use]
     pub fn failure(&self) -> Option<Arc<WriteError>> {
         self.failed.clone()
@@ -86,17 +86,17 @@ impl Log {
 
     /// Adds writes to the batch, all or none. They take effect with the next flush.
     pub fn stage(&mut self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        let purpose = Purpose::of(&writes, false);
-        self.stage_for(purpose, writes)
+        let class = WriteClass::of(&writes, false);
+        self.stage_for(class, writes)
     }
 
-    /// Like [`stage`](Self::stage), for entries that let others go.
+    /// Like [`stage`](Self::stage), for space-reclaiming entries.
     pub fn stage_freeing(&mut self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        let purpose = Purpose::of(&writes, true);
-        self.stage_for(purpose, writes)
+        let class = WriteClass::of(&writes, true);
+        self.stage_for(class, writes)
     }
 
-    fn stage_for(&mut self, purpose: Purpose, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
+    fn stage_for(&mut self, class: WriteClass, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
         if self.failed.is_some() {
             return Err(SubmitError::Failed);
         }
@@ -107,7 +107,7 @@ impl Log {
         if self.batch.len() + bytes > max + self.config.batch_bytes {
             return Err(SubmitError::QueueFull);
         }
-        self.space_for(purpose)?;
+        self.space_for(class)?;
         self.admission.admit(&writes)?;
         Ok(self.stage_admitted(writes))
     }
@@ -116,7 +116,7 @@ impl Log {
     pub(crate) fn stage_admitted(&mut self, writes: Vec<Write>) -> IoToken {
         for write in writes {
             match write {
-                // Where an entry belongs shows in its index.
+                // The index of an entry tells a backfill from an append.
                 Write::Append { group, entries } | Write::Refill { group, entries } => {
                     self.stage_entries(group, entries);
                 }
@@ -127,13 +127,11 @@ impl Log {
                     self.stage_op(Op::Truncate { group, from: from.0 });
                 }
                 Write::Compact { group, through, keep } => {
-                    let spans = keep.iter().map(|range| range.start().0..=range.end().0);
-                    let keep = Ranges::from_inclusive(&spans.collect::<Vec<_>>());
+                    let keep = Ranges::from_indexes(&keep);
                     self.stage_op(Op::Compact { group, through: through.0, keep });
                 }
                 Write::Reset { group, next, term, keep, filling } => {
-                    let spans = keep.iter().map(|range| range.start().0..=range.end().0);
-                    let keep = Ranges::from_inclusive(&spans.collect::<Vec<_>>());
+                    let keep = Ranges::from_indexes(&keep);
                     let (next, term) = (next.0, term.0);
                     self.stage_op(Op::Reset { group, next, term, keep, filling });
                 }
@@ -169,22 +167,22 @@ impl Log {
             return Err(Arc::clone(failed));
         }
         if !self.batch.is_empty() {
-            let begin = match self.write_batch() {
-                Ok(begin) => begin,
+            let batch_start = match self.write_batch() {
+                Ok(batch_start) => batch_start,
                 Err(error) => return Err(self.fail(error)),
             };
             self.stats.batches += 1;
             self.stats.fsyncs += 1;
-            self.publish(begin);
+            self.publish(batch_start);
             self.confirmed = false;
         }
         self.durable = self.staged;
         Ok(self.durable)
     }
 
-    /// Follows the last batch with an empty one, unless that was done. Only a batch with a follower
-    /// was certainly acknowledged: a start tells damage in it from a torn write. Call it when
-    /// there is nothing to do, and before the end.
+    /// Writes an empty batch after the last one, unless that was done. A successor proves that a
+    /// batch was complete, so recovery can tell corruption in it from a torn write. Call it when
+    /// the log is idle, and before shutdown.
     pub fn confirm(&mut self) -> Result<(), Arc<WriteError>> {
         if let Some(failed) = &self.failed {
             return Err(Arc::clone(failed));
@@ -192,30 +190,31 @@ impl Log {
         if self.confirmed || !self.batch.is_empty() {
             return Ok(());
         }
-        // A segment that is full to the brim is followed by the next one, some time.
-        let room = self.active.position.at + self.batch.len_on_disk() <= self.active.size;
-        if room && !mutants::is(Mutant::NoConfirm) {
-            let begin = self.write_batch().map_err(|error| self.fail(error))?;
-            self.publish(begin);
+        // If the segment is full, the next segment will serve as the successor.
+        let fits = self.active.position.at + self.batch.len_on_disk() <= self.active.size;
+        let skips_confirm = mutants::is(Mutant::NoConfirm);
+        if fits && !skips_confirm {
+            let batch_start = self.write_batch().map_err(|error| self.fail(error))?;
+            self.publish(batch_start);
         }
         self.confirmed = true;
         Ok(())
     }
 
-    /// Whether the last batch has a follower, or there is none.
+    /// Returns true if the last batch has a successor, or there is no batch.
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.confirmed
     }
 
-    /// Returns where the batch begins.
+    /// Writes and syncs the batch. Returns its offset in the segment.
     fn write_batch(&mut self) -> Result<u64, WriteError> {
         if self.active.position.at + self.batch.len_on_disk() > self.active.size {
             self.rotate()?;
         }
         let from = self.active.position;
         let (bytes, next) = self.batch.finish(self.active.open.salt, from);
-        let path = |active: &Active| self.dir.join(active.file_name());
+        let path = |active: &ActiveSegment| self.dir.join(active.file_name());
         let failed = |action, source| WriteError { action, path: path(&self.active), source };
         self.blocks.write(&self.active, bytes).map_err(|e| failed("write", e))?;
         let mut synced = Ok(());
@@ -231,8 +230,8 @@ impl Log {
         Ok(from.at)
     }
 
-    /// Lets readers see the batch that begins at `begin`.
-    fn publish(&mut self, begin: u64) {
+    /// Makes the batch at offset `batch_start` visible to readers.
+    fn publish(&mut self, batch_start: u64) {
         let Position { at: end, .. } = self.active.position;
         let segment = self.active.number;
         let view = self.view.clone();
@@ -240,13 +239,13 @@ impl Log {
         for pending in self.pending.drain(..) {
             match pending {
                 Pending::Append { group, at, entries } => {
-                    let mut at = begin + u64::from(at);
+                    let mut at = batch_start + u64::from(at);
                     for entry in entries {
                         let header = RecordHeader::new(Kind::Entry, 0, 0, 0);
                         let bytes = header.size() + entry.payload.len() as u64;
                         let (term, index) = (entry.term.0, entry.index.0);
-                        let placed = Placed { term, index, at, bytes };
-                        state.take(group, segment, placed, Some(entry));
+                        let placed = EntryLocation { term, index, at, bytes };
+                        state.add_entry(group, segment, placed, Some(entry));
                         at += bytes;
                     }
                 }
@@ -255,7 +254,7 @@ impl Log {
                         self.housekeeping.note_change();
                     }
                     if matches!(op, Op::Install(_))
-                        && let Some((number, segment)) = self.housekeeping.arriving.take()
+                        && let Some((number, segment)) = self.housekeeping.pending_install.take()
                     {
                         state.segments.insert(number, segment);
                     }
@@ -271,7 +270,7 @@ impl Log {
         self.batch.clear(2 * self.config.batch_bytes);
     }
 
-    /// Ends the log: the first failed write or fsync is final.
+    /// Stops the log permanently after an I/O error.
     pub(crate) fn fail(&mut self, error: WriteError) -> Arc<WriteError> {
         tracing::error!(
             action = error.action,
@@ -297,7 +296,7 @@ impl Log {
         }
         stats.disk_bytes += self.housekeeping.spare_bytes();
         stats.cached_bytes = state.cache.bytes() as u64;
-        stats.disk_full = self.space_for(Purpose::Grow) == Err(SubmitError::DiskFull);
+        stats.disk_full = self.space_for(WriteClass::Grow) == Err(SubmitError::DiskFull);
         stats
     }
 

@@ -1,5 +1,10 @@
-//! The write-ahead log, in reading order: the handle, the thread behind it, the log without
-//! threads, then its parts from state to bytes.
+//! The write-ahead log, and its thread-safe handle [`Wal`].
+//!
+//! - Write path: `writer` (group commit), `admission`, `log`, `batch`, `direct_io`, `segments`.
+//! - Read path: `view`, `index`, `read`.
+//! - Background work: `housekeeping`, `rewrite`.
+//! - Startup: `recovery`, `newest_marker`, `source`.
+//! - On-disk format: `format`, `checkpoint`, `cold`, `codec`.
 
 mod writer;
 
@@ -26,7 +31,7 @@ mod codec;
 mod cold;
 mod direct_io;
 mod format;
-pub(crate) mod index;
+mod index;
 mod source;
 
 use std::io;
@@ -38,7 +43,7 @@ use std::thread::{self, JoinHandle};
 use consensus::{GroupId, Index, Term};
 use tokio::sync::watch;
 
-pub use housekeeping::{Job, JobDone, Told};
+pub use housekeeping::{Job, JobControl, JobDone};
 pub use log::Log;
 pub use newest_marker::WalFiles;
 pub use recovery::Recovery;
@@ -51,10 +56,9 @@ use crate::error::{Fault, OpenError, ReadError, SubmitError, WriteError};
 use crate::file_system::FileSystem;
 use crate::types::{Durable, GroupState, IoToken, Write};
 use consensus::Entry;
-use writer::{Alarm, Shared, Writer, work};
+use writer::{PanicGuard, Shared, Writer, run_jobs};
 
-/// A handle to the log of this process. Clones share it. When the last one is dropped, what is
-/// queued is written and the directory is released.
+/// A shared handle to the log. Dropping the last clone flushes the queue and unlocks the directory.
 #[derive(Clone)]
 pub struct Wal {
     threads: Arc<Threads>,
@@ -69,7 +73,7 @@ struct Threads {
 impl Drop for Threads {
     fn drop(&mut self) {
         self.shared.stop();
-        // The worker ends with the writer, whose end closes its queue.
+        // The worker exits when the writer does, which closes the job queue.
         for thread in [self.writer.take(), self.worker.take()].into_iter().flatten() {
             if thread.join().is_err() {
                 tracing::error!("a write-ahead log thread panicked");
@@ -79,10 +83,10 @@ impl Drop for Threads {
 }
 
 impl Wal {
-    /// Opens or creates the log in `dir`, takes the directory lock, and starts the two threads:
-    /// one writes, one prepares and tidies up segments. Blocks on the disk.
+    /// Opens or creates the log in `dir`, locks the directory, and starts the writer and
+    /// housekeeping threads. Blocks on the disk.
     ///
-    /// Damage does not keep it from opening: see [`Recovery::faulty`].
+    /// The log opens even if some groups are corrupt: see [`Recovery::faulty`].
     pub fn open(
         file_system: Arc<dyn FileSystem>,
         dir: &Path,
@@ -95,43 +99,43 @@ impl Wal {
             let started = thread::Builder::new().name(name.to_owned()).spawn(run);
             started.map_err(|source| io_error(dir, source))
         };
-        let helper = Arc::clone(&shared);
-        let alarm = || Alarm { shared: Arc::clone(&shared), dir: dir.to_owned() };
-        let (writes, tidies) = (alarm(), alarm());
+        let worker_shared = Arc::clone(&shared);
+        let panic_guard = || PanicGuard { shared: Arc::clone(&shared), dir: dir.to_owned() };
+        let (writer_guard, worker_guard) = (panic_guard(), panic_guard());
         let mut threads = Threads { shared, writer: None, worker: None };
-        let tidy = move || {
-            let _alarm = tidies;
-            work(&helper, &jobs);
+        let housekeep = move || {
+            let _guard = worker_guard;
+            run_jobs(&worker_shared, &jobs);
         };
         let write = move || {
-            let _alarm = writes;
+            let _guard = writer_guard;
             writer.run();
         };
-        threads.worker = Some(spawn("wal-tidy", Box::new(tidy))?);
+        threads.worker = Some(spawn("wal-tidy", Box::new(housekeep))?);
         threads.writer = Some(spawn("wal-write", Box::new(write))?);
         Ok((Self { threads: Arc::new(threads) }, recovery))
     }
 
-    /// Queues writes, all or none, and returns the token that [`durable`](Self::durable) reports
-    /// once they are on disk. Never waits for the disk. Readers see them when they are durable.
-    pub fn submit(&self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.threads.shared.submit(writes, false)
+    /// Atomically queues writes and returns the token that [`durable`](Self::durable) reports once
+    /// they are synced. Never waits for the disk. Readers see the writes when they are durable.
+    pub fn submit(&self, writer_guard: Vec<Write>) -> Result<IoToken, SubmitError> {
+        self.threads.shared.submit(writer_guard, false)
     }
 
-    /// Like [`submit`](Self::submit), for entries that let others go, such as acknowledgements and
-    /// deletes: on a full disk they are taken as long as the reserve lasts, so that there is a way
-    /// out. Keep them small.
-    pub fn submit_freeing(&self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.threads.shared.submit(writes, true)
+    /// Like [`submit`](Self::submit), for space-reclaiming entries such as acks and deletes. They
+    /// are accepted on a full disk while the reserve lasts, so keep them small.
+    pub fn submit_freeing(&self, writer_guard: Vec<Write>) -> Result<IoToken, SubmitError> {
+        self.threads.shared.submit(writer_guard, true)
     }
 
-    /// Whether entries of so many bytes would be taken now: for whoever has to know before it
-    /// promises their place. `freeing` as in [`submit_freeing`](Self::submit_freeing).
+    /// Checks that `bytes` of entries would be accepted now, for a caller that must know before it
+    /// assigns their indexes. `freeing` selects the rule of
+    /// [`submit_freeing`](Self::submit_freeing).
     pub fn room_for(&self, bytes: usize, freeing: bool) -> Result<(), SubmitError> {
         self.threads.shared.room_for(bytes, freeing)
     }
 
-    /// Tells how far the log is durable, now and on every change.
+    /// Subscribes to the durability watermark.
     #[must_use]
     pub fn durable(&self) -> watch::Receiver<Durable> {
         self.threads.shared.durable()
@@ -143,17 +147,17 @@ impl Wal {
         self.threads.shared.lsn.clone()
     }
 
-    /// Tells when the log fails, and nothing before: [`durable`](Self::durable) wakes its readers
-    /// with every batch.
+    /// Subscribes to the failure of the log. Unlike [`durable`](Self::durable), it does not wake
+    /// the receiver for every batch.
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<Arc<WriteError>>> {
         self.threads.shared.failure()
     }
 
-    /// Live entries from `from` on: up to `max_bytes` of payload, but at least one if there is
-    /// one. Compacted holes are skipped. Blocks on the disk for what the tail cache lacks.
+    /// Reads live entries starting at `from`, skipping compacted ones: up to `max_bytes` of
+    /// payload, but at least one entry if any exists. Blocks on the disk on a tail cache miss.
     ///
-    /// An entry whose bytes are damaged is never returned: the group becomes faulty.
+    /// A corrupt entry is never returned; its group becomes faulty.
     pub fn read(
         &self,
         group: GroupId,
@@ -163,7 +167,7 @@ impl Wal {
         self.checked(self.threads.shared.view.read(group, from, max_bytes))
     }
 
-    /// A group with a damaged entry takes nothing any more.
+    /// Makes admission reject further writes to a group in which a read found corruption.
     fn checked(&self, read: Result<Vec<Entry>, ReadError>) -> Result<Vec<Entry>, ReadError> {
         if let Err(ReadError::Corrupt { group, file, offset }) = &read {
             let file = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -172,8 +176,8 @@ impl Wal {
         read
     }
 
-    /// Like [`read`](Self::read), of these indexes alone: sorted and disjoint. What is not in the
-    /// log is left out.
+    /// Like [`read`](Self::read), restricted to the sorted, disjoint `ranges`. Missing entries are
+    /// skipped.
     pub fn read_ranges(
         &self,
         group: GroupId,
@@ -183,25 +187,26 @@ impl Wal {
         self.checked(self.threads.shared.view.read_ranges(group, ranges, max_bytes))
     }
 
-    /// Like [`read`](Self::read), from memory alone: `None` if the first entry is not there.
+    /// Like [`read`](Self::read), from the tail cache only. Returns `None` if the first entry is
+    /// not cached.
     #[must_use]
     pub fn cached(&self, group: GroupId, from: Index, max_bytes: usize) -> Option<Vec<Entry>> {
         self.threads.shared.view.cached(group, from, max_bytes)
     }
 
-    /// What is durable of a group.
+    /// Returns the durable state of a group.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<GroupState> {
         self.threads.shared.view.group(group)
     }
 
-    /// Whether a group lacks entries that its reader needs: see [`GroupState::filling`]. Copies nothing.
+    /// Returns [`GroupState::filling`] without copying the rest of the state.
     #[must_use]
     pub fn is_filling(&self, group: GroupId) -> bool {
         self.threads.shared.view.is_filling(group)
     }
 
-    /// Every group of the log, sorted.
+    /// Returns all groups, sorted.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
         self.threads.shared.view.groups()
@@ -213,8 +218,8 @@ impl Wal {
         self.threads.shared.view.term(group, index)
     }
 
-    /// What of these indexes is not in the log: sorted, disjoint. For who has to read all of them.
-    /// Everything, if the group is unknown. Never touches the disk.
+    /// Returns the parts of `wanted` that are not in the log, as sorted, disjoint ranges. For an
+    /// unknown group, that is all of them. Never touches the disk.
     #[must_use]
     pub fn missing(
         &self,
@@ -224,9 +229,8 @@ impl Wal {
         self.threads.shared.view.missing(group, wanted)
     }
 
-    /// The groups whose snapshots would let the oldest `segments` segments go: their logs reach back
-    /// there. Those of the oldest segment first. Takes time in proportion to the number of groups,
-    /// and never touches the disk.
+    /// Returns the groups whose uncompacted entries pin the oldest `segments` segments, oldest
+    /// segment first. Snapshotting them releases those segments. O(groups); never touches the disk.
     #[must_use]
     pub fn pinning(&self, segments: usize) -> Vec<GroupId> {
         self.threads.shared.view.pinning(segments)

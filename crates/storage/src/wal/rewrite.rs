@@ -1,7 +1,8 @@
-//! Moving what outlives its segment: live entries go to a cold segment, the old ones are free.
+//! Segment garbage collection: copies live entries into a cold segment, so that their sources can
+//! be released.
 //!
-//! An entry moves once: from the segment it arrived in to a cold one. A cold segment is merged
-//! again only when most of it is dead, so each byte that moves again frees several.
+//! An entry normally moves once, from its hot segment to a cold one. A cold segment is rewritten
+//! only when most of it is dead, or to merge small ones, which limits write amplification.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,56 +12,57 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use consensus::GroupId;
 
 use super::cold::{ColdWriter, Contents};
-use super::format::{HEADERS, file_name};
+use super::format::{HEADERS_LEN, file_name};
 use super::index::ranges::Span;
 use super::index::state::{Install, Op, OpenFile, Segment, State};
 use super::log::Log;
-use super::read::{Collected, Fail, Plan};
+use super::read::{EntryBuffer, ReadPlan, SegmentReadError};
 use crate::config::Config;
 use crate::error::{Fault, WriteError};
 use crate::file_system::FileSystem;
 use crate::mutants::{self, Mutant};
 
-/// Segments rewritten together: more give longer sequential stretches per group.
-const SOURCES: usize = 4;
-/// The newest sealed segments are left alone: what is short-lived dies there for free.
-const YOUNG: usize = 2;
-/// So many small cold segments are merged into one.
-const SMALL: usize = 8;
-/// Entries in memory at once.
-const PIECE: usize = 256 * 1024;
+/// Maximum number of segments per rewrite. More sources give each group longer sequential runs.
+const MAX_SOURCES: usize = 4;
+/// Number of newest sealed segments to skip, because short-lived entries die there at no cost.
+const YOUNG_SEGMENTS: usize = 2;
+/// Number of small cold segments that triggers a merge. A segment is small below this fraction of
+/// `segment_bytes`.
+const MERGE_FACTOR: usize = 8;
+/// Bytes of entries that are copied at a time.
+const CHUNK_BYTES: usize = 256 * 1024;
 
-/// What to move, and where.
+/// A planned rewrite.
 pub(crate) struct Rewrite {
     number: u64,
     salt: u32,
     sources: Vec<u64>,
-    plans: Vec<Plan>,
+    plans: Vec<ReadPlan>,
 }
 
 /// The result of a rewrite, not yet in effect.
-pub(crate) struct Moved {
+pub(crate) struct Rewritten {
     number: u64,
     open: OpenFile,
-    /// Where the footer begins.
+    /// The offset of the footer.
     end: u64,
     size: u64,
     sources: Vec<u64>,
     contents: Contents,
-    /// Damage met on the way: group, segment, offset.
+    /// The group, segment and offset of each corrupt entry that was found.
     corrupt: Vec<(GroupId, u64, u64)>,
 }
 
 impl Rewrite {
-    /// Decides whether something is worth moving.
+    /// Plans a rewrite into segment `number`, if one is worthwhile.
     pub(crate) fn choose(log: &Log, number: u64) -> Option<Self> {
         let state = log.view.state();
-        // What a damaged group still has stays where it is, as evidence and for repair.
-        let damaged = state.groups.values().filter(|group| group.fault.is_some());
-        let stuck: BTreeSet<u64> =
-            damaged.flat_map(|group| group.runs.iter().map(|run| run.segment)).collect();
+        // The segments of a faulty group are preserved for diagnosis and repair.
+        let faulty = state.groups.values().filter(|group| group.fault.is_some());
+        let preserved: BTreeSet<u64> =
+            faulty.flat_map(|group| group.runs.iter().map(|run| run.segment)).collect();
         let sealed = |(number, segment): &(&u64, &Segment)| {
-            **number != log.active.number && segment.open.is_some() && !stuck.contains(number)
+            **number != log.active.number && segment.open.is_some() && !preserved.contains(number)
         };
         let sealed: Vec<(&u64, &Segment)> = state.segments.iter().filter(sealed).collect();
         let sources = match log.is_full() {
@@ -75,17 +77,17 @@ impl Rewrite {
         Some(Self { number, salt, sources, plans })
     }
 
-    /// Copies. `None` if it was cancelled.
+    /// Writes the cold segment. Returns `None` if cancelled.
     pub(crate) fn run(
         &self,
         file_system: &dyn FileSystem,
         dir: &Path,
         cancel: &AtomicBool,
-    ) -> Result<Option<Moved>, WriteError> {
+    ) -> Result<Option<Rewritten>, WriteError> {
         let temporary = dir.join(format!("{:016x}.new", self.number));
         let copied = self.copy(file_system, &temporary, cancel);
         if !matches!(copied, Ok(Some(_))) {
-            // Gives the space back; a leftover goes at the next start.
+            // Free the space now. If this fails, the next start removes the file.
             let _ = file_system.remove(&temporary);
         }
         let failed = |source| WriteError { action: "rewrite", path: temporary.clone(), source };
@@ -101,7 +103,7 @@ impl Rewrite {
         file_system: &dyn FileSystem,
         path: &Path,
         cancel: &AtomicBool,
-    ) -> io::Result<Option<Moved>> {
+    ) -> io::Result<Option<Rewritten>> {
         let file = file_system.create(path)?;
         let mut writer = ColdWriter::new(&*file, self.number, self.salt);
         let mut corrupt: Vec<(GroupId, u64, u64)> = Vec::new();
@@ -112,8 +114,8 @@ impl Rewrite {
             match copy_run(plan, &mut writer, cancel) {
                 Ok(true) => (),
                 Ok(false) => return Ok(None),
-                Err(Fail::Io(error)) => return Err(error),
-                Err(Fail::Corrupt(at)) => {
+                Err(SegmentReadError::Io(error)) => return Err(error),
+                Err(SegmentReadError::Corrupt(at)) => {
                     corrupt.push((plan.group, plan.segment, at));
                     writer.drop_group(plan.group);
                 }
@@ -122,21 +124,25 @@ impl Rewrite {
         let (end, size, contents) = writer.finish()?;
         let open = OpenFile { file, salt: self.salt };
         let (number, sources) = (self.number, self.sources.clone());
-        Ok(Some(Moved { number, open, end, size, sources, contents, corrupt }))
+        Ok(Some(Rewritten { number, open, end, size, sources, contents, corrupt }))
     }
 }
 
-/// `Ok(false)` if it was cancelled.
-fn copy_run(plan: &Plan, writer: &mut ColdWriter<'_>, cancel: &AtomicBool) -> Result<bool, Fail> {
+/// Copies the entries of one plan. Returns false if cancelled.
+fn copy_run(
+    plan: &ReadPlan,
+    writer: &mut ColdWriter<'_>,
+    cancel: &AtomicBool,
+) -> Result<bool, SegmentReadError> {
     let mut plan = plan.clone();
     loop {
         if cancel.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let mut piece = Collected::new(PIECE);
-        let rest = plan.read(&mut piece)?;
-        for entry in &piece.entries {
-            writer.push(plan.group, entry).map_err(Fail::Io)?;
+        let mut chunk = EntryBuffer::new(CHUNK_BYTES);
+        let rest = plan.read(&mut chunk)?;
+        for entry in &chunk.entries {
+            writer.push(plan.group, entry).map_err(SegmentReadError::Io)?;
         }
         match rest {
             Some(rest) => plan.resume(rest),
@@ -156,16 +162,16 @@ fn choose_cheapest(sealed: &[(&u64, &Segment)], config: &Config) -> Option<u64> 
 /// The segments to move, oldest first, if any.
 fn choose_sources(sealed: &[(&u64, &Segment)], config: &Config) -> Vec<u64> {
     let hot: Vec<_> = sealed.iter().filter(|(_, segment)| !segment.cold).collect();
-    // The one being written counts too.
+    // The active segment counts too.
     if hot.len() + 1 > config.hot_segments {
-        let most = hot.len().saturating_sub(YOUNG).clamp(1, SOURCES);
-        return hot[..most].iter().map(|(number, _)| **number).collect();
+        let count = hot.len().saturating_sub(YOUNG_SEGMENTS).clamp(1, MAX_SOURCES);
+        return hot[..count].iter().map(|(number, _)| **number).collect();
     }
     let percent = u64::from(config.rewrite_live_percent);
     let dead = |segment: &Segment, percent: u64| {
         segment.live_bytes * 100 <= (segment.end - segment.start) * percent
     };
-    let old = &hot[..hot.len().saturating_sub(YOUNG)];
+    let old = &hot[..hot.len().saturating_sub(YOUNG_SEGMENTS)];
     let mut sources: Vec<u64> = old
         .iter()
         .filter(|(_, segment)| dead(segment, percent))
@@ -173,19 +179,20 @@ fn choose_sources(sealed: &[(&u64, &Segment)], config: &Config) -> Vec<u64> {
         .collect();
     let cold = || sealed.iter().filter(|(_, segment)| segment.cold);
     sources.extend(cold().filter(|(_, s)| dead(s, percent / 2)).map(|(number, _)| **number));
-    sources.truncate(SOURCES);
+    sources.truncate(MAX_SOURCES);
     if sources.is_empty() {
-        let small = |segment: &Segment| segment.size < config.segment_bytes / SMALL as u64;
-        let few: Vec<u64> = cold().filter(|(_, s)| small(s)).map(|(number, _)| **number).collect();
-        if few.len() >= SMALL {
-            return few;
+        let small = |segment: &Segment| segment.size < config.segment_bytes / MERGE_FACTOR as u64;
+        let candidates: Vec<u64> =
+            cold().filter(|(_, s)| small(s)).map(|(number, _)| **number).collect();
+        if candidates.len() >= MERGE_FACTOR {
+            return candidates;
         }
     }
     sources
 }
 
 /// Every live entry of the sources, by group, then by index.
-fn plans(state: &State, sources: &[u64]) -> Vec<Plan> {
+fn plans(state: &State, sources: &[u64]) -> Vec<ReadPlan> {
     let mut plans = Vec::new();
     for (group, log) in state.groups.iter().filter(|(_, log)| log.fault.is_none()) {
         for run in log.runs.iter().filter(|run| sources.contains(&run.segment)) {
@@ -195,7 +202,7 @@ fn plans(state: &State, sources: &[u64]) -> Vec<Plan> {
             let (Some(open), Some(point)) = (segment.open.clone(), run.point_before(first)) else {
                 continue;
             };
-            plans.push(Plan {
+            plans.push(ReadPlan {
                 group: *group,
                 segment: run.segment,
                 open,
@@ -210,7 +217,7 @@ fn plans(state: &State, sources: &[u64]) -> Vec<Plan> {
 
 impl Log {
     /// Stages the record that puts the move into effect.
-    pub(crate) fn finish_rewrite(&mut self, moved: Moved) {
+    pub(crate) fn finish_rewrite(&mut self, moved: Rewritten) {
         for (group, segment, offset) in moved.corrupt {
             let cold = self.view.state().segments.get(&segment).is_some_and(|s| s.cold);
             let fault = Fault { file: file_name(segment, cold), offset };
@@ -223,7 +230,7 @@ impl Log {
         }
         let segment = Segment {
             cold: true,
-            start: HEADERS,
+            start: HEADERS_LEN,
             end: moved.end,
             size: moved.size,
             live_bytes: 0,
@@ -243,7 +250,7 @@ impl Log {
             self.housekeeping.note_change();
             return;
         }
-        self.housekeeping.arriving = Some((moved.number, segment));
+        self.housekeeping.pending_install = Some((moved.number, segment));
         self.stage_op(install);
     }
 }

@@ -1,36 +1,36 @@
-//! The segment being written, and what happens when it is full.
+//! The active segment and segment rotation.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::admission::Purpose;
+use super::admission::WriteClass;
 use super::batch::{BatchBuffer, Position};
 use super::checkpoint;
-use super::format::{HEADERS, Kind, RecordHeader, SegmentHeader, file_name, sector_up};
+use super::format::{HEADERS_LEN, Kind, RecordHeader, SegmentHeader, file_name, sector_up};
 use super::index::state::{OpenFile, Segment};
 use super::log::Log;
 use crate::error::{SubmitError, WriteError};
 use crate::file_system::{File, FileSystem};
 use crate::mutants::{self, Mutant};
 
-/// The segment that takes the next batch.
-pub(crate) struct Active {
+/// The segment that receives the next batch.
+pub(crate) struct ActiveSegment {
     pub(crate) number: u64,
     pub(crate) open: OpenFile,
     pub(crate) position: Position,
-    /// Where its first batch begins, behind the checkpoints.
+    /// The offset of its first batch, after the checkpoints.
     pub(crate) start: u64,
-    /// Space reserved for it.
+    /// Its preallocated size.
     pub(crate) size: u64,
 }
 
-impl Active {
+impl ActiveSegment {
     pub(crate) fn file_name(&self) -> String {
         file_name(self.number, false)
     }
 
-    /// How the readers' state lists it.
+    /// Returns its entry for the index.
     pub(crate) fn segment(&self) -> Segment {
         Segment {
             cold: false,
@@ -43,38 +43,38 @@ impl Active {
     }
 }
 
-/// A file with reserved space that waits for its turn.
+/// A preallocated file that can become the next segment.
 pub(crate) struct Spare {
     pub(crate) name: String,
     pub(crate) file: Arc<dyn File>,
     pub(crate) size: u64,
-    /// Everything in it reads as zeros.
+    /// True if the whole file reads as zeros.
     pub(crate) zeroed: bool,
 }
 
-/// Name of a spare that is complete. Found after a restart, it may hold anything.
+/// Returns the file name of a fully allocated spare. After a restart, its content is unknown.
 pub(crate) fn spare_name(number: u64) -> String {
     format!("{number:016x}.spare")
 }
 
-/// What the next segment begins with.
-pub(crate) struct Head {
+/// The initial content of a new segment.
+pub(crate) struct SegmentHead {
     pub(crate) number: u64,
-    /// Where the segment before ended; only lsn and chain matter.
+    /// The end of the previous segment; only `lsn` and `chain` are used.
     pub(crate) after: Position,
     pub(crate) checkpoint: Vec<u8>,
-    /// Bytes that must fit behind.
-    pub(crate) room: u64,
+    /// Bytes that must fit after the checkpoints.
+    pub(crate) reserve_bytes: u64,
 }
 
-/// Makes a segment of a spare. It gets its name only when its head is durable: a segment with a
-/// bad head is damaged, not unfinished.
-pub(crate) fn begin(
+/// Turns a spare into the active segment. The file is renamed only after its header and checkpoints
+/// are durable, so an invalid header in a segment always means corruption.
+pub(crate) fn activate(
     file_system: &dyn FileSystem,
     dir: &Path,
     spare: Spare,
-    head: &Head,
-) -> Result<Active, WriteError> {
+    head: &SegmentHead,
+) -> Result<ActiveSegment, WriteError> {
     let (bytes, header) = encode_head(file_system, &spare, head);
     let name = file_name(head.number, false);
     let (from, to) = (dir.join(&spare.name), dir.join(&name));
@@ -82,7 +82,7 @@ pub(crate) fn begin(
         let path = path.to_owned();
         move |source: io::Error| WriteError { action, path, source }
     };
-    let size = spare.size.max(sector_up(bytes.len() as u64 + head.room));
+    let size = spare.size.max(sector_up(bytes.len() as u64 + head.reserve_bytes));
     spare.file.allocate(size).map_err(failed("reserve space in", &from))?;
     spare.file.write_at(&bytes, 0).map_err(failed("write", &from))?;
     spare.file.sync_data().map_err(failed("sync", &from))?;
@@ -93,14 +93,14 @@ pub(crate) fn begin(
     let start = header.data_start();
     let position = Position { at: start, lsn: header.first_lsn + 2, chain: header.chain };
     let open = OpenFile { file: spare.file, salt: header.salt };
-    Ok(Active { number: head.number, open, position, start, size })
+    Ok(ActiveSegment { number: head.number, open, position, start, size })
 }
 
-/// Both headers, both checkpoints.
+/// Encodes both copies of the header and of the checkpoint.
 fn encode_head(
     file_system: &dyn FileSystem,
     spare: &Spare,
-    head: &Head,
+    head: &SegmentHead,
 ) -> (Vec<u8>, SegmentHeader) {
     let mut header = SegmentHeader {
         cold: false,
@@ -111,7 +111,7 @@ fn encode_head(
         checkpoint_bytes: 0,
         chain: head.after.chain,
     };
-    let mut bytes = vec![0; HEADERS as usize];
+    let mut bytes = vec![0; HEADERS_LEN as usize];
     for copy in 0..2 {
         let mut batch = BatchBuffer::default();
         batch.push(RecordHeader::new(Kind::Checkpoint, 0, 0, 0), &head.checkpoint);
@@ -120,11 +120,11 @@ fn encode_head(
         header.checkpoint_bytes = u32::try_from(batch.len()).expect("far below 4 GiB");
         bytes.extend_from_slice(batch);
     }
-    bytes[..HEADERS as usize].copy_from_slice(&header.encode());
+    bytes[..HEADERS_LEN as usize].copy_from_slice(&header.encode());
     (bytes, header)
 }
 
-/// Makes a spare here and now, reserved but not yet written once.
+/// Preallocates a spare synchronously, without zero-filling it.
 pub(crate) fn create_spare(
     file_system: &dyn FileSystem,
     dir: &Path,
@@ -143,20 +143,20 @@ pub(crate) fn create_spare(
 }
 
 impl Log {
-    /// Goes on in a new segment.
+    /// Seals the active segment and starts a new one.
     pub(crate) fn rotate(&mut self) -> Result<(), WriteError> {
-        let head = Head {
+        let head = SegmentHead {
             number: self.housekeeping.take_number(),
             after: self.active.position,
             checkpoint: checkpoint::encode(&self.view.state()),
-            room: self.batch.len_on_disk(),
+            reserve_bytes: self.batch.len_on_disk(),
         };
         let spare = match self.housekeeping.take_spare() {
             Some(spare) => spare,
-            // The first start, or the disk is faster than housekeeping.
+            // No spare is ready just after startup, or if writes outpace housekeeping.
             None => create_spare(&*self.file_system, &self.dir, head.number, self.spare_size())?,
         };
-        self.active = begin(&*self.file_system, &self.dir, spare, &head)?;
+        self.active = activate(&*self.file_system, &self.dir, spare, &head)?;
         self.stats.fsyncs += 2;
         self.stats.written_bytes += self.active.start;
         let mut state = self.view.state_mut();
@@ -167,27 +167,28 @@ impl Log {
         Ok(())
     }
 
-    /// Room for the checkpoints besides the configured size. Grows in steps, so that spares of
-    /// slightly different states are interchangeable.
+    /// Returns the size of a spare: the configured size plus space for the checkpoints. It grows in
+    /// steps, so that spares stay usable when the state changes slightly.
     pub(crate) fn spare_size(&self) -> u64 {
         spare_size(self.config.segment_bytes, self.active.start)
     }
 
-    /// Refuses early what could not be written later. The last spare is reserved for what frees
-    /// space.
-    pub(crate) fn space_for(&self, purpose: Purpose) -> Result<(), SubmitError> {
+    /// Rejects writes up front that could later run out of space. The last spare is reserved for
+    /// space-reclaiming writes.
+    pub(crate) fn space_for(&self, class: WriteClass) -> Result<(), SubmitError> {
         let left = self.active.size.saturating_sub(self.active.position.at);
-        self.housekeeping.space(left, purpose, self.config.queue_bytes as u64)
+        self.housekeeping.space(left, class, self.config.queue_bytes as u64)
     }
 
-    /// Whether whoever prepares a spare must not take its time.
-    pub(crate) fn is_in_hurry(&self) -> bool {
+    /// Returns true if the log needs a spare urgently.
+    pub(crate) fn needs_spare_urgently(&self) -> bool {
         let left = self.active.size.saturating_sub(self.active.position.at);
-        self.housekeeping.is_late(left, self.config.queue_bytes as u64)
+        self.housekeeping.is_short_of_spares(left, self.config.queue_bytes as u64)
     }
 }
 
-/// Length of a file that takes `segment_bytes` of batches behind a head like this.
+/// Returns the file size for `segment_bytes` of batches after `head` bytes of headers and
+/// checkpoints.
 pub(crate) fn spare_size(segment_bytes: u64, head: u64) -> u64 {
     sector_up(segment_bytes) + 2 * head.next_power_of_two()
 }

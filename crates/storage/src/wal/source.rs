@@ -1,4 +1,4 @@
-//! Bytes of a segment, wherever they are: recovery reads a file piece by piece, a test has a slice.
+//! Random access to a segment's bytes during recovery: a buffered file, or a slice in tests.
 
 use std::io;
 use std::sync::Arc;
@@ -6,15 +6,15 @@ use std::sync::Arc;
 use super::format::SECTOR;
 use crate::file_system::File;
 
-/// Read ahead of the scanner, so that small records cost no system call each.
+/// Read-ahead size, so that small records do not cost a system call each.
 const READ_AHEAD: usize = 256 * 1024;
 
-/// Bytes by position.
+/// A sequence of bytes with random access.
 pub(crate) trait Source {
-    /// How many there are.
+    /// Returns the length in bytes.
     fn size(&self) -> u64;
 
-    /// `len` bytes at `at`; fewer only where they end.
+    /// Returns `len` bytes from offset `at`, or fewer at the end.
     fn get(&mut self, at: u64, len: usize) -> io::Result<&[u8]>;
 }
 
@@ -29,11 +29,11 @@ impl Source for &[u8] {
     }
 }
 
-/// A file behind one buffer.
+/// A file with a read-ahead buffer.
 pub(crate) struct FileSource {
     file: Arc<dyn File>,
     size: u64,
-    /// What `buffer` holds starts here.
+    /// The file offset of `buffer`.
     start: u64,
     buffer: Vec<u8>,
 }
@@ -53,8 +53,8 @@ impl Source for FileSource {
     fn get(&mut self, at: u64, len: usize) -> io::Result<&[u8]> {
         let left = usize::try_from(self.size.saturating_sub(at)).unwrap_or(usize::MAX);
         let len = len.min(left);
-        let held = self.start..self.start + self.buffer.len() as u64;
-        if at < held.start || at + len as u64 > held.end {
+        let buffered = self.start..self.start + self.buffer.len() as u64;
+        if at < buffered.start || at + len as u64 > buffered.end {
             self.buffer.resize(len.max(READ_AHEAD).min(left), 0);
             self.start = at;
             let read = self.file.read_at(&mut self.buffer, at)?;
@@ -74,12 +74,12 @@ pub(crate) fn for_each_sector(
 ) -> io::Result<()> {
     let mut at = from;
     while at < source.size() {
-        let piece = source.get(at, READ_AHEAD)?;
-        if piece.is_empty() {
+        let chunk = source.get(at, READ_AHEAD)?;
+        if chunk.is_empty() {
             break;
         }
-        let len = piece.len() as u64;
-        for (number, sector) in piece.chunks(SECTOR as usize).enumerate() {
+        let len = chunk.len() as u64;
+        for (number, sector) in chunk.chunks(SECTOR as usize).enumerate() {
             each(at + number as u64 * SECTOR, sector);
         }
         at += len;
@@ -93,7 +93,7 @@ mod tests {
     use crate::file_system::{FileSystem as _, RealFileSystem};
 
     #[test]
-    fn a_file_reads_like_a_slice() {
+    fn file_source_matches_slice_source() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealFileSystem.create(&dir.path().join("f")).unwrap();
         let bytes: Vec<u8> = (0..700_000u32).map(|i| (i % 251) as u8).collect();

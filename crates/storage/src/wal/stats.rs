@@ -1,15 +1,15 @@
-//! What the log measures about itself.
+//! Statistics of the log.
 
 use std::time::Duration;
 
-/// Counters since the log was opened, and sizes now.
+/// Counters since the log was opened, and current sizes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stats {
     /// Batches made durable.
     pub batches: u64,
-    /// Fsyncs that somebody waited for: one per batch, two more per new segment.
+    /// Fsyncs on the write path: one per batch, and two more per new segment.
     pub fsyncs: u64,
-    /// How long the newest of those took.
+    /// The duration of the latest batch's write and fsync.
     pub last_fsync: Duration,
     /// Entries accepted.
     pub appended_entries: u64,
@@ -17,7 +17,7 @@ pub struct Stats {
     pub appended_bytes: u64,
     /// Bytes written to hot segments: payloads, frames, padding and checkpoints.
     pub written_bytes: u64,
-    /// Bytes written once more into cold segments.
+    /// Bytes rewritten into cold segments.
     pub rewritten_bytes: u64,
     /// Segments in arrival order.
     pub hot_segments: u64,
@@ -25,20 +25,20 @@ pub struct Stats {
     pub cold_segments: u64,
     /// Bytes that all segments and spares occupy.
     pub disk_bytes: u64,
-    /// Bytes of entries that somebody may still read, with their frames.
+    /// Bytes of live entries, including record headers.
     pub live_bytes: u64,
     /// Payload bytes in the tail cache.
     pub cached_bytes: u64,
-    /// Bytes that wait for the disk.
+    /// Bytes in the write queue.
     pub queue_bytes: u64,
-    /// New entries are refused for lack of space.
+    /// True if new entries are rejected for lack of space.
     pub disk_full: bool,
 }
 
 impl Stats {
-    /// Bytes written per payload byte accepted; 0 before anything was.
+    /// Returns the bytes written per payload byte accepted, or 0 if none was accepted.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
+    #[expect(clippy::cast_precision_loss, reason = "an approximate ratio")]
     pub fn write_amplification(&self) -> f64 {
         if self.appended_bytes == 0 {
             return 0.0;

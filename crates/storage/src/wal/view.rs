@@ -1,4 +1,4 @@
-//! What readers see of the log, on any thread: the durable state, and entries by index.
+//! The read path: the durable state and entries of the log, accessible from any thread.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use consensus::{GroupId, Index, Term};
 use super::format::file_name;
 use super::index::ranges::{Ranges, Span};
 use super::index::state::{Group, State};
-use super::read::{Collected, Fail, Plan};
+use super::read::{EntryBuffer, ReadPlan, SegmentReadError};
 use crate::error::{Fault, ReadError};
 use crate::types::GroupState;
 use consensus::Entry;
@@ -21,14 +21,14 @@ pub struct LogView {
     dir: Arc<PathBuf>,
 }
 
-/// What to do next for a reader.
+/// The next step of a read.
 enum Step {
-    /// Nothing (more) to read.
+    /// The read is complete.
     End,
-    /// The tail cache had it; go on behind.
+    /// The tail cache supplied entries; continue after them.
     Cached,
-    Disk(Plan),
-    /// The segment is missing, or so damaged that it could not be opened.
+    Disk(ReadPlan),
+    /// The segment is missing or too corrupt to open.
     Lost(u64),
 }
 
@@ -37,7 +37,8 @@ impl LogView {
         Self { state: Arc::new(RwLock::new(state)), dir: Arc::new(dir) }
     }
 
-    /// Held for lookups only. A panic elsewhere leaves the state as the last whole operation did.
+    /// Locks the state for a lookup. Poisoning is ignored, because a panic leaves the state as of
+    /// the last complete operation.
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, State> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -46,13 +47,13 @@ impl LogView {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is durable of a group.
+    /// Returns the durable state of a group.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<GroupState> {
         self.state().groups.get(&group).map(Group::state)
     }
 
-    /// Whether a group was reset behind a snapshot whose reader needs entries that are still missing.
+    /// Returns true if the group is being backfilled.
     #[must_use]
     pub fn is_filling(&self, group: GroupId) -> bool {
         self.state().groups.get(&group).is_some_and(|group| group.filling)
@@ -70,7 +71,7 @@ impl LogView {
         self.state().groups.get(&group)?.term(index.0).map(Term)
     }
 
-    /// What of these indexes is not live.
+    /// Returns the parts of `wanted` that are not live.
     #[must_use]
     pub fn missing(
         &self,
@@ -83,71 +84,72 @@ impl LogView {
         }
     }
 
-    /// The groups whose logs reach back into the oldest segments; see [`Wal`](super::Wal::pinning).
+    /// Returns the groups that pin the oldest segments; see [`Wal::pinning`](super::Wal::pinning).
     #[must_use]
     pub fn pinning(&self, segments: usize) -> Vec<GroupId> {
         self.state().pinning(segments)
     }
 
-    /// Entries from memory alone; `None` if the first one is not there. See
-    /// [`read`](Self::read) for `max_bytes`.
+    /// Like [`read`](Self::read), from the tail cache only. Returns `None` if the first entry is
+    /// not cached.
     #[must_use]
     pub fn cached(&self, group: GroupId, from: Index, max_bytes: usize) -> Option<Vec<Entry>> {
         let state = self.state();
         let log = state.groups.get(&group).filter(|log| log.fault.is_none())?;
         let first = log.next_live(from.0.max(1))?;
-        let mut collected = Collected::new(max_bytes);
-        let all = Ranges::from_spans(vec![Span::new(first, u64::MAX - 1)]);
+        let mut collected = EntryBuffer::new(max_bytes);
+        let all = Ranges::from_spans([Span::new(first, u64::MAX - 1)]);
         collect_cached(log, &all, first, &mut collected).then_some(collected.entries)
     }
 
-    /// Live entries from `from` on: up to `max_bytes` of payload, but at least one if there is
-    /// one. Compacted holes are skipped. Blocks on the disk for what the tail cache lacks.
+    /// Reads live entries starting at `from`, skipping compacted ones: up to `max_bytes` of
+    /// payload, but at least one entry if any exists. Blocks on the disk on a tail cache miss.
     pub fn read(
         &self,
         group: GroupId,
         from: Index,
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ReadError> {
-        let all = Ranges::from_spans(vec![Span::new(from.0.max(1), u64::MAX - 1)]);
+        let all = Ranges::from_spans([Span::new(from.0.max(1), u64::MAX - 1)]);
         self.collect(group, &all, max_bytes)
     }
 
-    /// Like [`read`](Self::read), of these indexes alone.
+    /// Like [`read`](Self::read), restricted to `ranges`.
     pub fn read_ranges(
         &self,
         group: GroupId,
         ranges: &[RangeInclusive<Index>],
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ReadError> {
-        let spans = ranges.iter().map(|range| range.start().0..=range.end().0);
-        let asked = Ranges::from_inclusive(&spans.collect::<Vec<_>>());
-        self.collect(group, &asked, max_bytes)
+        let requested = Ranges::from_indexes(ranges);
+        self.collect(group, &requested, max_bytes)
     }
 
     fn collect(
         &self,
         group: GroupId,
-        asked: &Ranges,
+        requested: &Ranges,
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ReadError> {
-        let mut collected = Collected::new(max_bytes);
+        let mut collected = EntryBuffer::new(max_bytes);
         loop {
-            let behind = collected.entries.last().map_or(1, |last| last.index.0 + 1);
-            match self.step(group, (asked, behind), &mut collected)? {
+            let next = collected.entries.last().map_or(1, |last| last.index.0 + 1);
+            match self.step(group, requested, next, &mut collected)? {
                 Step::End => return Ok(collected.entries),
                 Step::Cached => (),
                 Step::Lost(segment) => return Err(self.corrupt(group, segment, 0)),
                 Step::Disk(plan) => match plan.read(&mut collected) {
                     Ok(None) => (),
                     Ok(Some(_)) => return Ok(collected.entries),
-                    // Moved or dropped while we read: look it up again.
+                    // The entries were moved or dropped during the read; look them up again.
                     Err(_) if !self.is_current(&plan) => (),
-                    Err(Fail::Io(source)) => {
+                    Err(SegmentReadError::Io(source)) => {
                         let path = self.path(plan.segment);
                         return Err(ReadError::Io { path, source });
                     }
-                    Err(Fail::Corrupt(at)) => return Err(self.corrupt(group, plan.segment, at)),
+                    Err(SegmentReadError::Corrupt(at)) => {
+                        return Err(self.corrupt(group, plan.segment, at));
+                    }
                 },
             }
         }
@@ -156,25 +158,26 @@ impl LogView {
     fn step(
         &self,
         group: GroupId,
-        (asked, from): (&Ranges, u64),
-        collected: &mut Collected,
+        requested: &Ranges,
+        from: u64,
+        collected: &mut EntryBuffer,
     ) -> Result<Step, ReadError> {
         let state = self.state();
         let log = state.groups.get(&group).ok_or(ReadError::UnknownGroup { group })?;
         if let Some(Fault { file, offset }) = &log.fault {
             return Err(ReadError::Corrupt { group, file: self.dir.join(file), offset: *offset });
         }
-        let Some(first) = next_wanted(log, asked, from) else { return Ok(Step::End) };
+        let Some(first) = next_wanted(log, requested, from) else { return Ok(Step::End) };
         let before = collected.entries.len();
-        if collect_cached(log, asked, first, collected) {
+        if collect_cached(log, requested, first, collected) {
             let added = collected.entries.len() > before;
             return Ok(if added { Step::Cached } else { Step::End });
         }
-        Ok(plan(&state, (group, log), asked, first))
+        Ok(plan(&state, group, log, requested, first))
     }
 
-    /// False if the entries that `plan` looked for have moved or are gone.
-    fn is_current(&self, plan: &Plan) -> bool {
+    /// Returns false if the entries of `plan` have been moved or dropped.
+    fn is_current(&self, plan: &ReadPlan) -> bool {
         let state = self.state();
         let first = plan.wanted.first().map_or(0, |span| span.start);
         state.groups.get(&plan.group).and_then(|log| log.run_of(first)).is_some_and(|run| {
@@ -183,7 +186,7 @@ impl LogView {
         })
     }
 
-    /// Marks the group: what is damaged once is not served again.
+    /// Marks the group as faulty, so that it serves no further reads, and returns the error.
     fn corrupt(&self, group: GroupId, segment: u64, offset: u64) -> ReadError {
         let file = self.path(segment);
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -200,24 +203,29 @@ impl LogView {
     }
 }
 
-/// What is live and asked for, from here on.
-fn wanted<'a>(log: &'a Group, asked: &'a Ranges, within: Span) -> impl Iterator<Item = Span> + 'a {
-    asked.within(within).flat_map(|span| log.live(span))
+/// Iterates over the indexes in `within` that are both requested and live.
+fn wanted<'a>(
+    log: &'a Group,
+    requested: &'a Ranges,
+    within: Span,
+) -> impl Iterator<Item = Span> + 'a {
+    requested.within(within).flat_map(|span| log.live(span))
 }
 
-fn next_wanted(log: &Group, asked: &Ranges, from: u64) -> Option<u64> {
-    wanted(log, asked, Span::new(from, u64::MAX)).next().map(|span| span.start)
+fn next_wanted(log: &Group, requested: &Ranges, from: u64) -> Option<u64> {
+    wanted(log, requested, Span::new(from, u64::MAX)).next().map(|span| span.start)
 }
 
-/// Takes what is asked for from `first` on out of the tail cache. False if that one is not there.
-fn collect_cached(log: &Group, asked: &Ranges, first: u64, into: &mut Collected) -> bool {
+/// Collects requested entries from the tail cache, starting at `first`. Returns false if `first` is
+/// not cached.
+fn collect_cached(log: &Group, requested: &Ranges, first: u64, into: &mut EntryBuffer) -> bool {
     let Some(entries) = log.tail.from(first) else { return false };
-    // Most tails have no hole; then the first span is all there is to check.
+    // Most tails have no holes, so one lookup usually suffices.
     let mut live = Span::new(1, 0);
     for entry in entries {
         let index = entry.index.0;
         if index > live.end {
-            match wanted(log, asked, Span::new(index, u64::MAX)).next() {
+            match wanted(log, requested, Span::new(index, u64::MAX)).next() {
                 Some(next) => live = next,
                 None => break,
             }
@@ -233,8 +241,8 @@ fn collect_cached(log: &Group, asked: &Ranges, first: u64, into: &mut Collected)
     true
 }
 
-/// How to read `first` and what follows it in the same run.
-fn plan(state: &State, (group, log): (GroupId, &Group), asked: &Ranges, first: u64) -> Step {
+/// Plans the read of `first` and the following entries of its run.
+fn plan(state: &State, group: GroupId, log: &Group, requested: &Ranges, first: u64) -> Step {
     let Some(run) = log.run_of(first) else { return Step::End };
     let segment = state.segments.get(&run.segment);
     let open = segment.and_then(|segment| segment.open.clone());
@@ -242,8 +250,9 @@ fn plan(state: &State, (group, log): (GroupId, &Group), asked: &Ranges, first: u
         return Step::Lost(run.segment);
     };
     let last = log.tail.first().map_or(run.span.end, |cached| run.span.end.min(cached - 1));
-    let wanted = wanted(log, asked, Span::new(first, last.max(first))).take(MAX_SPANS).collect();
-    Step::Disk(Plan {
+    let wanted =
+        wanted(log, requested, Span::new(first, last.max(first))).take(MAX_SPANS).collect();
+    Step::Disk(ReadPlan {
         group,
         segment: run.segment,
         open,
@@ -253,5 +262,5 @@ fn plan(state: &State, (group, log): (GroupId, &Group), asked: &Ranges, first: u
     })
 }
 
-/// Ranges looked up at once; a fragmented log takes several rounds.
+/// Maximum number of ranges per plan. A fragmented log needs several plans.
 const MAX_SPANS: usize = 1024;

@@ -1,7 +1,7 @@
-//! The thread that owns the log, and the queue in front of it.
+//! Group commit: the write queue, and the writer thread that owns the log.
 //!
-//! Group commit without a timer: a batch is what arrived while the last one was being synced. One
-//! writer alone pays one fsync per write; a thousand writers share it.
+//! There is no timer: a batch consists of the submits that arrived during the previous fsync. A
+//! single client pays one fsync per write, and concurrent clients share it.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use super::admission::{Admission, Purpose, encoded_len};
-use super::housekeeping::{Job, JobDone, Told};
+use super::admission::{Admission, WriteClass, encoded_len};
+use super::housekeeping::{Job, JobControl, JobDone};
 use super::log::Log;
 use super::newest_marker::NewestMarker;
 use super::stats::Stats;
@@ -22,12 +22,12 @@ use crate::config::Config;
 use crate::error::{Fault, SubmitError, WriteError};
 use crate::types::{Durable, IoToken, Write};
 
-/// While the disk is full, how often to look whether space has come back.
-const FULL_RETRY: Duration = Duration::from_secs(1);
+/// Interval between allocation attempts while the disk is full.
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After so long without a write the newest batch is confirmed. A moment, so that a writer who
-/// waits for each write pays for one.
-const QUIET: Duration = Duration::from_millis(100);
+/// Idle time after which the last batch is confirmed. Without a delay, a client that waits for each
+/// write would pay for two fsyncs.
+const CONFIRM_DELAY: Duration = Duration::from_millis(100);
 
 /// The log sequence number (LSN) that follows the last durable batch. It never decreases, also
 /// across restarts, unless the files are corrupt or were replaced by an older copy. It advances
@@ -43,28 +43,28 @@ impl DurableLsn {
     }
 }
 
-/// What handles, writer and housekeeping share.
+/// The state that the handles, the writer and the housekeeping thread share.
 pub(crate) struct Shared {
     pub(crate) view: LogView,
     pub(crate) config: Config,
     pub(crate) lsn: DurableLsn,
     queue: Mutex<Queue>,
-    /// Something to do for the writer.
+    /// Wakes the writer.
     wake: Condvar,
-    /// The job that is under way.
-    told: Told,
+    /// Signals to the running job.
+    control: JobControl,
     durable: watch::Sender<Durable>,
-    /// Apart from `durable`, for who waits for nothing else: no batch wakes them.
+    /// Separate from `durable`, so that its receivers are not woken by every batch.
     failure: watch::Sender<Option<Arc<WriteError>>>,
 }
 
 struct Queue {
     submits: VecDeque<(Vec<Write>, usize)>,
-    /// Of `submits` and of the batch being written.
+    /// The size of `submits` and of the batch being written.
     bytes: usize,
     token: IoToken,
     admission: Admission,
-    room: Room,
+    space: SpaceCheck,
     done: Option<JobDone>,
     /// Number of spares to keep; the owner of the log needs the space of the others.
     shrink_to: Option<usize>,
@@ -73,41 +73,41 @@ struct Queue {
     stats: Stats,
 }
 
-/// Why writes are refused right now, if they are.
-struct Room {
+/// The cached result of the free-space check for each class of write.
+struct SpaceCheck {
     grow: Result<(), SubmitError>,
     free: Result<(), SubmitError>,
     upkeep: Result<(), SubmitError>,
 }
 
-impl Room {
+impl SpaceCheck {
     fn of(log: &Log) -> Self {
         Self {
-            grow: log.space_for(Purpose::Grow),
-            free: log.space_for(Purpose::Free),
-            upkeep: log.space_for(Purpose::Upkeep),
+            grow: log.space_for(WriteClass::Grow),
+            free: log.space_for(WriteClass::Free),
+            upkeep: log.space_for(WriteClass::Control),
         }
     }
 
-    fn for_purpose(&self, purpose: Purpose) -> Result<(), SubmitError> {
-        match purpose {
-            Purpose::Grow => self.grow.clone(),
-            Purpose::Free => self.free.clone(),
-            Purpose::Upkeep => self.upkeep.clone(),
+    fn for_class(&self, class: WriteClass) -> Result<(), SubmitError> {
+        match class {
+            WriteClass::Grow => self.grow.clone(),
+            WriteClass::Free => self.free.clone(),
+            WriteClass::Control => self.upkeep.clone(),
         }
     }
 }
 
 impl Shared {
     pub(crate) fn new(log: &mut Log) -> Self {
-        // From here on the queue decides what is admitted; the log takes what it gets.
+        // From now on, the queue does admission control instead of the log.
         let admission = std::mem::take(&mut log.admission);
         let queue = Queue {
             submits: VecDeque::new(),
             bytes: 0,
             token: IoToken(0),
             admission,
-            room: Room::of(log),
+            space: SpaceCheck::of(log),
             done: None,
             shrink_to: None,
             stopping: false,
@@ -120,13 +120,13 @@ impl Shared {
             lsn: DurableLsn(Arc::new(AtomicU64::new(log.active.position.lsn))),
             queue: Mutex::new(queue),
             wake: Condvar::new(),
-            told: Told::default(),
+            control: JobControl::default(),
             durable: watch::Sender::new(Durable::default()),
             failure: watch::Sender::new(None),
         }
     }
 
-    /// Held for bookkeeping only. Every change under it is complete before it can panic.
+    /// Locks the queue. Poisoning is ignored, because no update can panic halfway.
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -143,7 +143,7 @@ impl Shared {
         if queue.bytes + bytes > max {
             return Err(SubmitError::QueueFull);
         }
-        queue.room.for_purpose(Purpose::of(&writes, freeing))?;
+        queue.space.for_class(WriteClass::of(&writes, freeing))?;
         queue.admission.admit(&writes)?;
         queue.bytes += bytes;
         queue.submits.push_back((writes, bytes));
@@ -162,7 +162,7 @@ impl Shared {
         if queue.bytes + bytes > max {
             return Err(SubmitError::QueueFull);
         }
-        queue.room.for_purpose(if freeing { Purpose::Free } else { Purpose::Grow })
+        queue.space.for_class(if freeing { WriteClass::Free } else { WriteClass::Grow })
     }
 
     pub(crate) fn durable(&self) -> watch::Receiver<Durable> {
@@ -182,7 +182,7 @@ impl Shared {
         Stats { queue_bytes: queue.bytes as u64, ..queue.stats.clone() }
     }
 
-    /// Nothing is taken any more; whoever waits is told.
+    /// Rejects further submits and notifies all waiters.
     fn fail(&self, error: Arc<WriteError>) {
         self.queue().failed = true;
         self.failure.send_modify(|failure| {
@@ -193,15 +193,15 @@ impl Shared {
         });
     }
 
-    /// Lets the writer finish what is queued and end.
+    /// Makes the writer flush the queue and exit.
     pub(crate) fn stop(&self) {
         self.queue().stopping = true;
-        self.told.cancel.store(true, Ordering::Relaxed);
+        self.control.cancel.store(true, Ordering::Relaxed);
         self.wake.notify_one();
     }
 
     pub(crate) fn keep_free(&self, bytes: u64) {
-        self.told.keep_free_bytes.store(bytes, Ordering::Relaxed);
+        self.control.keep_free_bytes.store(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn shrink_to(&self, spares: usize) {
@@ -215,23 +215,23 @@ impl Shared {
     }
 }
 
-/// The owner of the log.
+/// The state of the writer thread.
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     log: Log,
     newest: NewestMarker,
     jobs: SyncSender<Job>,
-    /// When space was last looked for on a full disk.
+    /// The time of the last allocation attempt on a full disk.
     retried: Instant,
 }
 
-/// Held by a thread of the log: if it panics, the log has failed, and nobody waits for it for ever.
-pub(crate) struct Alarm {
+/// Fails the log if its thread panics, so that no caller waits forever.
+pub(crate) struct PanicGuard {
     pub(crate) shared: Arc<Shared>,
     pub(crate) dir: PathBuf,
 }
 
-impl Drop for Alarm {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let source = std::io::Error::other("a write-ahead log thread panicked");
@@ -241,20 +241,20 @@ impl Drop for Alarm {
     }
 }
 
-/// What the writer found in the queue.
+/// The work that the writer took from the queue.
 struct Input {
     submits: VecDeque<Vec<Write>>,
     bytes: usize,
     done: Option<JobDone>,
     stopping: bool,
-    /// Nothing has come for a while.
-    quiet: bool,
+    /// True if the wait for work timed out.
+    is_idle: bool,
 }
 
 impl Writer {
-    /// With the queue of jobs for a second thread: see [`work`].
+    /// Creates the writer, and the job queue for [`run_jobs`].
     pub(crate) fn new(log: Log, shared: Arc<Shared>) -> (Self, Receiver<Job>) {
-        // One job at a time is named, so the sender never waits.
+        // The log issues one job at a time, so sending never blocks.
         let (jobs, receiver) = sync_channel(1);
         let newest = NewestMarker::open(&log);
         (Self { shared, log, newest, jobs, retried: now() }, receiver)
@@ -263,66 +263,66 @@ impl Writer {
     /// Runs until the handles are gone or the log fails.
     pub(crate) fn run(mut self) {
         loop {
-            if let Err(error) = self.look_for_space().and_then(|()| self.give_work()) {
-                return self.fail(error);
+            if let Err(error) = self.retry_allocation().and_then(|()| self.dispatch_job()) {
+                return self.shared.fail(error);
             }
             let input = self.take();
             let stop = input.stopping && input.submits.is_empty();
             if let Err(error) = self.handle(input) {
-                return self.fail(error);
+                return self.shared.fail(error);
             }
             if stop {
                 if let Err(error) = self.log.confirm() {
-                    self.fail(error);
+                    self.shared.fail(error);
                 }
                 return;
             }
         }
     }
 
-    /// Waits for something to do.
+    /// Waits for work and takes up to one batch from the queue.
     fn take(&mut self) -> Input {
-        let patience = match (self.log.is_confirmed(), self.log.is_full()) {
-            (false, _) => Some(QUIET),
-            (true, true) => Some(FULL_RETRY),
+        let max_wait = match (self.log.is_confirmed(), self.log.is_full()) {
+            (false, _) => Some(CONFIRM_DELAY),
+            (true, true) => Some(DISK_FULL_RETRY_INTERVAL),
             (true, false) => None,
         };
-        let mut quiet = false;
+        let mut is_idle = false;
         let mut queue = self.shared.queue();
         loop {
             let idle = queue.submits.is_empty() && queue.done.is_none() && !queue.stopping;
             if !idle || queue.shrink_to.is_some() || self.log.staged_bytes() > 0 {
                 break;
             }
-            let Some(patience) = patience else {
+            let Some(max_wait) = max_wait else {
                 queue = self.shared.wake.wait(queue).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let waited = self.shared.wake.wait_timeout(queue, patience);
+            let waited = self.shared.wake.wait_timeout(queue, max_wait);
             let (guard, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
             queue = guard;
-            quiet = timeout.timed_out();
-            if quiet {
+            is_idle = timeout.timed_out();
+            if is_idle {
                 break;
             }
         }
         if let Some(spares) = queue.shrink_to.take() {
             self.log.release_spares(spares);
         }
-        let mut taken = Input {
+        let mut input = Input {
             submits: VecDeque::new(),
             bytes: 0,
             done: queue.done.take(),
             stopping: queue.stopping,
-            quiet,
+            is_idle,
         };
-        while taken.bytes < self.shared.config.batch_bytes
+        while input.bytes < self.shared.config.batch_bytes
             && let Some((writes, bytes)) = queue.submits.pop_front()
         {
-            taken.bytes += bytes;
-            taken.submits.push_back(writes);
+            input.bytes += bytes;
+            input.submits.push_back(writes);
         }
-        taken
+        input
     }
 
     fn handle(&mut self, input: Input) -> Result<(), Arc<WriteError>> {
@@ -336,15 +336,15 @@ impl Writer {
             self.log.stage_admitted(writes);
         }
         if self.log.staged_bytes() > 0 {
-            let begin = now();
+            let start = now();
             let token = self.log.flush()?;
-            self.log.stats.last_fsync = begin.elapsed();
+            self.log.stats.last_fsync = start.elapsed();
             self.publish(token, input.bytes);
         } else {
-            if input.quiet {
+            if input.is_idle {
                 self.log.confirm()?;
             }
-            // A submit of nothing is durable at once.
+            // An empty submit is durable immediately.
             let token = self.log.flush()?;
             self.publish(token, input.bytes);
         }
@@ -359,17 +359,17 @@ impl Writer {
             durable.token = token;
             newer
         });
-        self.shared.told.hurry.store(self.log.is_in_hurry(), Ordering::Relaxed);
-        let room = Room::of(&self.log);
+        self.shared.control.hurry.store(self.log.needs_spare_urgently(), Ordering::Relaxed);
+        let space = SpaceCheck::of(&self.log);
         let stats = self.log.stats();
         let mut queue = self.shared.queue();
         queue.bytes -= written;
-        queue.room = room;
+        queue.space = space;
         queue.stats = stats;
     }
 
-    fn look_for_space(&mut self) -> Result<(), Arc<WriteError>> {
-        if self.log.is_full() && self.retried.elapsed() >= FULL_RETRY {
+    fn retry_allocation(&mut self) -> Result<(), Arc<WriteError>> {
+        if self.log.is_full() && self.retried.elapsed() >= DISK_FULL_RETRY_INTERVAL {
             self.retried = now();
             self.log.retry_space();
             self.log.seal_dead_segment()?;
@@ -377,31 +377,27 @@ impl Writer {
         Ok(())
     }
 
-    fn give_work(&mut self) -> Result<(), Arc<WriteError>> {
+    fn dispatch_job(&mut self) -> Result<(), Arc<WriteError>> {
         if let Some(job) = self.log.next_job()
             && self.jobs.try_send(job).is_err()
         {
-            // The other thread is gone, which only a panic in it explains.
+            // Only a panic stops the housekeeping thread before the writer.
             let source = std::io::Error::other("the housekeeping thread has stopped");
             let path = self.log.dir().to_owned();
             return Err(self.log.fail(WriteError { action: "clean up", path, source }));
         }
         Ok(())
     }
-
-    fn fail(&self, error: Arc<WriteError>) {
-        self.shared.fail(error);
-    }
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long a sync took, and when to look for space")]
+#[expect(clippy::disallowed_methods, reason = "times fsyncs and allocation retries")]
 fn now() -> Instant {
     Instant::now()
 }
 
-/// Does the log's housekeeping until the writer is gone.
-pub(crate) fn work(shared: &Shared, jobs: &Receiver<Job>) {
+/// Runs housekeeping jobs until the writer exits.
+pub(crate) fn run_jobs(shared: &Shared, jobs: &Receiver<Job>) {
     while let Ok(job) = jobs.recv() {
-        shared.job_done(job.run(&shared.told));
+        shared.job_done(job.run(&shared.control));
     }
 }

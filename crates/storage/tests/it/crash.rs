@@ -1,20 +1,21 @@
-//! Power cuts at any moment: unsynced data lost, torn and reordered, names vanished.
+//! Power loss at any moment: unsynced data is lost, torn or reordered, and directory changes
+//! vanish.
 //!
-//! Every run is a function of its seed: `QUARTET_SIM_SEED=17 cargo test -p storage crash` replays
-//! one, `QUARTET_SIM_SEEDS=5000` runs more of them.
+//! Every run is determined by its seed. `QUARTET_SIM_SEED=17 cargo test -p storage crash` replays
+//! one, and `QUARTET_SIM_SEEDS=5000` runs more.
 
 use sim::Rng;
 
 use crate::world::{World, tiny};
 
-/// Runs a log through several power cuts and says what it lost, if anything.
+/// Runs a log through several power losses. Fails if it loses acknowledged data.
 pub(crate) fn survive(mut world: World, seed: u64) -> Result<World, String> {
     let mut rng = Rng::new(seed ^ 0x5eed);
     world.open_intact()?;
     for round in 0..6 {
         let round = |error: String| format!("round {round}: {error}");
         if rng.chance(3, 4) {
-            // Somewhere in the middle of a write, a sync, a rename, a rewrite.
+            // Lose power within a write, sync, rename or rewrite.
             world.disk.lose_power_at(rng.range(1..250));
         }
         world.steps(rng.range(1..60)).map_err(round)?;
@@ -24,24 +25,24 @@ pub(crate) fn survive(mut world: World, seed: u64) -> Result<World, String> {
             world.crash()
         }
         if rng.chance(1, 3) {
-            // And again while it recovers.
+            // Lose power again during recovery.
             world.disk.lose_power_at(rng.range(1..12));
             if let Ok(recovery) = world.try_open() {
-                world.settle(&recovery).map_err(round)?;
+                world.check_recovered(&recovery).map_err(round)?;
                 world.steps(rng.range(1..3)).map_err(round)?;
             }
             world.crash();
         }
         world.open_intact().map_err(round)?;
     }
-    // And then it goes on as if nothing had happened.
+    // The recovered log must work normally.
     world.steps(40)?;
     world.check()?;
     Ok(world)
 }
 
 #[test]
-pub(crate) fn nothing_acknowledged_is_lost_in_a_power_cut() {
+pub(crate) fn power_loss_keeps_acknowledged_writes() {
     let (mut rewritten, mut flushes, mut runs) = (0, 0, 0);
     for seed in sim::seeds(150) {
         let world = World::new(seed, tiny());
@@ -54,9 +55,9 @@ pub(crate) fn nothing_acknowledged_is_lost_in_a_power_cut() {
     assert!(flushes > 50 * runs || runs == 1, "most steps failed");
 }
 
-/// A kill -9 in the middle of writes is not a crash: everything handed to the kernel is there.
+/// Unlike a power loss, `kill -9` preserves everything that was passed to the kernel.
 #[test]
-pub(crate) fn a_killed_process_loses_nothing_it_wrote() {
+pub(crate) fn process_kill_keeps_all_writes() {
     for seed in sim::seeds(50) {
         let mut world = World::new(seed, tiny());
         world.open_intact().unwrap();
@@ -69,15 +70,15 @@ pub(crate) fn a_killed_process_loses_nothing_it_wrote() {
     }
 }
 
-/// A batch that was written but not synced when the process died is read back at the start. From
-/// then on it counts, so the start has to sync it.
+/// Recovery reads a batch that was written but not synced before the process died. That batch is
+/// then visible, so recovery must sync it.
 #[test]
-pub(crate) fn what_a_start_has_read_survives_the_next_power_cut() {
+pub(crate) fn recovered_batch_survives_next_power_loss() {
     for seed in sim::seeds(60) {
         let mut world = World::new(seed, tiny());
         world.open_intact().unwrap();
         world.steps(3).unwrap();
-        // Often right before a sync, of a batch, of a new segment, or of its name.
+        // This often hits just before the sync of a batch, a new segment or the directory.
         world.disk.lose_power_at(2 + seed % 20);
         while world.log().failure().is_none() {
             world.stage().unwrap();

@@ -1,5 +1,5 @@
-//! Damage of every kind at every place: what is served is what was written, and whatever
-//! acknowledged entry cannot be served is reported, never silently missing.
+//! Corruption of every kind at every offset: the log serves only what was written, and reports
+//! every acknowledged entry that it cannot serve.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,25 +13,25 @@ use storage::{Config, Log, LogView, OpenError, ReadError, Recovery};
 use crate::model::Model;
 use crate::world::{DIR, World, tiny};
 
-/// A log that ended well, and after which batches which model was acknowledged.
+/// A recorded run of a log, with the acknowledged state after each batch.
 struct Recorded {
     disk: SimDisk,
     config: Config,
     model: Model,
-    /// The file written last, how far it was after each flush, and what was acknowledged then.
+    /// For each flush: the newest segment, its used length, and the acknowledged state.
     steps: Vec<(PathBuf, u64, Model)>,
 }
 
-/// Records a run until `enough` of it.
+/// Records a run until `enough` returns true.
 fn record(seed: u64, config: Config, mut enough: impl FnMut(&World) -> bool) -> Recorded {
     let mut world = World::new(seed, config);
     world.open_intact().unwrap();
     let mut steps = Vec::new();
     while !enough(&world) {
-        assert!(world.flushes < 2_000, "the run never gets there");
+        assert!(world.flushes < 2_000, "the run never meets its end condition");
         world.stage().unwrap();
         assert!(world.flush());
-        assert!(world.tidy());
+        assert!(world.run_job());
         let newest = newest(&world.disk);
         let bytes = world.disk.contents(&newest).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1);
@@ -43,8 +43,8 @@ fn record(seed: u64, config: Config, mut enough: impl FnMut(&World) -> bool) -> 
     Recorded { disk: world.disk, config, model, steps }
 }
 
-/// The same with nothing to do at the end.
-fn at_rest(recorded: Recorded) -> Recorded {
+/// Confirms the last batch, as an idle log does.
+fn confirmed(recorded: Recorded) -> Recorded {
     let (mut log, _) = open(&recorded.disk, &recorded.config).unwrap();
     log.confirm().unwrap();
     drop(log);
@@ -65,14 +65,14 @@ fn open(disk: &SimDisk, config: &Config) -> Result<(Log, Recovery), OpenError> {
     Log::open(Arc::new(disk.clone()), Path::new(DIR), config.clone())
 }
 
-/// Every entry that is served is the one that was written; every acknowledged one is served, or
-/// its group is reported. Returns the groups that were.
-fn check_honest(log: &Log, recovery: &Recovery, model: &Model) -> BTreeSet<GroupId> {
+/// Asserts that every served entry is correct, and that every acknowledged one is served unless its
+/// group is reported as corrupt. Returns the reported groups.
+fn check_served_or_reported(log: &Log, recovery: &Recovery, model: &Model) -> BTreeSet<GroupId> {
     let view = log.view();
     let mut reported: BTreeSet<GroupId> = recovery.faulty.iter().map(|(group, _)| *group).collect();
     for (id, group) in &model.groups {
         let Some(state) = view.group(*id) else {
-            // A group that only damaged bytes spoke of cannot be named; the damage is.
+            // A group that only corrupt records mention is unknown, but the corruption is reported.
             assert!(!recovery.damage.is_empty() || recovery.torn.is_some(), "{id} vanished");
             continue;
         };
@@ -110,8 +110,7 @@ fn read_group(view: &LogView, group: GroupId) -> Result<Vec<storage::Entry>, Rea
     }
 }
 
-/// The prefix that was acknowledged when the file was `len` bytes long is all there, and what is
-/// there is a prefix: the cut falls between batches.
+/// Asserts that the log holds exactly the batches that end within the first `len` bytes.
 fn check_cut(recorded: &Recorded, path: &Path, len: u64, log: &Log, recovery: &Recovery) {
     assert!(recovery.faulty.is_empty() && recovery.damage.is_empty(), "len {len}: {recovery:?}");
     let mut expected = None;
@@ -128,17 +127,17 @@ fn check_cut(recorded: &Recorded, path: &Path, len: u64, log: &Log, recovery: &R
 }
 
 #[test]
-pub(crate) fn a_cut_at_any_byte_loses_only_what_was_not_yet_written() {
+pub(crate) fn truncation_at_any_byte_keeps_complete_batches() {
     let recorded = small_run();
     let path = newest(&recorded.disk);
     let bytes = recorded.disk.contents(&path).unwrap();
     let end = recorded.steps.last().unwrap().1;
-    // The head is durable before the file has its name, so the cuts begin behind it.
+    // The headers and checkpoints are durable before the file is renamed, so start after them.
     let head = 1024 + 2 * 512;
     for len in head..=end {
         let keep = usize::try_from(len).unwrap();
         for zeros in [false, true] {
-            // The file ends there, or is zeros from there on.
+            // Truncate the file, or zero it from there on.
             let mut cut = bytes[..keep].to_vec();
             if zeros {
                 cut.resize(bytes.len(), 0);
@@ -151,16 +150,15 @@ pub(crate) fn a_cut_at_any_byte_loses_only_what_was_not_yet_written() {
     }
 }
 
-/// Small enough that every bit can be flipped, and several groups with all kinds of records.
+/// A run with several groups and all record types that is small enough to flip every bit.
 fn small_run() -> Recorded {
     let config = Config { segment_bytes: 16 << 10, queue_bytes: 4 << 10, ..tiny() };
     record(4, config, |world| world.flushes == 6)
 }
 
-/// One bit of every byte, each of the eight in turn; all of them if `QUARTET_SIM_SEEDS` asks for
-/// a long run.
+/// Flips every seventh bit, or every bit if `QUARTET_SIM_SEEDS` requests a long run.
 #[test]
-pub(crate) fn every_flipped_bit_of_the_newest_segment_is_noticed() {
+pub(crate) fn bit_flip_in_newest_segment_is_detected() {
     let recorded = small_run();
     let path = newest(&recorded.disk);
     let end = recorded.steps.last().unwrap().1;
@@ -168,40 +166,42 @@ pub(crate) fn every_flipped_bit_of_the_newest_segment_is_noticed() {
     for bit in (0..end * 8).step_by(every) {
         let disk = recorded.disk.fork(bit);
         disk.flip_bit(&path, bit);
-        let told = match open(&disk, &recorded.config) {
+        let detected = match open(&disk, &recorded.config) {
             Ok((log, recovery)) => {
-                assert_eq!(recovery.torn, None, "bit {bit}: damage was cut like a torn tail");
-                let reported = check_honest(&log, &recovery, &recorded.model);
+                assert_eq!(
+                    recovery.torn, None,
+                    "bit {bit}: corruption was truncated as a torn tail"
+                );
+                let reported = check_served_or_reported(&log, &recovery, &recorded.model);
                 !reported.is_empty() || !recovery.damage.is_empty()
             }
             Err(OpenError::Corrupt { .. }) => true,
             Err(error) => panic!("bit {bit}: {error}"),
         };
-        // There are two headers, so one may be damaged unnoticed; behind them nothing may.
-        assert!(told || bit < 1024 * 8, "bit {bit} changed nothing that anyone noticed");
+        // Only corruption of the redundant segment headers may go unreported.
+        assert!(detected || bit < 1024 * 8, "bit {bit} was not detected");
     }
 }
 
-/// The newest segment is a recycled file, full of its former life.
+/// A run whose newest segment is a recycled file with old content.
 fn recycled_run() -> Recorded {
     let config = Config { segment_bytes: 8 << 10, queue_bytes: 2 << 10, ..tiny() };
-    let mut seen = 0;
+    let mut recycled_flushes = 0;
     record(5, config, |world| {
         let newest = (world.flushes > 0).then(|| newest(&world.disk));
         let bytes = newest.and_then(|path| world.disk.contents(&path));
-        // Byte 17 of a header says whether the rest is zeros.
+        // Byte 17 of the header is the `zeroed` flag.
         let recycled = bytes.is_some_and(|bytes| bytes[17] == 0);
-        seen = if recycled { seen + 1 } else { 0 };
-        seen == 4
+        recycled_flushes = if recycled { recycled_flushes + 1 } else { 0 };
+        recycled_flushes == 4
     })
 }
 
-/// Every bit of the file, also of what was never written: whatever of it means something is missed
-/// when it changes; of the rest nothing is ever served.
+/// Flips bits throughout the file, including its unused space.
 #[test]
-pub(crate) fn at_rest_no_flipped_bit_is_taken_for_a_torn_write() {
+pub(crate) fn bit_flip_in_confirmed_log_is_not_torn_tail() {
     for (recorded, fresh) in [(small_run(), true), (recycled_run(), false)] {
-        let recorded = at_rest(recorded);
+        let recorded = confirmed(recorded);
         let path = newest(&recorded.disk);
         let bytes = recorded.disk.contents(&path).unwrap();
         let end = end_of_batches(&bytes);
@@ -209,34 +209,37 @@ pub(crate) fn at_rest_no_flipped_bit_is_taken_for_a_torn_write() {
         for bit in (0..bytes.len() as u64 * 8).step_by(every) {
             let disk = recorded.disk.fork(bit);
             disk.flip_bit(&path, bit);
-            let place = format!("bit {bit} of {} bytes, batches end at {end}", bytes.len());
+            let context = format!("bit {bit} of {} bytes, batches end at {end}", bytes.len());
             let (log, recovery) = match open(&disk, &recorded.config) {
                 Ok(opened) => opened,
-                Err(error) => panic!("{place}: {error}"),
+                Err(error) => panic!("{context}: {error}"),
             };
-            let reported = check_honest(&log, &recovery, &recorded.model);
-            let told = !reported.is_empty() || !recovery.damage.is_empty();
+            let reported = check_served_or_reported(&log, &recovery, &recorded.model);
+            let detected = !reported.is_empty() || !recovery.damage.is_empty();
             let confirmation = end - 512;
             match bit / 8 {
-                // The empty batch at the end costs nobody anything, torn or damaged.
+                // The final empty batch affects no group, whether it appears torn or corrupt.
                 at if confirmation <= at && at < end => {
-                    assert!(told || recovery.torn.is_some(), "{place}: nobody noticed");
-                    assert!(reported.is_empty(), "{place}: blamed {reported:?}");
+                    assert!(detected || recovery.torn.is_some(), "{context}: not detected");
+                    assert!(reported.is_empty(), "{context}: blamed {reported:?}");
                 }
                 at if at < end => {
-                    assert!(told, "{place}: nobody noticed");
-                    assert_eq!(recovery.torn, None, "{place}: damage was cut like a torn tail");
+                    assert!(detected, "{context}: not detected");
+                    assert_eq!(
+                        recovery.torn, None,
+                        "{context}: corruption was truncated as a torn tail"
+                    );
                 }
-                // Zeros that are none look like the rest of a torn write, and are cut.
-                _ if fresh => assert!(recovery.torn.is_some(), "{place}: nobody noticed"),
-                // What the file held in a former life is not read.
-                _ => assert!(!told && recovery.torn.is_none(), "{place}: {recovery:?}"),
+                // A flipped bit in zeroed space looks like a torn write and is erased.
+                _ if fresh => assert!(recovery.torn.is_some(), "{context}: not detected"),
+                // The old content of a recycled file is ignored.
+                _ => assert!(!detected && recovery.torn.is_none(), "{context}: {recovery:?}"),
             }
         }
     }
 }
 
-/// Behind the last trailer that has the segment's salt.
+/// Returns the offset after the last trailer with the segment's salt.
 fn end_of_batches(bytes: &[u8]) -> u64 {
     let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap());
     let ours = |end: &usize| {
@@ -248,7 +251,7 @@ fn end_of_batches(bytes: &[u8]) -> u64 {
     ends.filter(ours).max().expect("something was written") as u64
 }
 
-/// With live entries in a sealed segment and in a cold one.
+/// A run with live entries in both a sealed hot segment and a cold one.
 fn long_run() -> Recorded {
     record(3, tiny(), |world| {
         let sealed = segments(&world.disk, "wal").len() > 1;
@@ -256,9 +259,9 @@ fn long_run() -> Recorded {
     })
 }
 
-/// The same over a log with sealed and cold segments: a bit of every few bytes.
+/// Flips a sample of bits in sealed and cold segments.
 #[test]
-pub(crate) fn flipped_bits_in_old_segments_hit_only_the_groups_that_live_there() {
+pub(crate) fn bit_flip_in_old_segment_affects_only_its_groups() {
     let recorded = long_run();
     let (mut spared, mut hit) = (0, 0);
     for path in recorded.disk.files() {
@@ -270,7 +273,7 @@ pub(crate) fn flipped_bits_in_old_segments_hit_only_the_groups_that_live_there()
             let disk = recorded.disk.fork(bit);
             disk.flip_bit(&path, bit);
             let (log, recovery) = open(&disk, &recorded.config).unwrap();
-            let reported = check_honest(&log, &recovery, &recorded.model);
+            let reported = check_served_or_reported(&log, &recovery, &recorded.model);
             hit += reported.len();
             spared += recorded.model.groups.len() - reported.len();
         }
@@ -279,9 +282,9 @@ pub(crate) fn flipped_bits_in_old_segments_hit_only_the_groups_that_live_there()
     assert!(spared > hit, "most groups are spared: {spared} to {hit}");
 }
 
-/// Behind the back of an open log, which has already seen that all was well.
+/// The corruption happens after recovery has verified the files.
 #[test]
-pub(crate) fn a_bit_that_flips_under_an_open_log_is_not_served() {
+pub(crate) fn bit_flip_after_open_is_not_served() {
     let recorded = long_run();
     let mut hit = 0;
     for path in segments(&recorded.disk, "wal").into_iter().chain(segments(&recorded.disk, "cold"))
@@ -291,14 +294,14 @@ pub(crate) fn a_bit_that_flips_under_an_open_log_is_not_served() {
             let disk = recorded.disk.fork(bit);
             let (log, recovery) = open(&disk, &recorded.config).unwrap();
             disk.flip_bit(&path, bit);
-            hit += check_honest(&log, &recovery, &recorded.model).len();
+            hit += check_served_or_reported(&log, &recovery, &recorded.model).len();
         }
     }
     assert!(hit > 10, "some flips hit live entries: {hit}");
 }
 
 #[test]
-pub(crate) fn a_lost_segment_is_reported_by_the_groups_that_lived_there() {
+pub(crate) fn missing_segment_marks_its_groups_faulty() {
     let recorded = long_run();
     let mut hit = 0;
     for path in segments(&recorded.disk, "wal").into_iter().chain(segments(&recorded.disk, "cold"))
@@ -309,17 +312,17 @@ pub(crate) fn a_lost_segment_is_reported_by_the_groups_that_lived_there() {
         let disk = recorded.disk.fork(1);
         disk.lose_file(&path);
         let (log, recovery) = open(&disk, &recorded.config).unwrap();
-        hit += check_honest(&log, &recovery, &recorded.model).len();
+        hit += check_served_or_reported(&log, &recovery, &recorded.model).len();
     }
     assert!(hit > 0);
 }
 
 #[test]
-pub(crate) fn zeroed_sectors_in_the_middle_are_damage_and_not_a_torn_tail() {
+pub(crate) fn zeroed_middle_sector_is_corruption() {
     let recorded = small_run();
     let path = newest(&recorded.disk);
     let bytes = recorded.disk.contents(&path).unwrap();
-    // All but the last batch: whatever is followed by a later batch was acknowledged.
+    // Skip the last batch: only a batch with a successor is known to be acknowledged.
     let last = recorded.steps[recorded.steps.len() - 2].1;
     for sector in (1024 + 2 * 512) / 512..last / 512 {
         let at = usize::try_from(sector * 512).unwrap();
@@ -330,13 +333,13 @@ pub(crate) fn zeroed_sectors_in_the_middle_are_damage_and_not_a_torn_tail() {
         let (log, recovery) = open(&disk, &recorded.config).unwrap();
         assert_eq!(recovery.torn, None, "sector {sector}");
         assert!(!recovery.damage.is_empty(), "sector {sector}");
-        check_honest(&log, &recovery, &recorded.model);
+        check_served_or_reported(&log, &recovery, &recorded.model);
     }
 }
 
-/// What a misdirected write leaves: intact, but not what belongs there.
+/// Simulates a misdirected write: an intact batch at the wrong offset.
 #[test]
-pub(crate) fn a_batch_in_the_place_of_another_is_noticed() {
+pub(crate) fn misdirected_batch_is_detected() {
     let recorded = small_run();
     let path = newest(&recorded.disk);
     let bytes = recorded.disk.contents(&path).unwrap();
@@ -354,14 +357,14 @@ pub(crate) fn a_batch_in_the_place_of_another_is_noticed() {
         disk.replace(&path, bad);
         let (log, recovery) = open(&disk, &recorded.config).unwrap();
         assert!(!recovery.damage.is_empty(), "batch {b} stood in for batch {a}");
-        check_honest(&log, &recovery, &recorded.model);
+        check_served_or_reported(&log, &recovery, &recorded.model);
         swapped += 1;
     }
     assert!(swapped > 0, "no two batches of one length");
 }
 
 #[test]
-pub(crate) fn damage_stays_reported_until_the_group_is_reset_or_removed() {
+pub(crate) fn corruption_is_reported_until_group_reset() {
     let recorded = small_run();
     let path = newest(&recorded.disk);
     let disk = recorded.disk.fork(1);

@@ -1,4 +1,4 @@
-//! No space left, and disks that fail: refused early, or stopped for good; nothing in between.
+//! Full and failing disks: a full disk rejects writes up front, and an I/O error stops the log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ fn hard_state(term: u64) -> Write {
     Write::HardState { group: GROUP, hard_state }
 }
 
-/// Writes until refused; returns the last index and why.
+/// Appends until a write is rejected. Returns the last index and the error.
 pub(crate) fn fill(world: &mut World, mut index: u64) -> (u64, SubmitError) {
     loop {
         match world.log().stage(vec![append(index + 1)]) {
@@ -31,25 +31,25 @@ pub(crate) fn fill(world: &mut World, mut index: u64) -> (u64, SubmitError) {
             Err(error) => return (index, error),
         }
         assert!(world.flush(), "a full disk is not a failed one");
-        assert!(world.tidy());
+        assert!(world.run_job());
     }
 }
 
-/// Fills the disk, then checks what a full disk owes.
-pub(crate) fn full_disk_goes_on(seed: u64) -> Result<(), String> {
+/// Fills the disk and checks that the log stays readable and can reclaim space.
+pub(crate) fn check_full_disk(seed: u64) -> Result<(), String> {
     let mut world = World::new(seed, tiny());
     world.try_open()?;
     world.disk.set_capacity(Some(400 << 10));
-    let (mut last, refusal) = fill(&mut world, 0);
-    if refusal != SubmitError::DiskFull || last < 100 {
-        return Err(format!("refused at {last}: {refusal}"));
+    let (mut last, rejection) = fill(&mut world, 0);
+    if rejection != SubmitError::DiskFull || last < 100 {
+        return Err(format!("rejected at {last}: {rejection}"));
     }
-    // Acknowledgements and deletes are entries too.
+    // Space-reclaiming entries, such as acks and deletes, are still accepted.
     for _ in 0..5 {
         let freeing = Entry::command(Term(1), Index(last + 1), Bytes::new());
         let write = Write::Append { group: GROUP, entries: vec![freeing] };
         let staged = world.log().stage_freeing(vec![write]);
-        staged.map_err(|error| format!("what frees was refused: {error}"))?;
+        staged.map_err(|error| format!("space-reclaiming entry rejected: {error}"))?;
         last += 1;
         if !world.flush() {
             return Err("the log failed".to_owned());
@@ -57,7 +57,7 @@ pub(crate) fn full_disk_goes_on(seed: u64) -> Result<(), String> {
     }
     for term in 1..50 {
         let staged = world.log().stage(vec![hard_state(term)]);
-        staged.map_err(|error| format!("hard state {term} refused: {error}"))?;
+        staged.map_err(|error| format!("hard state {term} rejected: {error}"))?;
         if !world.flush() {
             return Err("the log failed".to_owned());
         }
@@ -67,16 +67,16 @@ pub(crate) fn full_disk_goes_on(seed: u64) -> Result<(), String> {
     {
         return Err("not everything can be read".to_owned());
     }
-    // A compaction frees segments, and then entries are taken again.
+    // A compaction frees segments, after which entries are accepted again.
     let compact = Write::Compact { group: GROUP, through: Index(last), keep: vec![] };
-    world.log().stage(vec![compact]).map_err(|error| format!("compaction refused: {error}"))?;
+    world.log().stage(vec![compact]).map_err(|error| format!("compaction rejected: {error}"))?;
     for _ in 0..10 {
         world.flush();
-        world.tidy();
+        world.run_job();
     }
-    let (more, refusal) = fill(&mut world, last);
-    if refusal != SubmitError::DiskFull || more < last + 50 {
-        return Err(format!("took {} entries after space came back: {refusal}", more - last));
+    let (more, rejection) = fill(&mut world, last);
+    if rejection != SubmitError::DiskFull || more < last + 50 {
+        return Err(format!("took {} entries after space came back: {rejection}", more - last));
     }
     world.kill();
     let recovery = world.try_open()?;
@@ -89,12 +89,12 @@ pub(crate) fn full_disk_goes_on(seed: u64) -> Result<(), String> {
 }
 
 #[test]
-pub(crate) fn a_full_disk_refuses_entries_and_takes_what_frees_space() {
-    full_disk_goes_on(1).unwrap();
+pub(crate) fn full_disk_accepts_only_space_reclaiming_writes() {
+    check_full_disk(1).unwrap();
 }
 
 #[test]
-pub(crate) fn space_that_comes_back_from_outside_is_found() {
+pub(crate) fn externally_freed_space_is_used() {
     let mut world = World::new(1, tiny());
     world.try_open().unwrap();
     world.disk.set_capacity(Some(300 << 10));
@@ -103,14 +103,14 @@ pub(crate) fn space_that_comes_back_from_outside_is_found() {
     world.disk.set_capacity(None);
     world.log().retry_space();
     while world.log().is_full() {
-        assert!(world.tidy());
+        assert!(world.run_job());
     }
-    assert!(world.tidy());
+    assert!(world.run_job());
     world.log().stage(vec![append(last + 1)]).unwrap();
     assert!(world.flush());
 }
 
-/// B33: a sync that failed once is never trusted again, although the next would succeed.
+/// A failed sync stops the log, even though a retry would succeed.
 pub(crate) fn failed_sync_is_final(seed: u64) -> Result<(), String> {
     for nth in 1..12 {
         let mut world = World::new(seed * 100 + nth, tiny());
@@ -121,30 +121,30 @@ pub(crate) fn failed_sync_is_final(seed: u64) -> Result<(), String> {
         let failed = world.log().failure().is_some();
         if failed {
             if world.log().stage(vec![hard_state(1)]) != Err(SubmitError::Failed) {
-                return Err("a failed log takes writes".to_owned());
+                return Err("a failed log accepts writes".to_owned());
             }
             if world.flush() || world.log().next_job().is_some() {
-                return Err("a failed log goes on".to_owned());
+                return Err("a failed log keeps working".to_owned());
             }
         }
         world.crash();
         world.open_intact().map_err(|error| format!("sync {nth}: {error}"))?;
         if !failed {
-            return Err(format!("nobody noticed the failed sync {nth}"));
+            return Err(format!("failed sync {nth} was not detected"));
         }
     }
     Ok(())
 }
 
 #[test]
-pub(crate) fn the_first_failed_sync_is_the_last() {
+pub(crate) fn failed_sync_stops_log() {
     for seed in sim::seeds(10) {
         failed_sync_is_final(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
 
 #[test]
-pub(crate) fn the_first_failed_write_is_the_last() {
+pub(crate) fn failed_write_stops_log() {
     for seed in sim::seeds(30) {
         let mut world = World::new(seed, tiny());
         world.open_intact().unwrap();
@@ -163,17 +163,17 @@ pub(crate) fn the_first_failed_write_is_the_last() {
     }
 }
 
-/// Through the handle: the failure is announced, and nothing is acknowledged after it.
+/// The handle reports the failure and acknowledges nothing after it.
 #[test]
-pub(crate) fn a_failed_log_says_so_to_everyone_who_waits() {
+pub(crate) fn log_failure_notifies_all_waiters() {
     let disk = SimDisk::new(1);
     let (wal, _) = Wal::open(Arc::new(disk.clone()), Path::new(DIR), tiny()).unwrap();
     let (mut durable, failure) = (wal.durable(), wal.failure());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let token = wal.submit(vec![append(1)]).unwrap();
     runtime.block_on(durable.wait_for(|durable| durable.token >= token)).unwrap();
-    assert!(!failure.has_changed().unwrap(), "no batch wakes who waits for the end alone");
-    // Housekeeping syncs too; whoever meets it, it is the end.
+    assert!(!failure.has_changed().unwrap(), "a batch must not wake failure receivers");
+    // The next sync is the writer's or a background job's; either failure stops the log.
     disk.fail_sync(1);
     let second = wal.submit(vec![append(2)]).unwrap();
     let end = runtime
@@ -186,9 +186,9 @@ pub(crate) fn a_failed_log_says_so_to_everyone_who_waits() {
     assert_eq!(wal.submit(vec![append(3)]), Err(SubmitError::Failed));
 }
 
-/// Also while the log is never idle.
+/// The writer retries the allocation even if it is never idle.
 #[test]
-fn the_handle_finds_space_that_came_back() {
+fn busy_writer_detects_freed_space() {
     let disk = SimDisk::new(1);
     disk.set_capacity(Some(300 << 10));
     let (wal, _) = Wal::open(Arc::new(disk.clone()), Path::new(DIR), tiny()).unwrap();
@@ -214,7 +214,7 @@ fn the_handle_finds_space_that_came_back() {
     assert_eq!(wal.read(GROUP, Index(1), usize::MAX).unwrap().len() as u64, next - 1);
     disk.set_capacity(None);
     while wal.submit(vec![append(next)]).is_err() {
-        // Writes nothing, and keeps the writer busy.
+        // An empty submit keeps the writer busy without using space.
         wait(wal.submit(vec![]).unwrap());
     }
 }

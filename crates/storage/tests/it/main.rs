@@ -1,4 +1,4 @@
-//! What the log promises, from the outside: one module per way to break it.
+//! Black-box tests of the log's guarantees, with one module per kind of fault.
 
 #[cfg(test)]
 mod model;

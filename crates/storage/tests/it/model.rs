@@ -1,4 +1,4 @@
-//! The log as it should be: maps in memory. And a random user who writes to both.
+//! An in-memory reference model of the log, and a random workload for both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -8,13 +8,13 @@ use consensus::{GroupId, HardState, Index, NodeId, Term};
 use sim::Rng;
 use storage::{Entry, EntryKind, LogView, Write};
 
-/// What a log holds.
+/// The expected content of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Model {
     pub(crate) groups: BTreeMap<GroupId, ModelGroup>,
 }
 
-/// One group, without any cleverness.
+/// The expected content of one group's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ModelGroup {
     pub(crate) hard_state: HardState,
@@ -77,7 +77,7 @@ impl Model {
         }
     }
 
-    /// Says how a log differs, if it does.
+    /// Returns a description of the first difference between the model and the log.
     pub(crate) fn compare(&self, view: &LogView, rng: &mut Rng) -> Result<(), String> {
         let groups: Vec<GroupId> = self.groups.keys().copied().collect();
         if view.groups() != groups {
@@ -143,8 +143,9 @@ impl ModelGroup {
         let wanted = start..=start + rng.range(0..20);
         let missing = view.missing(id, &[Index(*wanted.start())..=Index(*wanted.end())]);
         let is_missing = |index: &u64| missing.iter().any(|range| range.contains(&Index(*index)));
-        let asked = [Index(*wanted.start())..=Index(*wanted.end())];
-        let read = view.read_ranges(id, &asked, usize::MAX).map_err(|error| error.to_string())?;
+        let requested = [Index(*wanted.start())..=Index(*wanted.end())];
+        let read =
+            view.read_ranges(id, &requested, usize::MAX).map_err(|error| error.to_string())?;
         let read: Vec<u64> = read.iter().map(|entry| entry.index.0).collect();
         let expected: Vec<u64> = self.entries.range(wanted.clone()).map(|(at, _)| *at).collect();
         if read != expected {
@@ -157,7 +158,7 @@ impl ModelGroup {
     }
 }
 
-/// Index, term and the start of the payload of each.
+/// Formats the index, term and payload prefix of each entry.
 fn names(entries: &[Entry]) -> String {
     let name = |entry: &Entry| {
         let text = String::from_utf8_lossy(&entry.payload);
@@ -167,7 +168,7 @@ fn names(entries: &[Entry]) -> String {
     entries.iter().map(name).collect::<Vec<_>>().join(" ")
 }
 
-/// Everything live, in pieces of random size.
+/// Reads all live entries, in batches of random size.
 pub(crate) fn read_all(
     view: &LogView,
     group: GroupId,
@@ -184,8 +185,8 @@ pub(crate) fn read_all(
     }
 }
 
-/// Draws writes that fit the model.
-pub(crate) struct User {
+/// Generates random writes that are valid for the model.
+pub(crate) struct Workload {
     pub(crate) rng: Rng,
     pub(crate) groups: u64,
     /// Ids are never used again.
@@ -193,7 +194,7 @@ pub(crate) struct User {
     payloads: u64,
 }
 
-impl User {
+impl Workload {
     pub(crate) fn new(rng: Rng, groups: u64) -> Self {
         Self { rng, groups, removed: BTreeSet::new(), payloads: 0 }
     }
@@ -249,23 +250,23 @@ impl User {
         (0..count).map(next).collect()
     }
 
-    /// Some of what is missing, and of what is there.
+    /// Generates a backfill of both missing and present entries.
     fn refill(&mut self, log: &ModelGroup) -> Vec<Entry> {
         let mut entries = Vec::new();
         let mut index = self.rng.range(1..log.base + 2);
         while index <= log.base && entries.len() < 8 {
             let earlier = self.rng.range(0..log.base_term + 1);
             let term = if index == log.base { log.base_term } else { earlier };
-            // Another member has the same, where this one has it.
-            let known = log.entries.get(&index).cloned();
-            let (term, payload) = known.unwrap_or_else(|| (term, self.payload()));
+            // An entry that this log has is identical on the other member.
+            let existing = log.entries.get(&index).cloned();
+            let (term, payload) = existing.unwrap_or_else(|| (term, self.payload()));
             entries.push(entry(Term(term), index, payload));
             index += self.rng.range(1..4);
         }
         entries
     }
 
-    /// Never the same twice: an entry in the place of another would be noticed.
+    /// Generates a unique payload, so that a misplaced entry is detected.
     fn payload(&mut self) -> Bytes {
         self.payloads += 1;
         let len = match self.rng.range(0..10) {
@@ -298,7 +299,7 @@ impl User {
     }
 }
 
-/// Every kind of entry takes part; which one shows in its index.
+/// Creates an entry whose kind derives from its index, so that all kinds are covered.
 fn entry(term: Term, index: u64, payload: Bytes) -> Entry {
     let kind = EntryKind::from_number((index % 3) as u8).expect("there are three kinds");
     Entry { term, index: Index(index), kind, payload }

@@ -1,4 +1,5 @@
-//! The log against maps in memory, for any sequence of what a user and an operator can do.
+//! Property test: the log matches the reference model after any sequence of writes, jobs and
+//! crashes.
 
 use proptest::prelude::*;
 
@@ -8,7 +9,7 @@ use crate::world::{World, tiny};
 enum Action {
     Stage,
     Flush,
-    Tidy,
+    RunJob,
     Check,
     Kill,
     Crash,
@@ -18,7 +19,7 @@ fn any_action() -> impl Strategy<Value = Action> {
     prop_oneof![
         12 => Just(Action::Stage),
         6 => Just(Action::Flush),
-        6 => Just(Action::Tidy),
+        6 => Just(Action::RunJob),
         2 => Just(Action::Check),
         1 => Just(Action::Kill),
         1 => Just(Action::Crash),
@@ -29,7 +30,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_log_equals_the_oracle(
+    fn log_matches_model(
         seed in any::<u64>(),
         actions in proptest::collection::vec(any_action(), 1..250),
     ) {
@@ -41,7 +42,7 @@ proptest! {
                     world.stage().map_err(TestCaseError::fail)?;
                 }
                 Action::Flush => prop_assert!(world.flush()),
-                Action::Tidy => prop_assert!(world.tidy()),
+                Action::RunJob => prop_assert!(world.run_job()),
                 Action::Check => world.check().map_err(TestCaseError::fail)?,
                 Action::Kill => {
                     world.kill();

@@ -1,4 +1,4 @@
-//! A fault in the log's own threads ends the log: nobody may wait for a thread that is gone.
+//! A panic in one of the log's threads fails the log, so that no caller waits forever.
 
 use std::io;
 use std::path::Path;
@@ -9,18 +9,18 @@ use bytes::Bytes;
 use consensus::{GroupId, Index, Term};
 use storage::{Config, Entry, File, FileSystem, Lock, RealFileSystem, SubmitError, Wal, Write};
 
-/// Panics on every write, once it is told to.
+/// A file system that panics on every write once it is armed.
 #[derive(Clone, Default)]
-struct Bomb {
+struct PanickingFs {
     is_armed: Arc<AtomicBool>,
 }
 
-struct BombFile {
+struct PanickingFile {
     file: Arc<dyn File>,
-    bomb: Bomb,
+    file_system: PanickingFs,
 }
 
-impl FileSystem for Bomb {
+impl FileSystem for PanickingFs {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         RealFileSystem.create_dir_all(dir)
     }
@@ -30,11 +30,14 @@ impl FileSystem for Bomb {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(BombFile { file: RealFileSystem.create(path)?, bomb: self.clone() }))
+        Ok(Arc::new(PanickingFile {
+            file: RealFileSystem.create(path)?,
+            file_system: self.clone(),
+        }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(BombFile { file: RealFileSystem.open(path)?, bomb: self.clone() }))
+        Ok(Arc::new(PanickingFile { file: RealFileSystem.open(path)?, file_system: self.clone() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -58,7 +61,7 @@ impl FileSystem for Bomb {
     }
 }
 
-impl File for BombFile {
+impl File for PanickingFile {
     fn size(&self) -> io::Result<u64> {
         self.file.size()
     }
@@ -68,7 +71,7 @@ impl File for BombFile {
     }
 
     fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
-        assert!(!self.bomb.is_armed.load(Ordering::Relaxed), "told to");
+        assert!(!self.file_system.is_armed.load(Ordering::Relaxed), "injected panic");
         self.file.write_at(bytes, position)
     }
 
@@ -82,11 +85,11 @@ impl File for BombFile {
 }
 
 #[tokio::test]
-async fn a_panic_of_the_writer_is_a_failure_of_the_log() {
+async fn writer_panic_fails_log() {
     let dir = tempfile::tempdir().unwrap();
-    let bomb = Bomb::default();
-    let (wal, _) = Wal::open(Arc::new(bomb.clone()), dir.path(), Config::default()).unwrap();
-    bomb.is_armed.store(true, Ordering::Relaxed);
+    let file_system = PanickingFs::default();
+    let (wal, _) = Wal::open(Arc::new(file_system.clone()), dir.path(), Config::default()).unwrap();
+    file_system.is_armed.store(true, Ordering::Relaxed);
     let append = || {
         let entry = Entry::command(Term(1), Index(1), Bytes::from_static(b"x"));
         vec![Write::Append { group: GroupId(1), entries: vec![entry] }]
@@ -94,7 +97,10 @@ async fn a_panic_of_the_writer_is_a_failure_of_the_log() {
     wal.submit(append()).unwrap();
     let mut durable = wal.durable();
     let failed = durable.wait_for(|durable| durable.failed.is_some());
-    let patience = std::time::Duration::from_secs(30);
-    tokio::time::timeout(patience, failed).await.expect("it is told").expect("the log is open");
+    let timeout = std::time::Duration::from_secs(30);
+    tokio::time::timeout(timeout, failed)
+        .await
+        .expect("the failure is reported")
+        .expect("the log is open");
     assert_eq!(wal.submit(append()), Err(SubmitError::Failed));
 }

@@ -1,4 +1,4 @@
-//! Snapshots on a disk that loses power: the old one or the new one, never neither.
+//! A power loss or full disk during a save leaves either the old or the new snapshot.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ fn open(disk: &SimDisk) -> SnapshotStore {
 }
 
 fn snapshot(index: u64) -> Snapshot {
-    // Of one to four pieces.
+    // Sizes range from one to four chunks.
     let bytes = Bytes::from(vec![index as u8; 1 + 200_000 * (index as usize - 1)]);
     Snapshot { index: Index(index), term: Term(1), bytes }
 }
 
-/// Saves it in parts, as a state machine does.
+/// Streams a snapshot, as a state machine does.
 fn save(disk: &SimDisk, index: u64) -> Result<u64, SnapshotError> {
     let Snapshot { index, term, bytes } = snapshot(index);
     open(disk).save_with(GROUP, (index, term), |body| {
@@ -30,7 +30,7 @@ fn save(disk: &SimDisk, index: u64) -> Result<u64, SnapshotError> {
 }
 
 #[test]
-fn a_power_cut_leaves_the_old_snapshot_or_the_new_one() {
+fn power_loss_leaves_old_or_new_snapshot() {
     let (mut old, mut new) = (0, 0);
     for seed in sim::seeds(300) {
         let mut rng = Rng::new(seed);
@@ -57,7 +57,7 @@ fn a_power_cut_leaves_the_old_snapshot_or_the_new_one() {
 }
 
 #[test]
-fn a_full_disk_keeps_the_old_snapshot() {
+fn full_disk_keeps_old_snapshot() {
     let disk = SimDisk::new(1);
     open(&disk).save(GROUP, &snapshot(1)).unwrap();
     disk.set_capacity(Some(500_000));

@@ -33,7 +33,7 @@ fn entry(index: u64, len: usize) -> Entry {
     Entry::command(Term(1 + index / 100), Index(index), payload)
 }
 
-/// As those do who write more than fits: again when there is room.
+/// Submits writes, retrying while the queue is full.
 fn submit(wal: &Wal, writes: Vec<Write>) -> IoToken {
     loop {
         match wal.submit(writes.clone()) {
@@ -67,7 +67,7 @@ fn read_all(wal: &Wal, group: GroupId, max_bytes: usize) -> Vec<Entry> {
 }
 
 #[test]
-fn what_was_durable_is_there_after_reopening() {
+fn durable_writes_survive_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let forgotten = (Term(8), Index(40));
     let hard_state =
@@ -98,7 +98,7 @@ fn what_was_durable_is_there_after_reopening() {
 }
 
 #[test]
-fn a_compaction_frees_space_and_keeps_what_it_was_told_to() {
+fn compaction_frees_space_and_retains_kept_ranges() {
     let dir = tempfile::tempdir().unwrap();
     let keep = vec![Index(5)..=Index(7), Index(900)..=Index(910)];
     {
@@ -157,7 +157,7 @@ fn truncate_reset_and_remove_survive_reopening() {
 }
 
 #[test]
-fn a_second_log_on_the_directory_is_refused_by_name() {
+fn second_open_of_directory_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let first = open(dir.path());
     let second = Wal::open(Arc::new(RealFileSystem), dir.path(), small());
@@ -169,7 +169,7 @@ fn a_second_log_on_the_directory_is_refused_by_name() {
 }
 
 #[test]
-fn a_newer_format_is_refused_by_name_and_left_alone() {
+fn newer_format_is_rejected_and_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()));
     let path = std::fs::read_dir(dir.path())
@@ -193,7 +193,7 @@ fn a_newer_format_is_refused_by_name_and_left_alone() {
 }
 
 #[test]
-fn writes_that_do_not_fit_the_log_change_nothing() {
+fn invalid_writes_change_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let wal = open(dir.path());
     wait(&wal, append(&wal, GROUP, 1, 10));
@@ -205,9 +205,9 @@ fn writes_that_do_not_fit_the_log_change_nothing() {
     assert_eq!(wal.group(GROUP).unwrap().last, Index(2));
 }
 
-/// Segments are dropped, recycled and rewritten while others read from them.
+/// Segments are dropped, recycled and rewritten during the reads.
 #[test]
-fn readers_never_see_what_they_did_not_ask_for() {
+fn concurrent_reads_return_only_requested_entries() {
     let dir = tempfile::tempdir().unwrap();
     let wal = open(dir.path());
     let last = 3_000;

@@ -1,17 +1,17 @@
-//! One log on a simulated disk, next to the model of what it owes its user.
+//! The simulation fixture: a log on a simulated disk, with its reference model.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use sim::Rng;
 use sim::disk::SimDisk;
-use storage::{Config, Log, Recovery, SubmitError, Told};
+use storage::{Config, JobControl, Log, Recovery, SubmitError};
 
-use crate::model::{Model, User};
+use crate::model::{Model, Workload};
 
 pub(crate) const DIR: &str = "/data";
 
-/// Everything small, so that a few hundred writes fill, seal, rewrite and drop segments.
+/// A configuration so small that a few hundred writes fill, seal, rewrite and drop segments.
 pub(crate) fn tiny() -> Config {
     Config {
         segment_bytes: 32 << 10,
@@ -27,11 +27,11 @@ pub(crate) struct World {
     pub(crate) disk: SimDisk,
     pub(crate) config: Config,
     log: Option<Log>,
-    pub(crate) user: User,
+    pub(crate) workload: Workload,
     rng: Rng,
-    /// What was acknowledged.
+    /// The acknowledged state.
     pub(crate) acked: Model,
-    /// What was staged, and may be on disk or not.
+    /// The state with all staged writes, which may or may not be on disk.
     pub(crate) staged: Model,
     /// Flushes that succeeded.
     pub(crate) flushes: u64,
@@ -42,9 +42,9 @@ impl World {
         let mut rng = Rng::new(seed);
         let disk = SimDisk::new(rng.next_u64());
         let groups = rng.range(1..9);
-        let user = User::new(rng.fork(), groups);
+        let workload = Workload::new(rng.fork(), groups);
         let (acked, staged) = (Model::default(), Model::default());
-        Self { disk, config, log: None, user, rng, acked, staged, flushes: 0 }
+        Self { disk, config, log: None, workload, rng, acked, staged, flushes: 0 }
     }
 
     pub(crate) fn log(&mut self) -> &mut Log {
@@ -62,20 +62,20 @@ impl World {
         }
     }
 
-    /// Opens, and demands what a crash alone must not destroy: everything acknowledged.
+    /// Opens the log and checks that no acknowledged write was lost.
     pub(crate) fn open_intact(&mut self) -> Result<Recovery, String> {
         let recovery = self.try_open()?;
-        self.settle(&recovery)?;
+        self.check_recovered(&recovery)?;
         Ok(recovery)
     }
 
-    /// Compares what was recovered with what was acknowledged, and goes on from there.
-    pub(crate) fn settle(&mut self, recovery: &Recovery) -> Result<(), String> {
+    /// Compares the recovered state with the model, and continues from the recovered state.
+    pub(crate) fn check_recovered(&mut self, recovery: &Recovery) -> Result<(), String> {
         if !recovery.damage.is_empty() || !recovery.faulty.is_empty() {
-            return Err(format!("a crash looks like damage: {recovery:?}"));
+            return Err(format!("a crash was reported as corruption: {recovery:?}"));
         }
         let view = self.log().view();
-        // One batch is in flight at a time: all of it is there, or nothing.
+        // At most one batch was in flight, and it is atomic.
         if let Err(difference) = self.acked.compare(&view, &mut self.rng) {
             self.staged.compare(&view, &mut self.rng).map_err(|other| {
                 format!("neither what was acknowledged ({difference}) nor one batch more ({other})")
@@ -86,10 +86,10 @@ impl World {
         Ok(())
     }
 
-    /// Stages one submit. `Ok(false)` if there was no room.
+    /// Stages one submit. Returns false if it was rejected for its size or for lack of space.
     pub(crate) fn stage(&mut self) -> Result<bool, String> {
         let mut model = self.staged.clone();
-        let writes = self.user.submit(&mut model);
+        let writes = self.workload.submit(&mut model);
         match self.log().stage(writes) {
             Ok(_) => {
                 self.staged = model;
@@ -98,11 +98,11 @@ impl World {
             Err(SubmitError::QueueFull | SubmitError::TooLarge { .. } | SubmitError::DiskFull) => {
                 Ok(false)
             }
-            Err(error) => Err(format!("refused a good write: {error}")),
+            Err(error) => Err(format!("rejected a valid write: {error}")),
         }
     }
 
-    /// `Ok(false)` if the disk failed.
+    /// Flushes the batch. Returns false if the disk failed.
     pub(crate) fn flush(&mut self) -> bool {
         let flushed = self.log().flush().is_ok();
         if flushed {
@@ -112,10 +112,10 @@ impl World {
         flushed
     }
 
-    /// Does a piece of housekeeping. `false` if the disk failed.
-    pub(crate) fn tidy(&mut self) -> bool {
+    /// Runs one housekeeping job. Returns false if the disk failed.
+    pub(crate) fn run_job(&mut self) -> bool {
         let Some(job) = self.log().next_job() else { return true };
-        let done = job.run(&Told::default());
+        let done = job.run(&JobControl::default());
         self.log().finish_job(done).is_ok()
     }
 
@@ -128,7 +128,7 @@ impl World {
             if !self.flush() {
                 return Ok(());
             }
-            if self.rng.chance(2, 3) && !self.tidy() {
+            if self.rng.chance(2, 3) && !self.run_job() {
                 return Ok(());
             }
             if self.rng.chance(1, 3) && self.log().confirm().is_err() {
@@ -141,19 +141,19 @@ impl World {
         Ok(())
     }
 
-    /// What readers see is what was acknowledged, no more and no less.
+    /// Checks that readers see exactly the acknowledged state.
     pub(crate) fn check(&mut self) -> Result<(), String> {
         let view = self.log().view();
         self.acked.compare(&view, &mut self.rng)
     }
 
-    /// The machine loses power now.
+    /// Simulates a power loss.
     pub(crate) fn crash(&mut self) {
         self.log = None;
         self.disk.crash();
     }
 
-    /// The process ends now; what the kernel holds stays.
+    /// Simulates a process kill, which preserves the page cache.
     pub(crate) fn kill(&mut self) {
         self.log = None;
         self.disk.kill();

@@ -1,7 +1,10 @@
-//! TODO
+//! The in-memory index of the log: the live entries of each group and their locations on disk.
+//!
+//! [`state`] holds the groups and segments, built from [`ranges`], the sparse index in [`runs`] and
+//! the [`tail_cache`]. [`backfill`] adds entries below a snapshot.
 
-pub(crate) mod backfill;
-pub(crate) mod ranges;
-pub(crate) mod runs;
-pub(crate) mod state;
-pub(crate) mod tail_cache;
+mod backfill;
+pub(super) mod ranges;
+pub(super) mod runs;
+pub(super) mod state;
+pub(super) mod tail_cache;

@@ -1,8 +1,11 @@
-//! Sets of indexes as sorted, disjoint, non-adjacent ranges.
+//! Range sets of log indexes.
 
 use std::ops::RangeInclusive;
 
-/// An inclusive range of indexes.
+use consensus::Index;
+use rangemap::RangeInclusiveSet;
+
+/// An inclusive range of indexes. It is empty if `start > end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) start: u64,
@@ -14,99 +17,64 @@ impl Span {
         Self { start, end }
     }
 
-    /// How many indexes it has; 0 if it is upside down.
     pub(crate) fn len(self) -> u64 {
         (self.end + 1).saturating_sub(self.start)
     }
 
-    /// What both have, if anything.
+    /// Returns the intersection, unless it is empty.
     pub(crate) fn intersect(self, other: Self) -> Option<Self> {
         let both = Self::new(self.start.max(other.start), self.end.min(other.end));
         (both.start <= both.end).then_some(both)
     }
 }
 
-/// A set of indexes.
+/// A set of indexes, stored as sorted, disjoint, non-adjacent spans.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ranges {
-    spans: Vec<Span>,
-}
+pub(crate) struct Ranges(RangeInclusiveSet<u64>);
 
 impl Ranges {
-    pub(crate) fn spans(&self) -> &[Span] {
-        &self.spans
+    /// Builds the union of `spans`, which may be unsorted, overlapping or empty.
+    pub(crate) fn from_spans(spans: impl IntoIterator<Item = Span>) -> Self {
+        Self(spans.into_iter().map(|span| span.start..=span.end).collect())
     }
 
-    /// Adds a range that starts above everything in the set so far, or touches its last range.
-    pub(crate) fn push(&mut self, span: Span) {
-        match self.spans.last_mut() {
-            Some(last) if span.start <= last.end.saturating_add(1) => {
-                last.end = last.end.max(span.end);
-            }
-            _ => self.spans.push(span),
-        }
+    pub(crate) fn from_indexes(ranges: &[RangeInclusive<Index>]) -> Self {
+        Self(ranges.iter().map(|range| range.start().0..=range.end().0).collect())
     }
 
-    /// Adds a range that overlaps none of the set.
+    /// Returns the number of spans.
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn spans(&self) -> impl Iterator<Item = Span> + '_ {
+        self.0.iter().map(|range| Span::new(*range.start(), *range.end()))
+    }
+
     pub(crate) fn insert(&mut self, span: Span) {
-        let at = self.spans.partition_point(|other| other.start < span.start);
-        let joins_next = self.spans.get(at).is_some_and(|next| span.end + 1 == next.start);
-        let joins_last = at > 0 && self.spans[at - 1].end + 1 == span.start;
-        match (joins_last, joins_next) {
-            (true, true) => {
-                self.spans[at - 1].end = self.spans[at].end;
-                self.spans.remove(at);
-            }
-            (true, false) => self.spans[at - 1].end = span.end,
-            (false, true) => self.spans[at].start = span.start,
-            (false, false) => self.spans.insert(at, span),
-        }
+        self.0.insert(span.start..=span.end);
     }
 
-    /// The set of these ranges, in whatever order and overlap.
-    pub(crate) fn from_spans(mut spans: Vec<Span>) -> Self {
-        spans.retain(|span| span.start <= span.end);
-        if !spans.is_sorted_by_key(|span| span.start) {
-            spans.sort_unstable_by_key(|span| span.start);
-        }
-        let mut ranges = Self::default();
-        for span in spans {
-            ranges.push(span);
-        }
-        ranges
-    }
-
-    pub(crate) fn from_inclusive<'a, T: Into<u64> + Copy + 'a>(
-        ranges: impl IntoIterator<Item = &'a RangeInclusive<T>>,
-    ) -> Self {
-        let spans = ranges.into_iter().map(|r| Span::new((*r.start()).into(), (*r.end()).into()));
-        Self::from_spans(spans.collect())
-    }
-
-    /// The part of the set inside `within`, in order.
+    /// Iterates in ascending order over the parts of the set that lie in `within`.
     pub(crate) fn within(&self, within: Span) -> impl Iterator<Item = Span> + '_ {
-        let first = self.spans.partition_point(|span| span.end < within.start);
-        self.spans[first..].iter().map_while(move |span| span.intersect(within))
+        let overlapping = self.0.overlapping(within.start..=within.end);
+        overlapping
+            .filter_map(move |range| Span::new(*range.start(), *range.end()).intersect(within))
     }
 
-    /// The highest index below `index`.
+    /// Returns the highest index of the set below `index`.
     pub(crate) fn last_before(&self, index: u64) -> Option<u64> {
-        let after = self.spans.partition_point(|span| span.start < index);
-        after.checked_sub(1).map(|at| self.spans[at].end.min(index - 1))
+        let limit = index.checked_sub(1)?;
+        self.0.overlapping(0..=limit).next_back().map(|range| limit.min(*range.end()))
     }
 
-    /// How many indexes of `within` are in the set.
+    /// Counts the indexes of the set that lie in `within`.
     pub(crate) fn count(&self, within: Span) -> u64 {
         self.within(within).map(Span::len).sum()
     }
 
-    /// What both sets have.
     pub(crate) fn intersect(&self, other: &Self) -> Self {
-        let mut both = Self::default();
-        for span in &other.spans {
-            self.within(*span).for_each(|span| both.push(span));
-        }
-        both
+        Self(&self.0 & &other.0)
     }
 }
 
@@ -117,7 +85,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn set(ranges: &Ranges) -> BTreeSet<u64> {
-        ranges.spans.iter().flat_map(|span| span.start..=span.end).collect()
+        ranges.spans().flat_map(|span| span.start..=span.end).collect()
     }
 
     fn any_spans() -> impl Strategy<Value = Vec<Span>> {
@@ -127,7 +95,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_are_sets(a in any_spans(), b in any_spans(), cut in 1u64..70) {
+        fn ranges_match_btree_set(a in any_spans(), b in any_spans(), cut in 1u64..70) {
             let naive = |spans: &[Span]| -> BTreeSet<u64> {
                 spans.iter().flat_map(|span| span.start..=span.end).collect()
             };
@@ -139,6 +107,7 @@ mod tests {
             let window = Span::new(cut, cut + 10);
             let inside = naive(&a).iter().filter(|i| (cut..=cut + 10).contains(i)).count() as u64;
             prop_assert_eq!(ranges_a.count(window), inside);
+            prop_assert_eq!(ranges_a.last_before(cut), naive(&a).range(..cut).next_back().copied());
             let mut one_by_one = Ranges::default();
             let mut indexes: Vec<u64> = naive(&a).into_iter().collect();
             let middle = cut as usize % indexes.len().max(1);
@@ -148,5 +117,13 @@ mod tests {
             }
             prop_assert_eq!(one_by_one, ranges_a);
         }
+    }
+
+    #[test]
+    fn empty_and_unbounded_spans_are_handled() {
+        let (unbounded, empty) = (Span::new(5, u64::MAX), Span::new(3, 2));
+        let ranges = Ranges::from_spans([unbounded, empty, Span::new(u64::MAX, u64::MAX)]);
+        assert!(ranges.within(Span::new(0, u64::MAX)).eq([unbounded]));
+        assert_eq!((ranges.count(Span::new(9, 8)), ranges.last_before(0)), (0, None));
     }
 }

@@ -1,13 +1,12 @@
-//! Where a group's entries are: one run for many entries, not a place for each.
+//! The sparse index of a group's entries: one run for many entries.
 //!
-//! A run is a stretch of one group's entries in one segment. Between them stand entries of other
-//! groups, so a reader starts at the nearest sparse point and steps over record headers. There is
-//! at most one point per [`POINT_BYTES`] of segment and run, which bounds both the memory and how
-//! far a reader steps.
+//! A run is a range of one group's entries in one segment, interleaved with those of other groups.
+//! A reader starts at the nearest indexed point and skips over record headers. A run has at most
+//! one point per [`POINT_BYTES`], which bounds both the memory and the scan.
 
 use super::ranges::Span;
 
-/// A reader steps over at most this much, plus one record, before it meets what it looks for.
+/// The distance between points: a reader skips at most this much, plus one record.
 pub(crate) const POINT_BYTES: u64 = 64 * 1024;
 
 /// Offset of one entry of a run.
@@ -23,24 +22,23 @@ pub(crate) struct Run {
     pub(crate) span: Span,
     pub(crate) term: u64,
     pub(crate) segment: u64,
-    /// Offset of its first entry. What stands before it was truncated, even if it has an index of
-    /// this run.
+    /// The offset of its first entry. An earlier record with an index of this run was truncated.
     pub(crate) begin: u64,
     /// Entries written, dead or live; with `bytes` this gives the average size.
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
-    /// Rising in both fields, the first at or before the first live entry.
+    /// Ascending in both fields. The first point is at or before the first live entry.
     pub(crate) points: Vec<Point>,
 }
 
 impl Run {
-    /// With its first entry.
+    /// Creates a run that starts at index `first`.
     pub(crate) fn new(term: u64, segment: u64, first: u64) -> Self {
         let span = Span::new(first, first);
         Self { span, term, segment, begin: 0, entries: 0, bytes: 0, points: Vec::new() }
     }
 
-    /// Notes one more entry, at the end.
+    /// Appends an entry at offset `at`.
     pub(crate) fn add(&mut self, index: u64, at: u64, bytes: u64) {
         if self.entries == 0 {
             self.begin = at;
@@ -51,7 +49,7 @@ impl Run {
         self.add_point(index, at);
     }
 
-    /// Notes where an entry is, unless the last point is near.
+    /// Indexes an entry's offset, unless the last point is near.
     pub(crate) fn add_point(&mut self, index: u64, at: u64) {
         let is_near = |last: &Point| at < u64::from(last.at) + POINT_BYTES || index <= last.index;
         if !self.points.last().is_some_and(is_near) {
@@ -60,13 +58,13 @@ impl Run {
         }
     }
 
-    /// Where to start reading for `index`.
+    /// Returns the point from which to scan for `index`.
     pub(crate) fn point_before(&self, index: u64) -> Option<Point> {
         let after = self.points.partition_point(|point| point.index <= index);
         after.checked_sub(1).map(|at| self.points[at])
     }
 
-    /// About how many bytes of it are live, given how many entries are.
+    /// Estimates the size of `live_entries` of its entries.
     pub(crate) fn live_bytes(&self, live_entries: u64) -> u64 {
         if live_entries >= self.entries {
             return self.bytes;
@@ -75,7 +73,7 @@ impl Run {
         u64::try_from(bytes / u128::from(self.entries)).expect("less than self.bytes")
     }
 
-    /// Gives up the indexes outside `span`, and the points nobody needs then.
+    /// Narrows the run to `span` and drops the points that are no longer needed.
     pub(crate) fn clip(&mut self, span: Span) {
         self.span = span;
         let first = self.points.partition_point(|point| point.index <= span.start);
@@ -92,7 +90,7 @@ impl Run {
     }
 }
 
-/// Takes what is in `sources` out of `runs`, and puts in what holds the same entries now.
+/// Replaces the runs in the segments `sources` with their counterparts in `moved`.
 pub(crate) fn relocate(runs: &mut Vec<Run>, sources: &[u64], moved: &[Run]) {
     let mut placed = Vec::with_capacity(runs.len());
     for run in runs.drain(..) {
@@ -100,14 +98,14 @@ pub(crate) fn relocate(runs: &mut Vec<Run>, sources: &[u64], moved: &[Run]) {
             placed.push(run);
             continue;
         }
-        // What was truncated meanwhile is no longer in `run`, and must not come back.
+        // Clip to `run`, so that entries truncated during the rewrite do not reappear.
         let same = moved.iter().filter(|new| new.term == run.term);
         placed.extend(same.filter_map(|new| Some(new.clipped(new.span.intersect(run.span)?))));
     }
     *runs = placed;
 }
 
-/// Drops what is dead everywhere and narrows the rest to its live ends.
+/// Drops dead runs and narrows the others to their first and last live entry.
 pub(crate) fn trim(runs: &mut Vec<Run>, live: impl Fn(Span) -> Option<Span>) {
     runs.retain_mut(|run| {
         let Some(span) = live(run.span) else { return false };
@@ -131,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn points_are_sparse_and_found_from_behind() {
+    fn point_before_finds_nearest_sparse_point() {
         let run = run(1, 10, 1);
         let indexes: Vec<u64> = run.points.iter().map(|point| point.index).collect();
         assert_eq!(indexes, [1, 3, 5, 7, 9]);
@@ -140,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clipped_run_still_finds_its_first_entry() {
+    fn clipped_run_keeps_point_for_first_entry() {
         let clipped = run(1, 10, 1).clipped(Span::new(4, 6));
         let indexes: Vec<u64> = clipped.points.iter().map(|point| point.index).collect();
         assert_eq!(indexes, [3, 5]);
@@ -148,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_truncated_during_a_move_does_not_come_back() {
+    fn entries_truncated_during_rewrite_stay_dropped() {
         let mut runs = vec![run(1, 4, 1), run(5, 9, 2)];
         relocate(&mut runs, &[1], &[run(1, 7, 3)]);
         let places: Vec<(u64, u64, u64)> =

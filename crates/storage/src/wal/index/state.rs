@@ -1,7 +1,7 @@
-//! What the log knows of its groups: a fold over its records.
+//! The in-memory state of all groups and segments, built by applying the log's records.
 //!
-//! Writing and recovering apply the same operations in the same order, so they cannot disagree.
-//! Readers share the state with the one writer behind a lock that is held for no I/O.
+//! The writer and recovery apply the same operations in the same order, so they cannot disagree.
+//! Readers share the state with the writer behind a lock that is never held during I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::types::GroupState;
 use crate::wal::format::parse_name;
 use consensus::Entry;
 
-/// One group. Live entries are `retained` and everything in `base + 1 ..= last`.
+/// The index of one group's log. Its live entries are `retained` and `base + 1 ..= last`.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     pub(crate) hard_state: HardState,
@@ -30,11 +30,11 @@ pub(crate) struct Group {
     pub(crate) retained: Ranges,
     /// Sorted, disjoint; they hold every live entry.
     pub(crate) runs: Vec<Run>,
-    /// The next entry does not follow the last run on disk, since that was cut.
+    /// True if the next entry must start a new run, for example after a truncation.
     pub(crate) split: bool,
-    /// Entries up to `base` may still be filled in.
+    /// True while entries up to `base` are being backfilled.
     pub(crate) filling: bool,
-    /// The last one that was, if the next one may follow it on disk.
+    /// The last backfilled index, if the next one may extend its run.
     pub(crate) filled_to: Option<u64>,
     pub(crate) fault: Option<Fault>,
     pub(crate) tail: Tail,
@@ -75,23 +75,23 @@ impl Group {
     }
 
     pub(crate) fn state(&self) -> GroupState {
-        let inclusive = |span: &Span| Index(span.start)..=Index(span.end);
+        let inclusive = |span: Span| Index(span.start)..=Index(span.end);
         GroupState {
             hard_state: self.hard_state,
             first: Index(self.base + 1),
             last: Index(self.last),
             last_term: Term(self.last_term),
             compacted_term: Term(self.base_term),
-            retained: self.retained.spans().iter().map(inclusive).collect(),
+            retained: self.retained.spans().map(inclusive).collect(),
             filling: self.filling && !mutants::is(Mutant::FillingForgotten),
             faulty: self.fault.clone(),
         }
     }
 
-    /// Notes one entry at its place. On a damaged log there may be a gap before it.
-    fn add(&mut self, entry: Placed, segment: u64) {
-        let Placed { term, index, at, bytes } = entry;
-        // Across a gap there may stand truncated entries that had the same indexes.
+    /// Indexes an appended entry. In a corrupt log, a gap may precede it.
+    fn add(&mut self, entry: EntryLocation, segment: u64) {
+        let EntryLocation { term, index, at, bytes } = entry;
+        // A gap may hide truncated records with the same indexes, so it ends the run.
         let fits =
             |run: &Run| run.segment == segment && run.term == term && run.span.end + 1 == index;
         let split = self.split && !mutants::is(Mutant::NoSplit);
@@ -120,10 +120,10 @@ impl Group {
         let none = Ranges::default();
         let keep = if mutants::is(Mutant::KeptDropped) { &none } else { keep };
         let through = through + u64::from(mutants::is(Mutant::CompactOneMore));
-        let below: Vec<Span> = self.live(Span::new(1, through)).collect();
+        let below = self.live(Span::new(1, through));
         let mut retained = Ranges::from_spans(below).intersect(keep);
         for span in self.retained.within(Span::new(through + 1, u64::MAX)) {
-            retained.push(span);
+            retained.insert(span);
         }
         if through > self.base {
             self.base_term = self.term(through).unwrap_or(self.base_term);
@@ -134,11 +134,11 @@ impl Group {
         self.trim();
     }
 
-    /// The log goes on at `next`; below it `keep` stays. Of a damaged group nothing does.
+    /// Restarts the log at `next` and retains `keep` below it. A faulty group retains nothing.
     fn reset(&mut self, next: u64, term: u64, keep: &Ranges) {
         let hard_state = self.hard_state;
         let base = next.saturating_sub(1);
-        let mut kept = Self {
+        let mut restarted = Self {
             hard_state,
             base,
             base_term: term,
@@ -146,13 +146,14 @@ impl Group {
             last_term: term,
             ..Self::default()
         };
-        if self.fault.is_none() && !mutants::is(Mutant::ResetDropsKept) {
-            let below: Vec<Span> = self.live(Span::new(1, base)).collect();
-            kept.retained = Ranges::from_spans(below).intersect(keep);
-            kept.runs = std::mem::take(&mut self.runs);
-            kept.split = true;
+        let drops_all = mutants::is(Mutant::ResetDropsKept);
+        if self.fault.is_none() && !drops_all {
+            let below = self.live(Span::new(1, base));
+            restarted.retained = Ranges::from_spans(below).intersect(keep);
+            restarted.runs = std::mem::take(&mut self.runs);
+            restarted.split = true;
         }
-        *self = kept;
+        *self = restarted;
         self.trim();
     }
 
@@ -168,17 +169,17 @@ impl Group {
     }
 }
 
-/// An entry and where its record begins.
+/// The term, index and location of an entry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Placed {
+pub(crate) struct EntryLocation {
     pub(crate) term: u64,
     pub(crate) index: u64,
     pub(crate) at: u64,
-    /// Header and payload.
+    /// The length of the header and payload.
     pub(crate) bytes: u64,
 }
 
-/// One operation on the state; the counterpart of a record that is not an entry.
+/// A state change that a control record encodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Op {
     HardState { group: GroupId, hard_state: HardState },
@@ -190,11 +191,11 @@ pub(crate) enum Op {
     Install(Install),
 }
 
-/// Entries now stand in the cold segment `cold`; what `sources` hold of them is dead.
+/// Switches the index from the segments `sources` to the cold segment `cold`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Install {
     pub(crate) cold: u64,
-    /// Where the footer of the cold file begins.
+    /// The offset of the cold segment's footer.
     pub(crate) end: u64,
     pub(crate) sources: Vec<u64>,
     pub(crate) groups: Vec<(GroupId, Vec<Run>)>,
@@ -210,20 +211,20 @@ pub(crate) struct OpenFile {
 /// A segment that holds live entries, or the one being written.
 pub(crate) struct Segment {
     pub(crate) cold: bool,
-    /// Where its first record begins.
+    /// The offset of its first record.
     pub(crate) start: u64,
-    /// Behind its last durable record.
+    /// The offset after its last durable record.
     pub(crate) end: u64,
     /// Length of the file.
     pub(crate) size: u64,
-    /// Bytes of live entries, about.
+    /// The estimated size of its live entries.
     pub(crate) live_bytes: u64,
-    /// `None` if it is missing or its header is damaged.
+    /// `None` if the file is missing or its header is corrupt.
     pub(crate) open: Option<OpenFile>,
 }
 
 impl Segment {
-    /// Known by name only.
+    /// Creates the entry for a segment that is not open yet.
     pub(crate) fn listed(cold: bool, end: u64) -> Self {
         Self { cold, start: 0, end, size: 0, live_bytes: 0, open: None }
     }
@@ -245,13 +246,12 @@ impl State {
         }
     }
 
-    /// Takes one entry that stands in `segment`: at the end of its log, or below it, where it was
-    /// missing.
-    pub(crate) fn take(
+    /// Indexes an entry in `segment`, as a backfill if its index is at or below the group's base.
+    pub(crate) fn add_entry(
         &mut self,
         group: GroupId,
         segment: u64,
-        entry: Placed,
+        entry: EntryLocation,
         payload: Option<Entry>,
     ) {
         match self.groups.get_mut(&group) {
@@ -266,8 +266,14 @@ impl State {
         }
     }
 
-    /// Adds one entry that stands in `segment`. The payload goes to the tail cache, if given.
-    fn append(&mut self, group: GroupId, segment: u64, entry: Placed, payload: Option<Entry>) {
+    /// Indexes an appended entry, and adds `payload` to the tail cache.
+    fn append(
+        &mut self,
+        group: GroupId,
+        segment: u64,
+        entry: EntryLocation,
+        payload: Option<Entry>,
+    ) {
         let log = self.groups.entry(group).or_default();
         log.add(entry, segment);
         if let Some(segment) = self.segments.get_mut(&segment) {
@@ -321,8 +327,7 @@ impl State {
         }
     }
 
-    /// Applies an operation that was read back: an installed segment is not open yet, and where
-    /// its entries are is looked up later.
+    /// Applies an operation during recovery. An installed segment is opened and located later.
     pub(crate) fn replay(&mut self, op: Op) {
         if let Op::Install(Install { cold, end, .. }) = &op {
             self.segments.insert(*cold, Segment::listed(true, *end));
@@ -334,13 +339,13 @@ impl State {
         for (group, moved) in &install.groups {
             self.change(*group, |log, _| {
                 runs::relocate(&mut log.runs, &install.sources, moved);
-                // Two sources may hold pieces of one stretch; what moved is all there is.
+                // Two sources can hold parts of one run, so trim the result to the live entries.
                 log.trim();
             });
         }
     }
 
-    /// Changes one group, and what its segments hold live.
+    /// Modifies a group and updates the live bytes of its segments.
     fn change(&mut self, group: GroupId, change: impl FnOnce(&mut Group, &mut TailCache)) {
         let Some(log) = self.groups.get_mut(&group) else { return };
         account(&mut self.segments, log, u64::saturating_sub);
@@ -348,8 +353,8 @@ impl State {
         account(&mut self.segments, log, u64::saturating_add);
     }
 
-    /// Counts the live bytes of every segment anew: after a recovery, and once in a while because
-    /// what is added per entry and taken off per run are both estimates.
+    /// Recomputes the live bytes of every segment. Needed after recovery, and periodically because
+    /// the incremental updates are estimates.
     pub(crate) fn recount(&mut self) {
         self.segments.values_mut().for_each(|segment| segment.live_bytes = 0);
         for log in self.groups.values() {
@@ -357,10 +362,10 @@ impl State {
         }
     }
 
-    /// The segments without a live entry, except the one being written, and except where damage
-    /// was found: that stays until the group is healed.
+    /// Returns the segments without live entries. Excludes the active segment, and corrupt ones
+    /// until their group is repaired.
     pub(crate) fn dead_segments(&self, active: u64) -> Vec<u64> {
-        // `live_bytes` is an estimate, good enough to not look further most of the time.
+        // The `live_bytes` estimate usually avoids the exact check.
         let idle =
             |(number, segment): &(&u64, &Segment)| **number != active && segment.live_bytes == 0;
         let idle: Vec<u64> = self.segments.iter().filter(idle).map(|(number, _)| *number).collect();
@@ -369,13 +374,13 @@ impl State {
         }
         let runs = self.groups.values().flat_map(|log| log.runs.iter().map(|run| run.segment));
         let faults = self.groups.values().filter_map(|log| log.fault.as_ref());
-        let damaged = faults.filter_map(|fault| parse_name(&fault.file).map(|(number, _)| number));
-        let used: BTreeSet<u64> = runs.chain(damaged).collect();
+        let corrupt = faults.filter_map(|fault| parse_name(&fault.file).map(|(number, _)| number));
+        let used: BTreeSet<u64> = runs.chain(corrupt).collect();
         idle.into_iter().filter(|number| !used.contains(number)).collect()
     }
 }
 
-/// Adds or takes off what a group holds live, per segment.
+/// Adds or subtracts a group's live bytes in each of its segments.
 fn account(segments: &mut BTreeMap<u64, Segment>, log: &Group, with: fn(u64, u64) -> u64) {
     for run in &log.runs {
         if let Some(segment) = segments.get_mut(&run.segment) {

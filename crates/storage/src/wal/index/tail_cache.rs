@@ -1,7 +1,7 @@
-//! The newest entries of all groups, in memory, bounded by bytes.
+//! The tail cache: the newest entries of all groups, bounded in bytes.
 //!
-//! Payloads are shared, not copied. What goes first is what came first, whichever its group: a
-//! reader of any tail that keeps up never touches the disk.
+//! Payloads are shared, not copied. Eviction is FIFO across groups, so a reader that keeps up never
+//! touches the disk.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,13 +20,13 @@ pub(crate) struct Tail {
 
 #[derive(Debug)]
 struct Cached {
-    /// Unique: tells this entry from an earlier one with its index.
+    /// A unique number that distinguishes this entry from a replaced one with the same index.
     stamp: u64,
     entry: Entry,
 }
 
 impl Tail {
-    /// The entries from `index` on, if that one is cached.
+    /// Iterates from `index` on, or returns `None` if that entry is not cached.
     pub(crate) fn from(&self, index: u64) -> Option<impl Iterator<Item = &Entry>> {
         let first = self.first()?;
         let skip = usize::try_from(index.checked_sub(first)?).ok()?;
@@ -39,7 +39,7 @@ impl Tail {
     }
 }
 
-/// What all tails have in common: the order of arrival and the bound.
+/// The eviction order and size limit that all tails share.
 #[derive(Debug)]
 pub(crate) struct TailCache {
     max_bytes: usize,
@@ -54,7 +54,7 @@ impl TailCache {
         Self { max_bytes, bytes: 0, count: 0, stamp: 0, order: VecDeque::new() }
     }
 
-    /// Bytes held, with the overhead per entry.
+    /// Returns the cached bytes, including the overhead per entry.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -87,19 +87,13 @@ impl TailCache {
         self.count -= 1;
     }
 
-    /// True while [`next_victim`](Self::next_victim) has to be evicted.
-    pub(crate) fn is_over(&self) -> bool {
-        // Dropped entries leave their place in `order` behind; that is bounded too.
+    /// Returns true if the cache must evict.
+    pub(crate) fn is_over_limit(&self) -> bool {
+        // Truncated and compacted entries leave stale items in `order`, which is bounded too.
         self.bytes > self.max_bytes || self.order.len() > 2 * self.count + 1024
     }
 
-    /// The oldest entry by arrival; it may be gone already.
-    pub(crate) fn next_victim(&mut self) -> Option<(GroupId, u64)> {
-        self.order.pop_front()
-    }
-
-    /// Drops the victim if it is still the first of its group's tail. An older victim cannot be
-    /// behind a younger one, so if it is not the first, it is gone.
+    /// Evicts the entry with this stamp. If it is not the first of its tail, it is already gone.
     pub(crate) fn evict(&mut self, tail: &mut Tail, stamp: u64) {
         if let Some(cached) = tail.entries.pop_front_if(|first| first.stamp == stamp) {
             self.forget(&cached.entry);
@@ -112,8 +106,8 @@ impl TailCache {
         groups: &mut BTreeMap<GroupId, G>,
         tail: impl Fn(&mut G) -> &mut Tail,
     ) {
-        while self.is_over()
-            && let Some((group, stamp)) = self.next_victim()
+        while self.is_over_limit()
+            && let Some((group, stamp)) = self.order.pop_front()
         {
             if let Some(group) = groups.get_mut(&group) {
                 self.evict(tail(group), stamp);
@@ -137,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_first_whatever_their_group() {
+    fn eviction_is_fifo_across_groups() {
         let mut cache = TailCache::new(4_000);
         let mut tails: BTreeMap<GroupId, Tail> = BTreeMap::new();
         for index in 1..=3 {
@@ -152,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn replaced_entries_are_not_evicted_in_place_of_their_predecessors() {
+    fn stale_eviction_item_does_not_evict_replacement() {
         let mut cache = TailCache::new(10_000);
         let mut tails: BTreeMap<GroupId, Tail> = BTreeMap::new();
         let group = GroupId(1);
@@ -163,6 +157,6 @@ mod tests {
             cache.shrink(&mut tails, |tail| tail);
         }
         assert_eq!(tails[&group].from(1).unwrap().count(), 1);
-        assert!(cache.order.len() < 1_100, "stale places are dropped");
+        assert!(cache.order.len() < 1_100, "stale items are dropped");
     }
 }

@@ -1,4 +1,4 @@
-//! The files of a data directory, by name.
+//! Lists, cleans up and opens the files of a log directory.
 
 use std::io;
 use std::path::Path;
@@ -7,17 +7,17 @@ use std::sync::Arc;
 use super::check_version;
 use crate::error::OpenError;
 use crate::file_system::{File, FileSystem};
-use crate::wal::format::{HEADERS, SegmentHeader, file_name, parse_name};
+use crate::wal::format::{HEADERS_LEN, SegmentHeader, file_name, parse_name};
 use crate::wal::segments::Spare;
 
-/// What a directory holds. Names that are not ours are left alone.
+/// The log's files in a directory. Files with other names are ignored.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     pub(crate) hot: Vec<u64>,
     pub(crate) cold: Vec<u64>,
     spares: Vec<String>,
     unfinished: Vec<String>,
-    /// Above every number in use.
+    /// A number above that of every file.
     pub(crate) next_number: u64,
 }
 
@@ -42,18 +42,18 @@ impl Files {
         Ok(files)
     }
 
-    /// Removes what a crash left behind, and opens the spares that are long enough.
-    pub(crate) fn tidy(
+    /// Removes unfinished and unreferenced files, and opens the spares that are large enough.
+    pub(crate) fn clean_up(
         &self,
         file_system: &dyn FileSystem,
         dir: &Path,
         spare_size: u64,
-        known: impl Fn(u64, bool) -> bool,
+        is_referenced: impl Fn(u64, bool) -> bool,
     ) -> Result<Vec<Spare>, OpenError> {
         let mut remove = self.unfinished.clone();
         let segments = self.hot.iter().map(|n| (*n, false));
         for (number, cold) in segments.chain(self.cold.iter().map(|n| (*n, true))) {
-            if !known(number, cold) {
+            if !is_referenced(number, cold) {
                 remove.push(file_name(number, cold));
             }
         }
@@ -62,7 +62,7 @@ impl Files {
             let path = dir.join(name);
             let file = match file_system.open(&path) {
                 Ok(file) => file,
-                // It became a segment since it was listed.
+                // The spare became a segment after it was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(io_error("open", &path)(error)),
             };
@@ -85,15 +85,16 @@ impl Files {
 }
 
 /// A segment file with an intact header.
-pub(crate) struct Opened {
+pub(crate) struct OpenedSegment {
     pub(crate) file: Arc<dyn File>,
     pub(crate) header: SegmentHeader,
-    /// Where the first two sectors are not what was written, although one copy is intact.
+    /// The offset of corruption in the header sectors, of which one copy is still intact.
     pub(crate) bad_copy: Option<u64>,
 }
 
-impl Opened {
-    /// `None` if the file is missing, or its header is damaged or that of another segment.
+impl OpenedSegment {
+    /// Opens a segment. Returns `None` if it is missing, or its header is corrupt or has another
+    /// number.
     pub(crate) fn new(
         file_system: &dyn FileSystem,
         path: &Path,
@@ -104,7 +105,7 @@ impl Opened {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(io_error("open", path)(error)),
         };
-        let mut bytes = [0; HEADERS as usize];
+        let mut bytes = [0; HEADERS_LEN as usize];
         let read = file.read_at(&mut bytes, 0).map_err(io_error("read", path))?;
         match SegmentHeader::decode(&bytes[..read]) {
             Ok(header) if header.number == number => {

@@ -1,4 +1,5 @@
-//! After the fold: where the live entries of the older segments stand, and whether all are there.
+//! The second phase of recovery: locates the live entries of older segments and verifies that none
+//! is missing.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,9 +7,9 @@ use std::sync::Arc;
 
 use consensus::GroupId;
 
-use super::Opening;
-use super::files::{Opened, io_error};
-use super::scan::{Found, scan};
+use super::Recoverer;
+use super::files::{OpenedSegment, io_error};
+use super::scan::{ScannedRecord, scan};
 use crate::error::{Fault, OpenError};
 use crate::wal::batch::Position;
 use crate::wal::cold::{Contents, read_entries, read_footer};
@@ -18,50 +19,50 @@ use crate::wal::index::runs::Run;
 use crate::wal::index::state::OpenFile;
 use crate::wal::source::FileSource;
 
-/// Fills in the points of runs, and finds what is missing.
+/// Rebuilds the sparse indexes of runs and marks groups with missing entries as faulty.
 pub(crate) struct Locator<'a> {
-    opening: &'a mut Opening,
+    recoverer: &'a mut Recoverer,
     /// Intact entries found, by group and start of their run.
     found: BTreeMap<(GroupId, u64), Ranges>,
-    /// The first damage of each segment.
-    damage: BTreeMap<u64, u64>,
+    /// The offset of the first corruption in each segment.
+    corruption: BTreeMap<u64, u64>,
 }
 
 impl<'a> Locator<'a> {
-    pub(crate) fn new(opening: &'a mut Opening) -> Self {
-        Self { opening, found: BTreeMap::new(), damage: BTreeMap::new() }
+    pub(crate) fn new(recoverer: &'a mut Recoverer) -> Self {
+        Self { recoverer, found: BTreeMap::new(), corruption: BTreeMap::new() }
     }
 
-    /// Looks at every segment that holds live entries, except `newest`, which was just folded.
+    /// Checks every segment with live entries, except `newest`, which was just replayed.
     pub(crate) fn locate(mut self, newest: u64) -> Result<(), OpenError> {
-        self.opening.state.recount();
-        for dead in self.opening.state.dead_segments(newest) {
-            self.opening.state.segments.remove(&dead);
+        self.recoverer.state.recount();
+        for dead in self.recoverer.state.dead_segments(newest) {
+            self.recoverer.state.segments.remove(&dead);
         }
-        let numbers: Vec<u64> = self.opening.state.segments.keys().copied().collect();
+        let numbers: Vec<u64> = self.recoverer.state.segments.keys().copied().collect();
         for number in numbers.into_iter().filter(|number| *number != newest) {
             self.locate_segment(number)?;
         }
-        self.blame(newest);
+        self.mark_faulty_groups(newest);
         Ok(())
     }
 
     fn locate_segment(&mut self, number: u64) -> Result<(), OpenError> {
-        let segment = &self.opening.state.segments[&number];
+        let segment = &self.recoverer.state.segments[&number];
         let (cold, end) = (segment.cold, segment.end);
         let name = file_name(number, cold);
-        let path = self.opening.dir.join(&name);
-        let opened = Opened::new(&*self.opening.file_system, &path, number)?;
+        let path = self.recoverer.dir.join(&name);
+        let opened = OpenedSegment::new(&*self.recoverer.file_system, &path, number)?;
         let Some(opened) = opened.filter(|opened| opened.header.cold == cold) else {
-            self.opening.note(&name, 0);
-            self.damage.insert(number, 0);
+            self.recoverer.report_corruption(&name, 0);
+            self.corruption.insert(number, 0);
             return Ok(());
         };
         if let Some(at) = opened.bad_copy {
-            self.opening.note(&name, at);
+            self.recoverer.report_corruption(&name, at);
         }
         let size = opened.file.size().map_err(io_error("read", &path))?;
-        let segment = self.opening.state.segments.get_mut(&number).expect("the segment exists");
+        let segment = self.recoverer.state.segments.get_mut(&number).expect("the segment exists");
         segment.open = Some(OpenFile { file: Arc::clone(&opened.file), salt: opened.header.salt });
         segment.size = size;
         segment.start = opened.header.data_start();
@@ -72,44 +73,57 @@ impl<'a> Locator<'a> {
         }
     }
 
-    fn locate_hot(&mut self, opened: &Opened, path: &Path, end: u64) -> Result<(), OpenError> {
+    fn locate_hot(
+        &mut self,
+        opened: &OpenedSegment,
+        path: &Path,
+        end: u64,
+    ) -> Result<(), OpenError> {
         let header = opened.header;
         let mut source =
             FileSource::new(Arc::clone(&opened.file)).map_err(io_error("read", path))?;
         let from =
             Position { at: header.data_start(), lsn: header.first_lsn + 2, chain: header.chain };
-        let mut visit = |found: Found| {
+        let mut visit = |found: ScannedRecord| {
             if found.header.kind == Kind::Entry {
                 self.note_entry(header.number, &found);
             }
         };
-        let verdict = scan(&mut source, &header, from, Some(end), &mut visit)
+        let scanned = scan(&mut source, &header, from, Some(end), &mut visit)
             .map_err(io_error("read", path))?;
-        for damage in verdict.damage {
-            self.opening.note(&file_name(header.number, false), damage.at);
-            self.damage.entry(header.number).or_insert(damage.at);
+        for corruption in scanned.corruption {
+            self.recoverer.report_corruption(&file_name(header.number, false), corruption.at);
+            self.corruption.entry(header.number).or_insert(corruption.at);
         }
         Ok(())
     }
 
-    fn note_entry(&mut self, segment: u64, found: &Found) {
+    fn note_entry(&mut self, segment: u64, found: &ScannedRecord) {
         let (group, index) = (GroupId(found.header.group), found.header.index);
-        let Some(log) = self.opening.state.groups.get_mut(&group) else { return };
+        let Some(log) = self.recoverer.state.groups.get_mut(&group) else { return };
         let at = log.runs.partition_point(|run| run.span.end < index);
         let Some(run) = log.runs.get_mut(at) else { return };
-        let ours = run.segment == segment
+        let is_in_run = run.segment == segment
             && run.term == found.header.term
             && run.span.start <= index
             && run.begin <= found.at;
-        if !ours {
+        if !is_in_run {
             return;
         }
-        let seen = self.found.entry((group, run.span.start)).or_default();
-        seen.push(Span::new(index, index));
+        let intact = self.found.entry((group, run.span.start)).or_default();
+        // A reader scans a run in file order, so it cannot use a record that is out of order.
+        if intact.last_before(u64::MAX).is_none_or(|last| index > last) {
+            intact.insert(Span::new(index, index));
+        }
         run.add_point(index, found.at);
     }
 
-    fn locate_cold(&mut self, opened: &Opened, path: &Path, end: u64) -> Result<(), OpenError> {
+    fn locate_cold(
+        &mut self,
+        opened: &OpenedSegment,
+        path: &Path,
+        end: u64,
+    ) -> Result<(), OpenError> {
         let header = opened.header;
         let mut source =
             FileSource::new(Arc::clone(&opened.file)).map_err(io_error("read", path))?;
@@ -118,12 +132,12 @@ impl<'a> Locator<'a> {
             Some(contents) => contents,
             None => {
                 let name = file_name(header.number, true);
-                self.opening.note(&name, end);
-                let (contents, damaged) =
+                self.recoverer.report_corruption(&name, end);
+                let (contents, corrupt_at) =
                     read_entries(&mut source, &header, end).map_err(io_error("read", path))?;
-                if let Some(at) = damaged {
-                    self.opening.note(&name, at);
-                    self.damage.insert(header.number, at);
+                if let Some(at) = corrupt_at {
+                    self.recoverer.report_corruption(&name, at);
+                    self.corruption.insert(header.number, at);
                 }
                 contents
             }
@@ -133,26 +147,26 @@ impl<'a> Locator<'a> {
     }
 
     fn note_contents(&mut self, segment: u64, contents: &Contents) {
-        for (group, held) in contents {
-            let Some(log) = self.opening.state.groups.get_mut(group) else { continue };
+        for (group, listed) in contents {
+            let Some(log) = self.recoverer.state.groups.get_mut(group) else { continue };
             for run in log.runs.iter_mut().filter(|run| run.segment == segment) {
                 let same = |other: &&Run| {
                     other.term == run.term && other.span.intersect(run.span).is_some()
                 };
-                let Some(held) = held.iter().find(same) else { continue };
-                let Some(both) = held.span.intersect(run.span) else { continue };
-                run.points = held.clipped(both).points;
-                // The footer vouches for what it lists; each entry is checked when it is read.
-                self.found.entry((*group, run.span.start)).or_default().push(both);
+                let Some(listed) = listed.iter().find(same) else { continue };
+                let Some(both) = listed.span.intersect(run.span) else { continue };
+                run.points = listed.clipped(both).points;
+                // Trust the footer here; each entry is verified when it is read.
+                self.found.entry((*group, run.span.start)).or_default().insert(both);
             }
         }
     }
 
-    /// A group with a live entry that is nowhere intact is faulty.
-    fn blame(self, newest: u64) {
-        let Self { opening, found, damage } = self;
-        let segments = &opening.state.segments;
-        for (group, log) in &mut opening.state.groups {
+    /// Marks every group as faulty that has a live entry without an intact record.
+    fn mark_faulty_groups(self, newest: u64) {
+        let Self { recoverer, found, corruption } = self;
+        let segments = &recoverer.state.segments;
+        for (group, log) in &mut recoverer.state.groups {
             if log.fault.is_some() {
                 continue;
             }
@@ -173,7 +187,7 @@ impl<'a> Locator<'a> {
             let missing = missing.or((covered < all).then_some(newest));
             log.fault = missing.map(|number| Fault {
                 file: file_name(number, segments.get(&number).is_some_and(|s| s.cold)),
-                offset: damage.get(&number).copied().unwrap_or(0),
+                offset: corruption.get(&number).copied().unwrap_or(0),
             });
         }
     }

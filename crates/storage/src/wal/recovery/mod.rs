@@ -1,15 +1,14 @@
-//! Opening a log: what the files say, and what is done about it.
+//! Crash recovery: opens a log directory and rebuilds the in-memory index.
 //!
-//! The newest segment begins with a checkpoint of everything before it; folding its records over
-//! that gives the state. The older segments are read for two things: where their live entries
-//! are, and whether every one of them is still intact.
+//! The newest segment starts with a checkpoint, and replaying its records on top gives the state.
+//! Older segments are read only to locate and verify their live entries.
 //!
-//! **Invariant:** only an unfinished last batch is cut. Damage stays on disk as it is, and every
-//! group that lost something acknowledged is reported faulty, with file and offset.
+//! **Invariant:** only a torn last batch is truncated. Corrupt data stays on disk, and every group
+//! that lost acknowledged data is reported as faulty, with file and offset.
 
-pub(crate) mod files;
-pub(crate) mod locate;
-pub(crate) mod scan;
+mod files;
+mod locate;
+mod scan;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,18 +16,18 @@ use std::sync::Arc;
 
 use consensus::GroupId;
 
+use self::files::{Files, OpenedSegment, io_error};
+use self::locate::Locator;
+use self::scan::{BatchRead, Corruption, ScanResult, ScannedRecord, read_batch, scan};
 use super::admission::Admission;
 use super::batch::{BatchBuffer, Position};
 use super::checkpoint::{self, Checkpoint};
-use super::direct_io::Blocks;
-use super::format::{BadHeader, HEADERS, Kind, SegmentHeader, VERSION, file_name};
+use super::direct_io::BlockWriter;
+use super::format::{BadHeader, HEADERS_LEN, Kind, SegmentHeader, VERSION, file_name};
 use super::housekeeping::Housekeeping;
-use super::index::state::{OpenFile, Placed, Segment, State};
+use super::index::state::{EntryLocation, OpenFile, Segment, State};
 use super::log::Log;
-use super::recovery::files::{Files, Opened, io_error};
-use super::recovery::locate::Locator;
-use super::recovery::scan::{Damage, Found, Verdict, Walk, scan, walk_batch};
-use super::segments::{Active, Head, begin, create_spare, spare_size};
+use super::segments::{ActiveSegment, SegmentHead, activate, create_spare, spare_size};
 use super::source::FileSource;
 use super::stats::Stats;
 use super::view::LogView;
@@ -38,14 +37,14 @@ use crate::file_system::{FileSystem, Lock};
 use crate::mutants::{self, Mutant};
 use crate::types::IoToken;
 
-/// What opening a log found.
+/// The findings of recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// The last batch was incomplete, so nobody was told it is durable: it was cut off here.
+    /// The position at which an incomplete, never acknowledged last batch was truncated.
     pub torn: Option<Fault>,
-    /// Every damaged place that was met, whether or not it cost a group anything.
+    /// All corruption that was found, even if it affects no group.
     pub damage: Vec<Fault>,
-    /// Groups that lost something acknowledged. Each has to be reset or removed.
+    /// Groups that lost acknowledged data. Each must be reset or removed.
     pub faulty: Vec<(GroupId, Fault)>,
 }
 
@@ -65,7 +64,7 @@ impl Log {
         let lock = file_system.lock(&lock_path).map_err(io_error("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| OpenError::Locked { dir: dir.to_owned() })?;
         let files = Files::list(&*file_system, dir)?;
-        let mut opening = Opening {
+        let mut recoverer = Recoverer {
             file_system,
             dir: dir.to_owned(),
             state: State::new(config.cache_bytes),
@@ -73,15 +72,15 @@ impl Log {
             recovery: Recovery::default(),
         };
         let active = match files.hot.last() {
-            Some(newest) => opening.recover(*newest, &files)?,
-            None => opening.create(&files)?,
+            Some(newest) => recoverer.recover(*newest, &files)?,
+            None => recoverer.create(&files)?,
         };
-        opening.finish(active, files, lock)
+        recoverer.finish(active, files, lock)
     }
 }
 
-/// A log on its way to being open.
-pub(crate) struct Opening {
+/// The state of a recovery in progress.
+pub(crate) struct Recoverer {
     pub(crate) file_system: Arc<dyn FileSystem>,
     pub(crate) dir: PathBuf,
     config: Config,
@@ -89,40 +88,41 @@ pub(crate) struct Opening {
     pub(crate) recovery: Recovery,
 }
 
-impl Opening {
-    fn create(&mut self, files: &Files) -> Result<Active, OpenError> {
+impl Recoverer {
+    fn create(&mut self, files: &Files) -> Result<ActiveSegment, OpenError> {
         if let Some(cold) = files.cold.first() {
-            // Somebody removed the segments that say what is in the cold ones.
+            // The hot segments, whose checkpoints describe the cold ones, have been deleted.
             let file = self.dir.join(file_name(*cold, true));
             return Err(OpenError::Corrupt { file, offset: 0 });
         }
         self.next_segment(files.next_number, Position { at: 0, lsn: 1, chain: 0 })
     }
 
-    /// Begins a segment with the state as it is.
-    fn next_segment(&mut self, number: u64, after: Position) -> Result<Active, OpenError> {
+    /// Starts a segment with a checkpoint of the current state.
+    fn next_segment(&mut self, number: u64, after: Position) -> Result<ActiveSegment, OpenError> {
         let checkpoint = checkpoint::encode(&self.state);
-        let size = spare_size(self.config.segment_bytes, HEADERS + 2 * checkpoint.len() as u64);
+        let size = spare_size(self.config.segment_bytes, HEADERS_LEN + 2 * checkpoint.len() as u64);
         let spare =
             create_spare(&*self.file_system, &self.dir, number, size).map_err(open_error)?;
-        let head = Head { number, after, checkpoint, room: 0 };
-        begin(&*self.file_system, &self.dir, spare, &head).map_err(open_error)
+        let head = SegmentHead { number, after, checkpoint, reserve_bytes: 0 };
+        activate(&*self.file_system, &self.dir, spare, &head).map_err(open_error)
     }
 
-    fn recover(&mut self, newest: u64, files: &Files) -> Result<Active, OpenError> {
+    fn recover(&mut self, newest: u64, files: &Files) -> Result<ActiveSegment, OpenError> {
         let name = file_name(newest, false);
         let path = self.dir.join(&name);
         let corrupt = |offset| OpenError::Corrupt { file: path.clone(), offset };
-        let opened = Opened::new(&*self.file_system, &path, newest)?.ok_or_else(|| corrupt(0))?;
-        let Opened { file, header, bad_copy } = opened;
+        let opened =
+            OpenedSegment::new(&*self.file_system, &path, newest)?.ok_or_else(|| corrupt(0))?;
+        let OpenedSegment { file, header, bad_copy } = opened;
         if let Some(at) = bad_copy {
-            self.note(&name, at);
+            self.report_corruption(&name, at);
         }
         let mut source = FileSource::new(Arc::clone(&file)).map_err(io_error("read", &path))?;
         let checkpoint = self
             .read_checkpoint(&mut source, &header, &name)
             .map_err(io_error("read", &path))?
-            .ok_or_else(|| corrupt(HEADERS))?;
+            .ok_or_else(|| corrupt(HEADERS_LEN))?;
         self.state.groups = checkpoint.groups;
         for listed in checkpoint.segments {
             let segment = Segment::listed(listed.cold, listed.end);
@@ -132,27 +132,28 @@ impl Opening {
         let start = header.data_start();
         let size = file.size().map_err(io_error("read", &path))?;
         let position = Position { at: start, lsn: header.first_lsn + 2, chain: header.chain };
-        let mut active = Active { number: newest, open, position, start, size };
+        let mut active = ActiveSegment { number: newest, open, position, start, size };
         self.state.segments.insert(newest, active.segment());
 
-        let verdict = self.fold(&mut source, &header, position).map_err(io_error("read", &path))?;
-        active.position = verdict.end;
+        let scanned =
+            self.replay(&mut source, &header, position).map_err(io_error("read", &path))?;
+        active.position = scanned.end;
         if let Some(segment) = self.state.segments.get_mut(&newest) {
-            segment.end = verdict.end.at;
+            segment.end = scanned.end.at;
         }
-        self.judge_newest(&name, &verdict.damage);
-        self.settle(&active, &header, &verdict).map_err(io_error("write", &path))?;
+        self.mark_affected_groups(&name, &scanned.corruption);
+        self.repair_tail(&active, &header, &scanned).map_err(io_error("write", &path))?;
         Locator::new(self).locate(newest)?;
         self.report_faulty();
-        if verdict.damage.is_empty() {
+        if scanned.corruption.is_empty() {
             return Ok(active);
         }
-        // Nothing is written behind damage: what is there may still be needed.
+        // Continue in a new segment, so that the corrupt one is preserved for repair.
         let position = Position { lsn: active.position.lsn + 1, ..active.position };
         self.next_segment(files.next_number, position)
     }
 
-    /// The first of the two checkpoints that is intact.
+    /// Returns the first intact copy of the checkpoint.
     fn read_checkpoint(
         &mut self,
         source: &mut FileSource,
@@ -161,10 +162,10 @@ impl Opening {
     ) -> io::Result<Option<Checkpoint>> {
         let mut intact = None;
         for copy in 0..2 {
-            let at = HEADERS + copy * u64::from(header.checkpoint_bytes);
+            let at = HEADERS_LEN + copy * u64::from(header.checkpoint_bytes);
             let expected = Position { at, lsn: header.first_lsn + copy, chain: header.chain };
-            let checkpoint = match walk_batch(source, header.salt, at)? {
-                Walk::Whole(batch) if batch.follows(expected) => batch
+            let checkpoint = match read_batch(source, header.salt, at)? {
+                BatchRead::Intact(batch) if batch.follows(expected) => batch
                     .records
                     .iter()
                     .find(|found| found.header.kind == Kind::Checkpoint)
@@ -173,48 +174,52 @@ impl Opening {
             };
             match checkpoint {
                 Some(checkpoint) => intact = intact.or(Some(checkpoint)),
-                None => self.note(name, at),
+                None => self.report_corruption(name, at),
             }
         }
         Ok(intact)
     }
 
     /// Applies the records of the newest segment.
-    fn fold(
+    fn replay(
         &mut self,
         source: &mut FileSource,
         header: &SegmentHeader,
         from: Position,
-    ) -> io::Result<Verdict> {
+    ) -> io::Result<ScanResult> {
         let state = &mut self.state;
         let mut unknown = Vec::new();
-        let mut verdict = scan(source, header, from, None, &mut |found: Found| {
-            let Found { header: record, at, payload } = found;
+        let mut scanned = scan(source, header, from, None, &mut |found: ScannedRecord| {
+            let ScannedRecord { header: record, at, payload } = found;
             if record.kind == Kind::Entry {
-                let placed =
-                    Placed { term: record.term, index: record.index, at, bytes: record.size() };
-                state.take(GroupId(record.group), header.number, placed, None);
+                let placed = EntryLocation {
+                    term: record.term,
+                    index: record.index,
+                    at,
+                    bytes: record.size(),
+                };
+                state.add_entry(GroupId(record.group), header.number, placed, None);
             } else if let Some(op) = checkpoint::decode_op(&record, &payload) {
                 state.replay(op);
             } else {
-                unknown.push(Damage { at, group: None });
+                unknown.push(Corruption { at, group: None });
             }
         })?;
-        verdict.damage.append(&mut unknown);
-        Ok(verdict)
+        scanned.corruption.append(&mut unknown);
+        Ok(scanned)
     }
 
-    /// Blames the groups that the damage may have hit.
-    fn judge_newest(&mut self, name: &str, damage: &[Damage]) {
-        for Damage { at, group } in damage {
-            self.note(name, *at);
+    /// Marks the groups that corruption in the newest segment may have affected as faulty.
+    fn mark_affected_groups(&mut self, name: &str, corruption: &[Corruption]) {
+        for Corruption { at, group } in corruption {
+            self.report_corruption(name, *at);
             let fault = Fault { file: name.to_owned(), offset: *at };
             match group {
                 Some(Some(group)) => {
                     let group = self.state.groups.entry(GroupId(*group)).or_default();
                     group.fault.get_or_insert(fault);
                 }
-                // Only padding.
+                // The corruption affects no group's record.
                 Some(None) => (),
                 None => self.state.groups.values_mut().for_each(|group| {
                     group.fault.get_or_insert(fault.clone());
@@ -223,16 +228,16 @@ impl Opening {
         }
     }
 
-    /// Removes an unfinished batch, and makes sure that what was just read is durable: it may
-    /// have been in memory only when the process died.
-    fn settle(
+    /// Erases a torn batch and syncs the segment, whose content may have been only in the page
+    /// cache when the process died.
+    fn repair_tail(
         &mut self,
-        active: &Active,
+        active: &ActiveSegment,
         header: &SegmentHeader,
-        verdict: &Verdict,
+        scanned: &ScanResult,
     ) -> io::Result<()> {
-        if let Some(until) = verdict.torn_until {
-            let at = verdict.end.at;
+        if let Some(until) = scanned.torn_until {
+            let at = scanned.end.at;
             tracing::warn!(file = active.file_name(), offset = at, "truncated a torn WAL tail");
             self.recovery.torn = Some(Fault { file: active.file_name(), offset: at });
             if header.zeroed {
@@ -240,8 +245,8 @@ impl Opening {
                 active.open.file.write_at(&vec![0; len], at)?;
             }
         }
-        if verdict.damage.is_empty() {
-            // Also where a copy of the directory lost the reserved space.
+        if scanned.corruption.is_empty() {
+            // A copy of the directory may have lost the preallocated space.
             active.open.file.allocate(active.size.max(self.config.segment_bytes))?;
         }
         if mutants::is(Mutant::NoSyncOnOpen) {
@@ -251,7 +256,7 @@ impl Opening {
         self.file_system.sync_dir(&self.dir)
     }
 
-    pub(crate) fn note(&mut self, file: &str, offset: u64) {
+    pub(crate) fn report_corruption(&mut self, file: &str, offset: u64) {
         tracing::error!(file, offset, "write-ahead log is corrupt");
         self.recovery.damage.push(Fault { file: file.to_owned(), offset });
     }
@@ -264,18 +269,18 @@ impl Opening {
 
     fn finish(
         mut self,
-        mut active: Active,
+        mut active: ActiveSegment,
         files: Files,
         lock: Box<dyn Lock>,
     ) -> Result<(Log, Recovery), OpenError> {
         active.size = active.open.file.size().map_err(io_error("read", &self.dir))?;
         self.state.segments.insert(active.number, active.segment());
         self.state.recount();
-        let known = |number: u64, cold: bool| {
+        let is_referenced = |number: u64, cold: bool| {
             self.state.segments.get(&number).is_some_and(|segment| segment.cold == cold)
         };
         let needed = spare_size(self.config.segment_bytes, active.start);
-        let spares = files.tidy(&*self.file_system, &self.dir, needed, known)?;
+        let spares = files.clean_up(&*self.file_system, &self.dir, needed, is_referenced)?;
         let next_number = files.next_number.max(active.number) + 1;
         let confirmed = active.position.at == active.start;
         let log = Log {
@@ -286,7 +291,7 @@ impl Opening {
             config: self.config,
             active,
             batch: BatchBuffer::default(),
-            blocks: Blocks::default(),
+            blocks: BlockWriter::default(),
             pending: Vec::new(),
             staged: IoToken(0),
             durable: IoToken(0),
@@ -304,10 +309,10 @@ fn open_error(error: WriteError) -> OpenError {
     OpenError::Io { action: error.action, path: error.path, source: error.source }
 }
 
-/// A refusal that names the file, if its header says it is too new.
+/// Returns an error that names the file if its format version is too new.
 pub(crate) fn check_version(bad: BadHeader, path: &Path) -> Result<(), OpenError> {
     match bad {
-        BadHeader::Damaged => Ok(()),
+        BadHeader::Corrupt => Ok(()),
         BadHeader::Version(found) => {
             Err(OpenError::Version { file: path.to_owned(), found, supported: VERSION })
         }

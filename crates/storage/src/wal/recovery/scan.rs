@@ -1,115 +1,124 @@
-//! From bytes to a verdict: where a segment ends, and whether it ended well.
+//! Scans a segment to find its end, and tells a torn tail from corruption.
 //!
-//! One batch is in flight at a time, and the next is written only after the fsync of the one
-//! before. So what does not validate was either never acknowledged, a *torn tail* (then nothing
-//! follows it and some of its sectors were never written) or it is *damage* (B35: cutting there
-//! would lose acknowledged entries). A log with nothing to do follows its last batch with an empty
-//! one, so only the write of a busy log can look torn.
+//! A batch is written only after the fsync of the previous one. An invalid batch is therefore a
+//! *torn tail* if nothing follows it and some of its sectors were never written; it was never
+//! acknowledged. Anything else is *corruption*, and truncating there would lose acknowledged
+//! entries. An idle log writes an empty batch after its last one, so only the last write of a busy
+//! log can appear torn.
 //!
-//! **Invariant:** this is a function of the bytes. It decides; [`super`] acts.
+//! **Invariant:** the result depends only on the bytes. The scan changes nothing; its caller acts
+//! on the result.
 
 use std::io;
 
 use crate::mutants::{self, Mutant};
 use crate::wal::batch::Position;
 use crate::wal::format::{
-    Kind, RECORD, RecordHeader, SECTOR, SegmentHeader, TRAILER, Trailer, chain, sector_up,
+    Kind, RECORD_HEADER, RecordHeader, SECTOR, SegmentHeader, TRAILER_LEN, Trailer, chain,
+    sector_up,
 };
 use crate::wal::source::{Source, for_each_sector};
 
-/// A record in its place.
+/// A record and its offset.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct ScannedRecord {
     pub(crate) header: RecordHeader,
     pub(crate) at: u64,
-    /// Empty for entries: they stay where they are.
+    /// Empty for entries, whose payloads stay on disk.
     pub(crate) payload: Vec<u8>,
 }
 
-/// Bytes that are not those that were written.
+/// A corrupt location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Damage {
+pub(crate) struct Corruption {
     pub(crate) at: u64,
-    /// The group it hit, if the record header is intact; `Some(None)` if it hit no group.
+    /// The affected group: `None` if unknown, and `Some(None)` if no group is affected.
     pub(crate) group: Option<Option<u64>>,
 }
 
-/// What a segment's bytes say.
+/// The result of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Verdict {
-    /// Behind the last batch.
+pub(crate) struct ScanResult {
+    /// The position after the last batch.
     pub(crate) end: Position,
-    /// The batch at `end` was never completed; its remains reach up to here.
+    /// The end of the remains of a torn batch at `end`.
     pub(crate) torn_until: Option<u64>,
-    pub(crate) damage: Vec<Damage>,
+    pub(crate) corruption: Vec<Corruption>,
 }
 
-/// Reads the batches of a segment from `from` on. `sealed` is where a finished segment ends; the
-/// one that was being written last has no such end. Calls `visit` with every intact record.
+/// Scans the batches from `from` and calls `visit` with every intact record. `sealed` is the known
+/// end of a sealed segment, or `None` for the newest one.
 pub(crate) fn scan(
     source: &mut impl Source,
     header: &SegmentHeader,
     from: Position,
     sealed: Option<u64>,
-    visit: &mut dyn FnMut(Found),
-) -> io::Result<Verdict> {
-    let mut verdict = Verdict { end: from, torn_until: None, damage: Vec::new() };
+    visit: &mut dyn FnMut(ScannedRecord),
+) -> io::Result<ScanResult> {
+    let mut scanned = ScanResult { end: from, torn_until: None, corruption: Vec::new() };
     let limit = sealed.unwrap_or(u64::MAX);
-    while verdict.end.at < limit {
-        let from = verdict.end;
-        let walk = walk_batch(source, header.salt, from.at)?;
-        if let Walk::Whole(batch) = &walk
+    while scanned.end.at < limit {
+        let from = scanned.end;
+        let batch_read = read_batch(source, header.salt, from.at)?;
+        if let BatchRead::Intact(batch) = &batch_read
             && batch.follows(from)
         {
-            verdict.end = batch.next();
-            take(walk, visit);
+            scanned.end = batch.next();
+            visit_records(batch_read, visit);
             continue;
         }
-        let survey = Survey::new(source, header.salt, from)?;
-        let cut = mutants::is(Mutant::DamageCut);
-        let torn = cut || (!survey.later && walk.is_torn(source, header, &survey)?);
+        let lookahead = Lookahead::new(source, header.salt, from)?;
+        let truncates_corruption = mutants::is(Mutant::DamageCut);
+        let torn = truncates_corruption
+            || (!lookahead.has_later_batch && batch_read.is_torn(source, header, &lookahead)?);
         if sealed.is_none() && torn {
-            let begun = survey.same.is_some() || walk.failed_at() > from.at;
-            let visible = if header.zeroed { survey.data_end > from.at } else { begun };
-            verdict.torn_until = visible.then_some(survey.data_end);
-            return Ok(verdict);
+            let was_started = lookahead.expected_end.is_some() || batch_read.failed_at() > from.at;
+            let visible = if header.zeroed { lookahead.data_end > from.at } else { was_started };
+            scanned.torn_until = visible.then_some(lookahead.data_end);
+            return Ok(scanned);
         }
-        let nobodys = survey.same_is_empty || walk.is_empty_batch(from.at);
-        let blame = |damage| if nobodys { Damage { group: Some(None), ..damage } } else { damage };
-        verdict.damage.extend(walk.damage().into_iter().map(blame));
-        match walk {
-            Walk::Damaged(batch, _) if batch.follows(from) => {
-                verdict.end = batch.next();
-                take(Walk::Whole(batch), visit);
+        let affects_no_group = lookahead.expected_is_empty || batch_read.is_empty_batch(from.at);
+        let attribute = |corruption| {
+            if affects_no_group {
+                Corruption { group: Some(None), ..corruption }
+            } else {
+                corruption
             }
-            _ => match survey.next {
-                Some(next) => verdict.end = next,
+        };
+        scanned.corruption.extend(batch_read.corruption().into_iter().map(attribute));
+        match batch_read {
+            BatchRead::Corrupt(batch, _) if batch.follows(from) => {
+                scanned.end = batch.next();
+                visit_records(BatchRead::Intact(batch), visit);
+            }
+            _ => match lookahead.next {
+                Some(next) => scanned.end = next,
                 None => {
-                    verdict.end.at = sealed.unwrap_or_else(|| survey.data_end.max(from.at));
+                    scanned.end.at = sealed.unwrap_or_else(|| lookahead.data_end.max(from.at));
                     break;
                 }
             },
         }
     }
     if let (Some(end), true) = (sealed, header.zeroed) {
-        verdict.damage.extend(not_zero(source, sector_up(end))?);
+        scanned.corruption.extend(find_non_zero(source, sector_up(end))?);
     }
-    Ok(verdict)
+    Ok(scanned)
 }
 
-/// A byte in the space that a sealed segment never used: it cost nobody anything.
-fn not_zero(source: &mut impl Source, from: u64) -> io::Result<Option<Damage>> {
+/// Finds a non-zero byte in the unused space of a sealed segment. It affects no group.
+fn find_non_zero(source: &mut impl Source, from: u64) -> io::Result<Option<Corruption>> {
     let mut found = None;
     for_each_sector(source, from, |at, sector| {
         if found.is_none() && !is_zero(sector) {
-            found = Some(Damage { at, group: Some(None) });
+            found = Some(Corruption { at, group: Some(None) });
         }
     })?;
     Ok(found)
 }
 
-fn take(walk: Walk, visit: &mut dyn FnMut(Found)) {
-    if let Walk::Whole(batch) = walk {
+fn visit_records(batch_read: BatchRead, visit: &mut dyn FnMut(ScannedRecord)) {
+    if let BatchRead::Intact(batch) = batch_read {
         batch.records.into_iter().for_each(visit);
     }
 }
@@ -117,16 +126,17 @@ fn take(walk: Walk, visit: &mut dyn FnMut(Found)) {
 /// The records of a batch whose commit record is intact.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    pub(crate) records: Vec<Found>,
+    pub(crate) records: Vec<ScannedRecord>,
     trailer: Trailer,
     end: u64,
 }
 
 impl Batch {
     pub(crate) fn follows(&self, position: Position) -> bool {
-        let continues =
-            self.trailer.lsn == position.lsn && self.trailer.previous_chain == position.chain;
-        continues || mutants::is(Mutant::NoChainCheck)
+        if mutants::is(Mutant::NoChainCheck) {
+            return true;
+        }
+        self.trailer.lsn == position.lsn && self.trailer.previous_chain == position.chain
     }
 
     fn next(&self) -> Position {
@@ -134,70 +144,78 @@ impl Batch {
     }
 }
 
-/// What stands at the place of a batch.
+/// The result of reading one batch.
 #[derive(Debug)]
-pub(crate) enum Walk {
-    /// A batch.
-    Whole(Batch),
-    /// A batch, but these bytes (from, to) are not what was written; the record headers, and so
-    /// the groups, are certain. `records` has only the intact ones.
-    Damaged(Batch, Vec<(Damage, u64)>),
-    /// What begins here and would end there is no record.
+pub(crate) enum BatchRead {
+    /// An intact batch.
+    Intact(Batch),
+    /// A batch with corrupt payloads, each given with its end offset. The record headers are
+    /// intact, so the affected groups are known. `records` has only the intact records.
+    Corrupt(Batch, Vec<(Corruption, u64)>),
+    /// The bytes in `at..end` are not a valid record.
     Broken { at: u64, end: u64 },
 }
 
-impl Walk {
+impl BatchRead {
     fn failed_at(&self) -> u64 {
         match self {
-            Self::Whole(batch) => batch.end,
-            Self::Damaged(_, damage) => damage[0].0.at,
+            Self::Intact(batch) => batch.end,
+            Self::Corrupt(_, corruption) => corruption[0].0.at,
             Self::Broken { at, .. } => *at,
         }
     }
 
-    fn damage(&self) -> Vec<Damage> {
+    fn corruption(&self) -> Vec<Corruption> {
         match self {
-            Self::Whole(batch) => {
-                vec![Damage { at: batch.end - u64::from(batch.trailer.bytes), group: None }]
+            Self::Intact(batch) => {
+                vec![Corruption { at: batch.end - u64::from(batch.trailer.bytes), group: None }]
             }
-            Self::Damaged(_, damage) => damage.iter().map(|(damage, _)| damage.clone()).collect(),
-            Self::Broken { at, .. } => vec![Damage { at: *at, group: None }],
+            Self::Corrupt(_, corruption) => {
+                corruption.iter().map(|(corruption, _)| corruption.clone()).collect()
+            }
+            Self::Broken { at, .. } => vec![Corruption { at: *at, group: None }],
         }
     }
 
-    /// Whether this is the commit record of a batch that holds nothing else.
+    /// Returns true if the invalid record is the commit record of an empty batch.
     fn is_empty_batch(&self, begin: u64) -> bool {
         matches!(self, Self::Broken { at, end } if *at == begin && *end == begin + SECTOR)
     }
 
-    /// True if this can be a batch that a crash left unfinished: then what fails to validate lacks
-    /// a sector. In a fresh segment that is zeros. A recycled one tells only where all that fails
-    /// shares the sector of an intact header of its own: that was written.
+    /// Returns true if a crash can explain the invalid batch, which requires an unwritten sector.
+    ///
+    /// In a zeroed segment, such a sector reads as zeros. In a recycled one, a torn write is ruled
+    /// out only if each invalid range shares a sector with its intact header, or the batch is one
+    /// sector.
     fn is_torn(
         &self,
         source: &mut impl Source,
         header: &SegmentHeader,
-        survey: &Survey,
+        lookahead: &Lookahead,
     ) -> io::Result<bool> {
         let failed = match self {
-            // Another file's, or another place's: no write of ours ends like that.
-            Self::Whole(_) => return Ok(false),
-            Self::Damaged(_, damage) => damage.iter().map(|(d, end)| (d.at, *end)).collect(),
+            // An intact batch that belongs elsewhere is not the result of a torn write.
+            Self::Intact(_) => return Ok(false),
+            Self::Corrupt(_, corruption) => {
+                corruption.iter().map(|(d, end)| (d.at, *end)).collect()
+            }
             Self::Broken { at, end } => vec![(*at, *end)],
         };
         if !header.zeroed {
             let shared = |(from, to): &(u64, u64)| from / SECTOR == (to - 1) / SECTOR;
-            let written = matches!(self, Self::Damaged(..)) && failed.iter().all(shared);
-            let whole = survey.same_is_one_sector || self.is_empty_batch(survey.begin);
+            let written = matches!(self, Self::Corrupt(..)) && failed.iter().all(shared);
+            let whole = lookahead.expected_is_one_sector || self.is_empty_batch(lookahead.begin);
             return Ok(!written && !whole);
         }
-        if survey.same.is_none() && is_hardly_written(source.get(survey.begin, SECTOR as usize)?) {
+        if lookahead.expected_end.is_none()
+            && is_nearly_zero(source.get(lookahead.begin, SECTOR as usize)?)
+        {
             return Ok(true);
         }
         for (from, to) in failed {
-            // No record header is all zeros, not even a damaged one.
-            let unwritten = is_zero(source.get(from, RECORD)?);
-            if unwritten || to > survey.data_end || has_zero_sector(source, from, to)? {
+            // A written record header is never all zeros, even if it is corrupt.
+            let unwritten = is_zero(source.get(from, RECORD_HEADER)?);
+            if unwritten || to > lookahead.data_end || has_zero_sector(source, from, to)? {
                 return Ok(true);
             }
         }
@@ -205,47 +223,52 @@ impl Walk {
     }
 }
 
-/// Reads the batch at `from`. Does not look at what it continues.
-pub(crate) fn walk_batch(source: &mut impl Source, salt: u32, from: u64) -> io::Result<Walk> {
+/// Reads the batch at `from`, without checking that it continues the previous one.
+pub(crate) fn read_batch(source: &mut impl Source, salt: u32, from: u64) -> io::Result<BatchRead> {
     let mut records = Vec::new();
-    let mut damage = Vec::new();
+    let mut corruption = Vec::new();
     let mut headers = Vec::new();
     let mut at = from;
     loop {
-        let bytes = source.get(at, RECORD)?;
-        let decoded = if bytes.len() == RECORD { RecordHeader::decode(bytes, salt) } else { None };
+        let bytes = source.get(at, RECORD_HEADER)?;
+        let decoded =
+            if bytes.len() == RECORD_HEADER { RecordHeader::decode(bytes, salt) } else { None };
         let Some(header) = decoded else {
-            return Ok(Walk::Broken { at, end: at + RECORD as u64 });
+            return Ok(BatchRead::Broken { at, end: at + RECORD_HEADER as u64 });
         };
         let end = at + header.size();
         if header.kind == Kind::Commit {
-            let payload = source.get(at + RECORD as u64, header.len as usize)?;
+            let payload = source.get(at + RECORD_HEADER as u64, header.len as usize)?;
             let Some(trailer) = trailer_of(payload, &header, salt) else {
-                return Ok(Walk::Broken { at, end });
+                return Ok(BatchRead::Broken { at, end });
             };
-            let chained = headers.chunks(RECORD).fold(trailer.previous_chain, chain);
+            let chained = headers.chunks(RECORD_HEADER).fold(trailer.previous_chain, chain);
             if chained != trailer.chain || end - from != u64::from(trailer.bytes) {
-                return Ok(Walk::Broken { at, end });
+                return Ok(BatchRead::Broken { at, end });
             }
             if crc32c::crc32c(payload) != header.payload_crc {
-                damage.push((Damage { at, group: Some(None) }, end));
+                corruption.push((Corruption { at, group: Some(None) }, end));
             }
             let batch = Batch { records, trailer, end };
-            let whole = damage.is_empty();
-            return Ok(if whole { Walk::Whole(batch) } else { Walk::Damaged(batch, damage) });
+            let whole = corruption.is_empty();
+            return Ok(if whole {
+                BatchRead::Intact(batch)
+            } else {
+                BatchRead::Corrupt(batch, corruption)
+            });
         }
         headers.extend_from_slice(bytes);
-        let payload = source.get(at + RECORD as u64, header.len as usize)?;
+        let payload = source.get(at + RECORD_HEADER as u64, header.len as usize)?;
         if payload.len() < header.len as usize {
-            return Ok(Walk::Broken { at, end });
+            return Ok(BatchRead::Broken { at, end });
         }
         if crc32c::crc32c(payload) == header.payload_crc {
             let keep = if header.kind == Kind::Entry { &[] } else { payload };
-            records.push(Found { header, at, payload: keep.to_vec() });
+            records.push(ScannedRecord { header, at, payload: keep.to_vec() });
         } else {
             let group = (header.kind != Kind::Checkpoint && header.kind != Kind::Install)
                 .then_some(Some(header.group));
-            damage.push((Damage { at, group }, end));
+            corruption.push((Corruption { at, group }, end));
         }
         at = end;
     }
@@ -253,21 +276,21 @@ pub(crate) fn walk_batch(source: &mut impl Source, salt: u32, from: u64) -> io::
 
 /// The trailer at the end of a commit record's payload, if both agree.
 fn trailer_of(payload: &[u8], header: &RecordHeader, salt: u32) -> Option<Trailer> {
-    let at = payload.len().checked_sub(TRAILER)?;
+    let at = payload.len().checked_sub(TRAILER_LEN)?;
     let trailer = Trailer::decode(&payload[at..], salt)?;
     (payload.len() == header.len as usize && trailer.lsn == header.index).then_some(trailer)
 }
 
-/// Compares with zeros, which is much faster than looking at each byte: a start looks at all the
-/// space behind the last batch.
+/// Compares with a block of zeros, which is much faster than a loop. Recovery checks all space
+/// after the last batch.
 fn is_zero(sector: &[u8]) -> bool {
     const ZEROS: [u8; SECTOR as usize] = [0; SECTOR as usize];
     *sector == ZEROS[..sector.len()]
 }
 
-/// Space that was never written, with bits that flipped in it: the first sector of a batch holds
-/// checksums, a kind and lengths, which are never that few bytes.
-fn is_hardly_written(sector: &[u8]) -> bool {
+/// Returns true for an unwritten sector with a few flipped bits. The first sector of a batch has at
+/// least 8 non-zero bytes of checksums, record type and lengths.
+fn is_nearly_zero(sector: &[u8]) -> bool {
     sector.iter().filter(|byte| **byte != 0).count() < 8
 }
 
@@ -282,33 +305,32 @@ fn has_zero_sector(source: &mut impl Source, from: u64, to: u64) -> io::Result<b
     Ok(false)
 }
 
-/// What lies behind a place that does not validate.
-struct Survey {
-    /// The place.
+/// The result of searching for trailers after an invalid batch.
+struct Lookahead {
+    /// The offset of the invalid batch.
     begin: u64,
-    /// Behind the last byte that is not zero.
+    /// The offset after the last non-zero byte.
     data_end: u64,
-    /// The trailer of the very batch that was expected.
-    same: Option<u64>,
-    /// It says that the batch is one sector, which is written whole or not at all; and that there
-    /// is nothing in it.
-    same_is_one_sector: bool,
-    same_is_empty: bool,
-    /// The trailer of a later batch: the expected one was acknowledged.
-    later: bool,
-    /// Where reading can go on: behind the expected batch, else at the next later one.
+    /// The end of the expected batch's trailer, if it was found.
+    expected_end: Option<u64>,
+    /// True if that trailer describes a batch of one sector, which cannot be torn.
+    expected_is_one_sector: bool,
+    expected_is_empty: bool,
+    /// True if a later batch exists, which proves that the expected one was acknowledged.
+    has_later_batch: bool,
+    /// The position at which to resume: after the expected batch, or else at the next later one.
     next: Option<Position>,
 }
 
-impl Survey {
+impl Lookahead {
     fn new(source: &mut impl Source, salt: u32, from: Position) -> io::Result<Self> {
-        let mut survey = Self {
+        let mut lookahead = Self {
             begin: from.at,
             data_end: from.at,
-            same: None,
-            same_is_one_sector: false,
-            same_is_empty: false,
-            later: false,
+            expected_end: None,
+            expected_is_one_sector: false,
+            expected_is_empty: false,
+            has_later_batch: false,
             next: None,
         };
         for_each_sector(source, from.at, |at, sector| {
@@ -316,17 +338,17 @@ impl Survey {
                 return;
             }
             let last = sector.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-            survey.data_end = at + last as u64 + 1;
-            survey.look_at(at, sector, salt, from);
+            lookahead.data_end = at + last as u64 + 1;
+            lookahead.check_trailer(at, sector, salt, from);
         })?;
-        Ok(survey)
+        Ok(lookahead)
     }
 
-    fn look_at(&mut self, at: u64, sector: &[u8], salt: u32, from: Position) {
+    fn check_trailer(&mut self, at: u64, sector: &[u8], salt: u32, from: Position) {
         if sector.len() < SECTOR as usize {
             return;
         }
-        let Some(trailer) = Trailer::decode(&sector[SECTOR as usize - TRAILER..], salt) else {
+        let Some(trailer) = Trailer::decode(&sector[SECTOR as usize - TRAILER_LEN..], salt) else {
             return;
         };
         let end = at + SECTOR;
@@ -334,14 +356,14 @@ impl Survey {
         if lsn < from.lsn {
             return;
         }
-        self.later |= lsn > from.lsn;
+        self.has_later_batch |= lsn > from.lsn;
         if lsn == from.lsn {
-            self.same = Some(end);
-            self.same_is_one_sector = at == from.at && u64::from(bytes) == SECTOR;
-            self.same_is_empty = self.same_is_one_sector && chain == previous_chain;
+            self.expected_end = Some(end);
+            self.expected_is_one_sector = at == from.at && u64::from(bytes) == SECTOR;
+            self.expected_is_empty = self.expected_is_one_sector && chain == previous_chain;
         }
         let start = end.saturating_sub(u64::from(bytes));
-        // A later batch can be read from its start, unless that is where reading just failed.
+        // Resume at the start of a later batch, unless that is the offset that just failed.
         let next = if lsn > from.lsn && start > from.at {
             Position { at: start, lsn, chain: previous_chain }
         } else {
