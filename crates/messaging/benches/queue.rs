@@ -1,10 +1,8 @@
-//! What a queue's machine costs: `cargo bench -p messaging --bench queue -- [MESSAGES]`.
+//! Benchmark of the queue state machine: `cargo bench -p messaging --bench queue -- [MESSAGES]`.
 //!
-//! First the memory that messages take beside their bodies, in a queue of a million. Then the time
-//! of one message's way through an empty queue and through the full one (a send, a receive and an
-//! ack, each its own log entry), as the leader takes it and as a follower does, and the time a
-//! snapshot keeps the machine from other work. No log and no disk: what is measured is the core
-//! that applies entries.
+//! It measures the memory per message, excluding bodies, in a queue of a million; the time of a
+//! send, receive and ack in an empty and a full queue, on a leader and a follower; and the time for
+//! which a snapshot blocks the state machine. No log or disk is involved.
 
 use std::time::Instant;
 
@@ -12,10 +10,10 @@ use bytes::Bytes;
 use consensus::Index;
 use messaging::frame::{self, Records};
 use messaging::ids::Epoch;
-use messaging::queue::{Outgoing, Queue, QueueCommand, Why};
+use messaging::queue::{Outgoing, Queue, QueueCommand, SettleReason};
 use peak_alloc::PeakAlloc;
 
-/// Counts what is allocated.
+/// Tracks heap usage.
 #[global_allocator]
 static HEAP: PeakAlloc = PeakAlloc;
 
@@ -54,39 +52,39 @@ impl Host {
         self.queue.apply(Index(self.index), payload);
     }
 
-    /// Sends, each in its own entry.
+    /// Sends messages, one per log entry.
     fn fill(&mut self, messages: u64, priority: impl Fn(u64) -> u8) {
         for at in 0..messages {
             self.apply(&send(priority(at)));
         }
     }
 
-    /// Nanoseconds for a message's way in and out.
+    /// Returns the nanoseconds per send, receive and ack.
     fn turn(&mut self) -> f64 {
         let send = send(0);
-        let begin = now();
+        let start = now();
         for _ in 0..TURNS {
             self.apply(&send);
-            let received = self.queue.receive(1, 1, None).expect("it leads");
+            let received = self.queue.receive(1, 1, None).expect("the queue is the leader");
             for receipt in received.receipts {
                 let items = vec![(receipt.taken.id, receipt.taken.delivery)];
-                self.apply(&payload(&QueueCommand::Settle { why: Why::Acked, items }));
+                self.apply(&payload(&QueueCommand::Settle { why: SettleReason::Acked, items }));
             }
         }
-        begin.elapsed().as_nanos() as f64 / TURNS as f64
+        start.elapsed().as_nanos() as f64 / TURNS as f64
     }
 
-    /// The same on a node that only follows: the oldest message is settled each time.
+    /// Returns the nanoseconds per send and ack of the oldest message on a follower.
     fn follow(&mut self, oldest: &mut u64) -> f64 {
         let send = send(0);
-        let begin = now();
+        let start = now();
         for _ in 0..TURNS {
             self.apply(&send);
             let items = vec![(*oldest, 1)];
-            self.apply(&payload(&QueueCommand::Settle { why: Why::Acked, items }));
+            self.apply(&payload(&QueueCommand::Settle { why: SettleReason::Acked, items }));
             *oldest += 1;
         }
-        begin.elapsed().as_nanos() as f64 / TURNS as f64
+        start.elapsed().as_nanos() as f64 / TURNS as f64
     }
 }
 
@@ -131,9 +129,9 @@ fn main() {
 
     let micros = |take: &mut dyn FnMut()| {
         median(|| {
-            let begin = now();
+            let start = now();
             take();
-            begin.elapsed().as_nanos() as f64 / 1_000.0
+            start.elapsed().as_nanos() as f64 / 1_000.0
         })
     };
     let retained = micros(&mut || drop(full.queue.retained()));

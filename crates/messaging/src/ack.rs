@@ -1,4 +1,4 @@
-//! Ack ids: what a consumer sends back to settle a delivery.
+//! Ack ids (receipt handles), with which a consumer settles a delivery.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,28 +7,28 @@ use std::str::FromStr;
 
 use crate::ids::Epoch;
 
-/// One delivery of one message. As text: six hexadecimal numbers with dots between them.
+/// Identifies one delivery of one message. Its text form is six dot-separated hexadecimal numbers.
 ///
-/// It names everything that could change under it: the group (a queue that was deleted and made
-/// again has another), the subscription and its generation (a seek), the message, the delivery,
-/// and the life of the leader that made it. So a stale one is recognised, never mistaken.
+/// It contains everything that can change while the message is in flight, so a stale id is always
+/// recognized: a re-created queue has a new group, a seek starts a new generation, and a new leader
+/// has a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AckId {
-    /// The group of the queue or partition.
+    /// The Raft group of the queue or partition.
     pub group: u64,
     /// The subscription; 0 in a queue.
     pub subscription: u64,
-    /// Counts the seeks of the subscription.
+    /// The subscription's generation, which every seek increments.
     pub generation: u32,
-    /// The message: its id or offset.
+    /// The message id or offset.
     pub message: u64,
-    /// Which delivery.
+    /// The delivery number.
     pub delivery: u32,
-    /// Which life of the leader.
+    /// The epoch of the leader that made the delivery.
     pub epoch: Epoch,
 }
 
-/// A text that is no ack id.
+/// The text is not a valid ack id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid ack id")]
 pub struct InvalidAckId;
@@ -40,7 +40,7 @@ impl fmt::Display for AckId {
 }
 
 impl AckId {
-    /// What is displayed, without the machinery of formatting: every delivery has one.
+    /// Returns the text form. Bypasses `fmt`, because every delivery needs one.
     #[must_use]
     pub fn text(&self) -> String {
         let Self { group, subscription, generation, message, delivery, epoch } = *self;
@@ -59,7 +59,7 @@ impl AckId {
 fn push_hex(text: &mut String, number: u64) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let count = (u64::BITS - number.leading_zeros()).div_ceil(4).max(1);
-    let digit = |place: u32| char::from(DIGITS[(number >> (4 * place) & 15) as usize]);
+    let digit = |position: u32| char::from(DIGITS[(number >> (4 * position) & 15) as usize]);
     text.extend((0..count).rev().map(digit));
 }
 
@@ -68,7 +68,7 @@ impl FromStr for AckId {
 
     fn from_str(text: &str) -> Result<Self, InvalidAckId> {
         let mut parts = text.split('.').map(|part| match part.as_bytes() {
-            // `from_str_radix` takes a sign.
+            // `from_str_radix` would accept a sign.
             [b'+' | b'-', ..] => Err(InvalidAckId),
             _ => u64::from_str_radix(part, 16).map_err(|_| InvalidAckId),
         });
@@ -94,7 +94,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_ack_id_survives_its_text(
+        fn ack_id_round_trips_through_text(
             (group, subscription, message, epoch) in any::<(u64, u64, u64, u64)>(),
             (generation, delivery) in any::<(u32, u32)>(),
         ) {
@@ -103,12 +103,12 @@ mod tests {
             let text = id.to_string();
             prop_assert_eq!(text.parse(), Ok(id));
             let numbers = [group, subscription, generation.into(), message, delivery.into(), epoch.0];
-            let wanted = numbers.map(|number| format!("{number:x}"));
-            prop_assert_eq!(text, wanted.join("."));
+            let expected = numbers.map(|number| format!("{number:x}"));
+            prop_assert_eq!(text, expected.join("."));
         }
 
         #[test]
-        fn any_other_text_is_refused_without_a_panic(text in "[0-9a-g.+-]{0,40}|.*") {
+        fn arbitrary_text_parses_without_panic(text in "[0-9a-g.+-]{0,40}|.*") {
             if let Ok(id) = text.parse::<AckId>() {
                 prop_assert_eq!(id.to_string().parse(), Ok(id));
             }

@@ -1,23 +1,23 @@
-//! A set of numbers that lie close together: ids of messages, indexes of log entries.
+//! A sparse bitset for clustered integers, such as message ids and log indexes.
 //!
-//! One bit per number in words of 64, so a million neighbours take some 400 KiB however they come
-//! and go; ranges would take up to forty times that when every other number is missing.
+//! A million neighboring numbers take about 400 KiB in any pattern. A range set would need up to 40
+//! times as much when every other number is missing.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// See the module.
+/// A set of integers, stored as 64-bit words.
 #[derive(Clone, Debug, Default)]
 pub struct Bits {
-    /// By number / 64; never 0.
+    /// Non-zero words, keyed by `number / 64`.
     words: BTreeMap<u64, u64>,
-    /// The word above all of these, which may be 0. Numbers grow and soon go again, so that most
-    /// sets are this one, and need no memory of their own.
+    /// The key and value of the highest word, which may be 0. Numbers grow and are soon removed, so
+    /// most sets fit in this word and do not allocate.
     last: (u64, u64),
 }
 
 impl Bits {
-    /// Adds a number. False if it was there.
+    /// Adds a number. Returns false if it was already present.
     pub fn insert(&mut self, number: u64) -> bool {
         let (at, bit) = split(number);
         if self.last.0 < at {
@@ -33,24 +33,24 @@ impl Bits {
         new
     }
 
-    /// Takes a number out. False if it was not there.
+    /// Removes a number. Returns false if it was absent.
     pub fn remove(&mut self, number: u64) -> bool {
         let (at, bit) = split(number);
         if self.last.0 == at {
-            let there = self.last.1 & bit != 0;
+            let was_present = self.last.1 & bit != 0;
             self.last.1 &= !bit;
-            return there;
+            return was_present;
         }
         let Some(word) = self.words.get_mut(&at) else { return false };
-        let there = *word & bit != 0;
+        let was_present = *word & bit != 0;
         *word &= !bit;
         if *word == 0 {
             self.words.remove(&at);
         }
-        there
+        was_present
     }
 
-    /// Whether this number is in it.
+    /// Returns true if the set contains `number`.
     #[must_use]
     pub fn contains(&self, number: u64) -> bool {
         let (at, bit) = split(number);
@@ -58,25 +58,25 @@ impl Bits {
         word.is_some_and(|word| word & bit != 0)
     }
 
-    /// The lowest number.
+    /// Returns the lowest number.
     #[must_use]
     pub fn first(&self) -> Option<u64> {
         let (at, word) = self.words.first_key_value().map_or(self.last, |(at, word)| (*at, *word));
         (word != 0).then(|| at * 64 + u64::from(word.trailing_zeros()))
     }
 
-    /// Whether nothing is in it.
+    /// Returns true if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.words.is_empty() && self.last.1 == 0
     }
 
-    /// All numbers, the lowest first.
+    /// Iterates over the numbers in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u64> + '_ {
         self.words().flat_map(|(at, word)| ones(at * 64, word))
     }
 
-    /// The same as ranges that do not touch.
+    /// Returns the numbers as ascending, non-adjacent ranges.
     #[must_use]
     pub fn ranges(&self) -> Vec<RangeInclusive<u64>> {
         let mut ranges: Vec<RangeInclusive<u64>> = Vec::new();
@@ -100,7 +100,7 @@ const fn split(number: u64) -> (u64, u64) {
     (number / 64, 1 << (number % 64))
 }
 
-/// The numbers that a word's bits stand for.
+/// Iterates over the numbers whose bits are set in `word`.
 fn ones(base: u64, mut word: u64) -> impl Iterator<Item = u64> {
     std::iter::from_fn(move || {
         let bit = (word != 0).then(|| word.trailing_zeros())?;
@@ -109,7 +109,7 @@ fn ones(base: u64, mut word: u64) -> impl Iterator<Item = u64> {
     })
 }
 
-/// First and last of each run of ones.
+/// Iterates over the first and last number of each run of set bits.
 fn runs(base: u64, word: u64) -> impl Iterator<Item = (u64, u64)> {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -131,7 +131,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set_of_numbers(
+        fn bitset_matches_btree_set(
             steps in proptest::collection::vec((any::<bool>(), 0_u64..300), 0..400),
         ) {
             let (mut bits, mut model) = (Bits::default(), BTreeSet::new());
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_words_make_one_range() {
+    fn full_words_merge_into_one_range() {
         let mut bits = Bits::default();
         for number in 60..300 {
             bits.insert(number);

@@ -1,18 +1,19 @@
-//! Settings as the machines keep them: checked, with every default filled in.
+//! Validated topic, subscription and queue settings, with all defaults filled in.
 
 use serde::{Deserialize, Serialize};
 
 use crate::filter::Filter;
 use crate::ids::{Millis, Name, stable_hash};
 
-/// How messages are delivered: the same for subscriptions and queues.
+/// The delivery policy of a subscription or queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// How long a consumer may hold a message.
+    /// The lease duration of a delivery (visibility timeout).
     pub ack_timeout_ms: u64,
-    /// Failed deliveries after which a message is given up. `None`: never.
+    /// Number of failed deliveries after which a message is dead-lettered or discarded. `None`
+    /// means unlimited.
     pub max_deliveries: Option<u32>,
-    /// How long a failed message waits.
+    /// The redelivery delay after a failure.
     pub backoff: Backoff,
 }
 
@@ -23,25 +24,25 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Whether a message that has failed this often is given up.
+    /// Returns true if a message with `failed` failures has no deliveries left.
     #[must_use]
     pub fn is_exhausted(&self, failed: u32) -> bool {
         self.max_deliveries.is_some_and(|max| failed >= max)
     }
 }
 
-/// How long a message waits after a delivery that failed.
+/// The redelivery delay after a failed delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Backoff {
-    /// Doubles for every failed delivery, up to a maximum. Between half of that and all of it is
-    /// waited, so that what failed together does not come again together.
+    /// Exponential backoff with jitter. The delay is 50% to 100% of the nominal value, so messages
+    /// that failed together are not redelivered together.
     Doubling {
-        /// After the first failure. 0: at once, always.
+        /// The delay after the first failure. 0 disables backoff.
         initial_ms: u64,
-        /// Never longer than this.
+        /// The maximum delay.
         max_ms: u64,
     },
-    /// As listed, to the millisecond.
+    /// An explicit schedule, without jitter.
     Listed(Delays),
 }
 
@@ -52,32 +53,32 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Longest wait unless another one is asked for: an hour.
+    /// The default maximum delay: 1 hour.
     pub const DEFAULT_MAX_MS: u64 = 3_600_000;
 
-    /// How long this message waits after so many of its deliveries have failed. The same message
-    /// and count always wait equally long: there is no randomness in a machine.
+    /// Returns the delay in milliseconds after `failed` failures of `message`. The jitter is a hash
+    /// of both arguments, because a state machine must be deterministic.
     #[must_use]
     pub fn after(&self, message: u64, failed: u32) -> u64 {
         match self {
             Self::Doubling { initial_ms, max_ms } => {
                 let doubled = 1_u64.checked_shl(failed.saturating_sub(1)).unwrap_or(u64::MAX);
                 let wait = initial_ms.saturating_mul(doubled).min(*max_ms);
-                wait - spread(message, failed) % (wait / 2 + 1)
+                wait - jitter(message, failed) % (wait / 2 + 1)
             }
             Self::Listed(delays) => delays.after(failed),
         }
     }
 }
 
-fn spread(message: u64, failed: u32) -> u64 {
+fn jitter(message: u64, failed: u32) -> u64 {
     let mut seed = [0; 12];
     seed[..8].copy_from_slice(&message.to_le_bytes());
     seed[8..].copy_from_slice(&failed.to_le_bytes());
     stable_hash(&seed)
 }
 
-/// Waits after the first, second, … failure; after that the last one again.
+/// The delays after the first, second and later failures. The last one repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delays {
     ms: [u32; Self::MAX],
@@ -85,10 +86,10 @@ pub struct Delays {
 }
 
 impl Delays {
-    /// Most entries.
+    /// Maximum number of delays.
     pub const MAX: usize = 16;
 
-    /// `None` for no entry, too many, or one above 49 days.
+    /// Returns `None` if `delays` is empty, too long, or contains a delay above 49 days.
     #[must_use]
     pub fn new(delays: &[u64]) -> Option<Self> {
         let mut ms = [0; Self::MAX];
@@ -101,7 +102,7 @@ impl Delays {
         Some(Self { ms, len: u8::try_from(delays.len()).ok()? })
     }
 
-    /// The entries.
+    /// Iterates over the delays, in milliseconds.
     pub fn iter(&self) -> impl Iterator<Item = u64> + '_ {
         self.ms.iter().take(usize::from(self.len)).map(|ms| u64::from(*ms))
     }
@@ -112,88 +113,88 @@ impl Delays {
     }
 }
 
-/// When old messages of a topic go.
+/// The retention limits of a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
-    /// Older ones go.
+    /// Maximum age of a message.
     pub age_ms: Option<u64>,
-    /// The oldest go while a partition holds more.
+    /// Maximum size of a partition. The oldest messages are removed first.
     pub bytes: Option<u64>,
 }
 
-/// A subscription.
+/// The settings of a subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionConfig {
-    /// How messages are delivered.
+    /// The delivery policy.
     pub policy: Policy,
-    /// Which messages.
+    /// Selects the messages to deliver.
     pub filter: Filter,
-    /// Messages of one key go in order.
+    /// Delivers messages with the same key in order.
     pub ordered_by_key: bool,
-    /// The queue for messages that are given up.
+    /// The dead-letter queue.
     pub dead_letter: Option<Name>,
 }
 
 impl SubscriptionConfig {
-    /// Whether a message must be looked at before it is known to be deliverable.
+    /// Returns true if the leader must read a message's envelope before it can deliver the message.
     #[must_use]
     pub fn needs_envelopes(&self) -> bool {
         self.ordered_by_key || !self.filter.is_empty()
     }
 }
 
-/// Where a new subscription begins.
+/// The start position of a new subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Start {
-    /// With the oldest message that is there.
+    /// The oldest retained message.
     Earliest,
-    /// With the next message.
+    /// The next message to be published.
     #[default]
     Latest,
-    /// At this offset, or the oldest one if it is gone.
+    /// This offset, or the oldest retained one if it has been removed.
     Offset(u64),
-    /// With the first message published at this time or later.
+    /// The first message published at or after this time.
     Time(Millis),
 }
 
-/// A queue.
+/// The settings of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueConfig {
-    /// Most messages.
+    /// Capacity in messages.
     pub max_messages: u64,
-    /// Most bytes, with envelopes.
+    /// Capacity in bytes, including envelopes.
     pub max_bytes: u64,
     /// Highest priority.
     pub max_priority: u8,
-    /// How messages are delivered.
+    /// The delivery policy.
     pub policy: Policy,
-    /// The queue for messages that are given up.
+    /// The dead-letter queue.
     pub dead_letter: Option<Name>,
     /// Maximum age of a message. A change also applies to the messages that the queue holds.
     pub ttl_ms: Option<u64>,
-    /// How long dedup ids are remembered.
+    /// Duration of the deduplication window.
     pub dedup_window_ms: u64,
     /// Messages without a group form one group.
     pub fifo: bool,
-    /// Most messages that consumers hold at once. `None`: as many as there are.
+    /// Maximum number of leased messages. `None` means unlimited.
     pub max_in_flight: Option<u64>,
-    /// How long a message waits that does not say so itself.
+    /// The delay of messages that do not specify their own.
     pub delay_ms: u64,
-    /// What happens to a send that does not fit.
+    /// The behavior of a full queue.
     pub overflow: Overflow,
-    /// Messages that expire are dropped, also where there is a dead-letter queue.
+    /// Drops expired messages even if there is a dead-letter queue.
     pub drop_expired: bool,
 }
 
-/// What happens to a send that does not fit into its queue.
+/// The behavior of a queue when a send exceeds its capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Overflow {
-    /// It is refused.
+    /// Rejects the send.
     #[default]
     Reject,
-    /// It takes the place of the oldest messages of the lowest priorities, never of a higher one
-    /// than its own. They are gone, whoever holds them, and do not become dead letters: room for
-    /// them is what there is none of. Where these do not make enough room it is refused.
+    /// Evicts the oldest messages, lowest priority first, but none with a higher priority than the
+    /// send. Leased messages are evicted too, and none is dead-lettered, because space is what is
+    /// lacking. The send is rejected if eviction cannot free enough.
     DropOldest,
 }
 
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_together_does_not_come_again_together() {
+    fn jitter_spreads_simultaneous_failures() {
         let backoff = Backoff::Doubling { initial_ms: 1_000, max_ms: 1_000 };
         let mut waits: Vec<_> = (0..100).map(|message| backoff.after(message, 1)).collect();
         waits.sort_unstable();
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_waited_to_the_millisecond_and_ends_with_its_last_entry() {
+    fn listed_backoff_is_exact_and_repeats_last_delay() {
         let backoff = Backoff::Listed(Delays::new(&[10, 500, 20]).unwrap());
         let waits: Vec<_> = [1, 2, 3, 4, 900].map(|failed| backoff.after(7, failed)).into();
         assert_eq!(waits, [10, 500, 20, 20, 20]);

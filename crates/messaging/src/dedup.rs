@@ -1,4 +1,4 @@
-//! What has been done already: results by key, remembered for a while.
+//! Deduplication windows: recent results by idempotency key or dedup id.
 
 use std::sync::Arc;
 
@@ -7,37 +7,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Millis;
 
-/// Results of the last while, by key. When it holds `max` of them, the oldest goes early: a
-/// bound on memory is kept even against a flood of keys. A clone, as snapshots begin with, costs
-/// the same however many there are.
+/// Recent results by key. At `max` entries the oldest is evicted early, which bounds memory under a
+/// flood of keys. Cloning for a snapshot is O(1).
 ///
-/// **Invariant:** all replicas forget the same results, so `max` is replicated: a program that makes
-/// larger windows than the one before it has to be told to by a command of its own.
+/// **Invariant:** all replicas evict the same results, so `max` is replicated. A release that
+/// enlarges existing windows must do so with a command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de> + Clone"))]
 pub struct Window<V: Clone> {
     max: usize,
     results: OrdMap<Arc<str>, (u64, V)>,
-    /// (until, sequence, key), oldest first. The sequence tells a key's second entry from its
-    /// first.
+    /// `(expiry, sequence, key)`, oldest first. The sequence distinguishes insertions of one key.
     order: Vector<(Millis, u64, Arc<str>)>,
     sequence: u64,
 }
 
 impl<V: Clone> Window<V> {
-    /// An empty one that holds up to `max` results.
+    /// Creates a window that holds up to `max` results.
     #[must_use]
     pub fn new(max: usize) -> Self {
         assert!(max > 0, "a deduplication window needs a capacity of at least 1");
         Self { max, results: OrdMap::new(), order: Vector::new(), sequence: 0 }
     }
 
-    /// The result under this key, if it is still remembered.
+    /// Returns the result stored under `key`.
     pub fn get(&self, key: &str) -> Option<&V> {
         self.results.get(key).map(|(_, value)| value)
     }
 
-    /// Remembers a result until then. A key that is known gets the new result and time.
+    /// Stores a result that expires at `until`, replacing any earlier one for `key`.
     pub fn insert(&mut self, key: &str, value: V, until: Millis) {
         while self.order.len() >= self.max {
             self.forget_oldest();
@@ -48,21 +46,21 @@ impl<V: Clone> Window<V> {
         self.order.push_back((until, self.sequence, key));
     }
 
-    /// Forgets what is over. Windows of one owner are equally long except after a change of its
-    /// configuration; then a longer one ahead keeps those behind it a little longer.
+    /// Removes expired results in insertion order. After the window duration is shortened, an older
+    /// entry can therefore delay the removal of newer ones.
     pub fn expire(&mut self, now: Millis) {
         while self.order.front().is_some_and(|(until, ..)| *until <= now) {
             self.forget_oldest();
         }
     }
 
-    /// How many results it holds.
+    /// Returns the number of results.
     #[must_use]
     pub fn len(&self) -> usize {
         self.results.len()
     }
 
-    /// Whether it holds none.
+    /// Returns true if the window is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.results.is_empty()
@@ -77,35 +75,39 @@ impl<V: Clone> Window<V> {
     }
 }
 
-/// A result under an `Idempotency-Key`, with a digest of what it answered.
+/// The result stored under an `Idempotency-Key`, with a digest of the request.
 ///
-/// A node has digests of what it applied itself. They are not replicated and change no state, only what
-/// is answered: so releases that know none, and snapshots, are what they were.
+/// A node has digests only for entries that it applied itself. They affect replies but not state,
+/// and are not serialized, so snapshots stay compatible with releases that have no digests.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Answered<R> {
+pub struct IdempotentResult<R> {
     result: R,
     #[serde(skip)]
     digest: Option<u64>,
 }
 
-impl<R> Answered<R> {
-    /// What was answered to messages with this [digest](crate::frame::digest).
+impl<R> IdempotentResult<R> {
+    /// Pairs a result with the [digest](crate::frame::digest) of its messages.
     pub fn new(result: R, digest: u64) -> Self {
         Self { result, digest: Some(digest) }
     }
 
-    /// The result for a repeat; `None` if these are other messages than it was for.
+    /// Returns the result for a retry, or `None` if the key is reused with different messages.
     pub fn repeated(&self, digest: u64) -> Option<&R> {
-        self.digest.is_none_or(|known| known == digest).then_some(&self.result)
+        self.digest.is_none_or(|stored| stored == digest).then_some(&self.result)
     }
 }
+
+/// Former name of [`IdempotentResult`].
+#[deprecated(note = "use `IdempotentResult`")]
+pub type Answered<R> = IdempotentResult<R>;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_remembered_for_its_window_and_not_longer() {
+    fn key_expires_at_end_of_window() {
         let mut window = Window::new(10);
         window.insert("a", 1, 100);
         window.insert("b", 2, 200);
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_comes_again_is_not_forgotten_with_its_first_entry() {
+    fn reinserted_key_outlives_its_first_entry() {
         let mut window = Window::new(10);
         window.insert("a", 1, 100);
         window.insert("a", 2, 300);
@@ -127,17 +129,17 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_is_no_part_of_what_is_replicated() {
-        let answered = Answered::new(7_u64, 1);
-        assert_eq!((answered.repeated(1), answered.repeated(2)), (Some(&7), None));
-        let bytes = postcard::to_extend(&answered, Vec::new()).unwrap();
+    fn digest_is_not_serialized() {
+        let result = IdempotentResult::new(7_u64, 1);
+        assert_eq!((result.repeated(1), result.repeated(2)), (Some(&7), None));
+        let bytes = postcard::to_extend(&result, Vec::new()).unwrap();
         assert_eq!(bytes, postcard::to_extend(&7_u64, Vec::new()).unwrap());
-        let restored: Answered<u64> = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!(restored.repeated(2), Some(&7), "who does not know takes it for a repeat");
+        let restored: IdempotentResult<u64> = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!(restored.repeated(2), Some(&7), "without a digest, any request is a retry");
     }
 
     #[test]
-    fn it_stays_bounded() {
+    fn full_window_evicts_oldest() {
         let mut window = Window::new(3);
         for n in 0..10 {
             window.insert(&n.to_string(), n, 1_000);

@@ -11,7 +11,7 @@ use consensus::Index;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::MessageId;
-use crate::queue::MoveTask;
+use crate::redrive_task::MoveTask;
 
 /// Maximum size of a [`StatePart::Encoded`].
 const PART_BYTES: usize = 256 << 10;

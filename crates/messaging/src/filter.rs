@@ -1,4 +1,4 @@
-//! Which messages a subscription wants: conditions on attributes, all of which must hold.
+//! Subscription filters: conditions on message attributes, all of which must hold.
 
 use std::collections::BTreeMap;
 
@@ -17,23 +17,23 @@ const CLOUD_EVENT_PREFIX: &str = "ce-";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter(pub BTreeMap<String, Condition>);
 
-/// What an attribute must be. An attribute that is absent meets no condition.
+/// A condition on an attribute's value. An absent attribute matches no condition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// Exactly this.
+    /// The value equals this string.
     Equals(String),
-    /// Begins with this.
+    /// The value starts with this string.
     Prefix(String),
 }
 
 impl Filter {
-    /// Whether it takes everything.
+    /// Returns true if the filter has no conditions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether a message with this envelope is wanted.
+    /// Returns true if the envelope meets every condition.
     #[must_use]
     pub fn matches(&self, envelope: &Envelope) -> bool {
         self.0.iter().all(|(name, condition)| {

@@ -1,18 +1,18 @@
-//! How a command lies in a log entry.
+//! The encoding of a command and its messages in a log entry.
 //!
 //! ```text
 //! version (1 byte) | stamp (8 bytes, little endian) | command (postcard) | record | record | …
 //! record = envelope (postcard) | body
 //! ```
 //!
-//! The version is the one in which the command came to be ([`Command::since`]), not that of whoever
-//! writes it: so a newer release writes what an older one reads, until it has something new to say.
+//! The version is the one that introduced the command ([`Command::since`]), not the writer's. An
+//! older release can therefore read a newer one's entries until a new command is used.
 //!
-//! The stamp is the time at which a leader took the command, in milliseconds since 1970. It has a
-//! fixed place so that a leader can put its own there for a command that another node took.
+//! The stamp is the time at which the leader accepted the command, in Unix milliseconds. Its offset
+//! is fixed so that the leader can overwrite it in a forwarded command.
 //!
-//! The command holds the lengths of its records, so applying it touches neither envelopes nor
-//! bodies, and a body is handed out as a slice of the entry.
+//! The command contains the lengths of its records, so applying it decodes neither envelopes nor
+//! bodies, and a body is delivered as a slice of the entry.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -25,47 +25,45 @@ use crate::ids::Millis;
 /// The newest version of commands that this code writes and applies. No command has version 5,
 /// which brokers announced for a peer protocol feature.
 pub const VERSION: u8 = 7;
-/// The oldest that is still read.
+/// The oldest entry version that this release reads.
 pub const OLDEST: u8 = 3;
-/// Where the command begins: after version and stamp.
-const HEAD: usize = 9;
+/// Length of the version and the stamp.
+const HEADER_LEN: usize = 9;
 
-/// What is logged in a group.
+/// A command in a group's log.
 pub trait Command: Serialize {
-    /// The version in which it came to be, as it is: who applies that version applies it. A variant that
-    /// is added gets a new [`VERSION`].
+    /// Returns the entry version that introduced this command. A new variant needs a new
+    /// [`VERSION`].
     fn since(&self) -> u8;
 }
 
-/// The version that whoever applies this payload has to know; 0 if all do.
+/// Returns the version that a replica must support to apply `payload`, or 0 if every release does.
 #[must_use]
 pub fn needed(payload: &[u8]) -> u32 {
     payload.first().copied().filter(|version| *version > OLDEST).map_or(0, u32::from)
 }
 
-/// What travels with a body.
+/// The metadata of a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     /// The key of a published message, or the group of a queued one.
     pub key: Option<String>,
-    /// As the publisher named it.
+    /// The content type given by the publisher.
     pub content_type: String,
-    /// In the order they came; names are distinct, and lower case if they came from headers.
+    /// The attributes in their original order. Names are distinct, and lower case if they came from
+    /// headers.
     pub attributes: Vec<(String, String)>,
-    /// Where the message was before, if it was dead-lettered.
+    /// The origin of a dead-lettered message.
     pub dead_letter: Option<Box<DeadLetterNote>>,
 }
 
 impl Envelope {
-    /// The attribute of this name.
+    /// Returns the attribute with exactly this name.
     pub fn attribute(&self, name: &str) -> Option<&str> {
         self.attributes.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
-}
-
-impl Envelope {
-    /// The priority of a message that has this one where it is now: a queue with fewer may have taken
-    /// it as a dead letter.
+    /// Returns the original priority of a message whose current priority is `now`. They differ if a
+    /// dead-letter queue has fewer priority levels than the source.
     #[must_use]
     pub fn priority(&self, now: u8) -> u8 {
         let before = self.dead_letter.as_ref().and_then(|note| note.priority);
@@ -73,49 +71,49 @@ impl Envelope {
     }
 }
 
-/// Why and from where a message was dead-lettered.
+/// The origin of a dead letter and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterNote {
     /// `queue/NAME` or `topic/NAME/subscription/NAME`.
     pub source: String,
-    /// The message's id there.
+    /// The message's id in the source.
     pub source_id: String,
-    /// Why it was given up.
+    /// The reason for dead-lettering it.
     pub reason: String,
-    /// What was said when it was last given back as failed.
+    /// The reason given with the last nack.
     pub failure: Option<String>,
-    /// How often it had been delivered.
+    /// The number of deliveries.
     pub deliveries: u32,
-    /// When it was moved.
+    /// The time at which it was dead-lettered.
     pub moved_ms: u64,
     /// Earlier moves, oldest first.
     pub history: Vec<String>,
-    /// What it had before a queue with fewer priorities took it. It lies behind the envelope, where
-    /// releases that do not know it do not look.
+    /// The original priority, if a queue with fewer levels lowered it. It is encoded after the
+    /// envelope, where older releases ignore it.
     #[serde(skip)]
     pub priority: Option<u8>,
 }
 
-/// A message as it is proposed.
+/// A message: its metadata and body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// What travels with the body.
+    /// The metadata.
     pub envelope: Envelope,
-    /// The payload, opaque.
+    /// The opaque payload.
     pub body: Bytes,
 }
 
 /// The lengths of one record, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordSize {
-    /// Of the encoded envelope.
+    /// Length of the encoded envelope.
     pub envelope: u32,
-    /// Of the body.
+    /// Length of the body.
     pub body: u32,
 }
 
 impl RecordSize {
-    /// Both together: what a message counts against capacities and retention.
+    /// Returns the size that counts toward capacity and retention limits.
     #[must_use]
     pub const fn total(self) -> u64 {
         self.envelope as u64 + self.body as u64
@@ -131,7 +129,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Room for records of about this many bytes.
+    /// Preallocates `bytes` for the encoded records.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
         Self { bytes: Vec::with_capacity(bytes), sizes: Vec::new() }
@@ -148,12 +146,12 @@ impl Records {
         self.sizes.push(RecordSize { envelope, body: to_u32(body.len()) });
     }
 
-    /// Their bytes, all together.
+    /// Returns the encoded length in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether there are none.
+    /// Returns true if there are no records.
     pub fn is_empty(&self) -> bool {
         self.sizes.is_empty()
     }
@@ -163,20 +161,18 @@ fn to_u32(len: usize) -> u32 {
     u32::try_from(len).expect("message and attribute limits are far below 4 GiB")
 }
 
-/// The payload of a log entry: the command, then the records it speaks of.
+/// Encodes a log entry: the command followed by its records.
 pub fn encode(stamp: Millis, command: &impl Command, records: &Records) -> Bytes {
-    let mut bytes = Vec::with_capacity(HEAD + 32 + records.sizes.len() * 8 + records.len());
-    bytes.push(command.since());
-    bytes.extend_from_slice(&stamp.to_le_bytes());
-    let mut bytes =
-        postcard::to_extend(command, bytes).expect("encoding a command into a Vec cannot fail");
-    bytes.extend_from_slice(&records.bytes);
-    Bytes::from(bytes)
+    encode_entry(stamp, command, 32 + records.sizes.len() * 8, &records.bytes)
 }
 
-/// The payload of a log entry that brings bytes of no further form: the command, then these.
+/// Encodes a log entry: the command followed by raw bytes.
 pub fn encode_with(stamp: Millis, command: &impl Command, body: &[u8]) -> Bytes {
-    let mut bytes = Vec::with_capacity(HEAD + 64 + body.len());
+    encode_entry(stamp, command, 64, body)
+}
+
+fn encode_entry(stamp: Millis, command: &impl Command, command_len: usize, body: &[u8]) -> Bytes {
+    let mut bytes = Vec::with_capacity(HEADER_LEN + command_len + body.len());
     bytes.push(command.since());
     bytes.extend_from_slice(&stamp.to_le_bytes());
     let mut bytes =
@@ -185,26 +181,26 @@ pub fn encode_with(stamp: Millis, command: &impl Command, body: &[u8]) -> Bytes 
     Bytes::from(bytes)
 }
 
-/// What a payload holds besides its records.
+/// A decoded log entry, without its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decoded<C> {
-    /// When a leader took the command.
+    /// The time at which the leader accepted the command.
     pub stamp: Millis,
     /// The command.
     pub command: C,
-    /// The byte at which the records begin.
+    /// The byte offset of the first record.
     pub records: usize,
 }
 
 /// Splits a payload into its parts.
 pub fn decode<C: DeserializeOwned>(payload: &[u8]) -> Result<Decoded<C>, DecodeError> {
     let stamp = stamp(payload)?;
-    let (command, records) = postcard::take_from_bytes(&payload[HEAD..])
+    let (command, records) = postcard::take_from_bytes(&payload[HEADER_LEN..])
         .map_err(|source| DecodeError::Malformed { source })?;
     Ok(Decoded { stamp, command, records: payload.len() - records.len() })
 }
 
-/// When a leader took the command of this payload.
+/// Returns the time at which the leader accepted the command.
 pub fn stamp(payload: &[u8]) -> Result<Millis, DecodeError> {
     match payload {
         [] => Err(DecodeError::Empty),
@@ -216,19 +212,18 @@ pub fn stamp(payload: &[u8]) -> Result<Millis, DecodeError> {
     }
 }
 
-/// The same command with another stamp. What is no command of this version stays as it is:
-/// whoever applies it says so.
+/// Replaces the stamp. An unsupported entry is returned unchanged, and `apply` rejects it later.
 #[must_use]
 pub fn restamp(payload: Bytes, to: Millis) -> Bytes {
     if stamp(&payload).is_err() {
         return payload;
     }
     let mut bytes = BytesMut::from(payload);
-    bytes[1..HEAD].copy_from_slice(&to.to_le_bytes());
+    bytes[1..HEADER_LEN].copy_from_slice(&to.to_le_bytes());
     bytes.freeze()
 }
 
-/// Takes one record out of a payload without copying its body. `None` if it is not there.
+/// Decodes the record at byte `at` without copying its body. Returns `None` if it is invalid.
 #[must_use]
 pub fn record(payload: &Bytes, at: usize, size: RecordSize) -> Option<Record> {
     let body_at = at.checked_add(size.envelope as usize)?;
@@ -244,8 +239,8 @@ pub fn record(payload: &Bytes, at: usize, size: RecordSize) -> Option<Record> {
     Some(Record { envelope, body: payload.slice(body_at..end) })
 }
 
-/// A digest of the bodies of records that begin at this byte of a payload: what a repeat has in common
-/// with the first time, for envelopes tell of the trace each came in.
+/// Hashes the bodies of the records that start at byte `at`. Envelopes are excluded because they
+/// carry trace context, which differs between retries.
 #[must_use]
 pub fn digest(payload: &[u8], mut at: usize, sizes: impl Iterator<Item = RecordSize>) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -257,29 +252,29 @@ pub fn digest(payload: &[u8], mut at: usize, sizes: impl Iterator<Item = RecordS
     hasher.finish()
 }
 
-/// A log entry that is not a command of this version. Nothing else writes to these groups, so
-/// this is a newer version's entry or damage that got past the checksums.
+/// A log entry cannot be decoded. It comes from another release, or is corrupt in a way that the
+/// checksums missed.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Written by a version that this one does not know.
+    /// The entry version is not supported.
     #[error(
         "unsupported log entry version {version}: this release reads up to version {VERSION}; run \
          the release that wrote the data directory"
     )]
     Version {
-        /// As written.
+        /// The version of the entry.
         version: u8,
     },
-    /// No bytes at all.
+    /// The entry is empty.
     #[error("the log entry is empty")]
     Empty,
-    /// Fewer bytes than a stamp takes.
+    /// The entry ends within the stamp.
     #[error("the log entry header is truncated")]
     Short,
-    /// Not what the version says.
+    /// The command does not match its version.
     #[error("cannot decode the log entry")]
     Malformed {
-        /// Why not.
+        /// The cause.
         #[source]
         source: postcard::Error,
     },
@@ -295,7 +290,7 @@ mod tests {
         }
     }
 
-    /// What a later release may add.
+    /// A command from a future release.
     #[derive(Serialize)]
     struct Newer;
 
@@ -306,15 +301,15 @@ mod tests {
     }
 
     #[test]
-    fn a_command_says_who_can_apply_it() {
-        let known = encode(5, &7_u32, &Records::default());
+    fn entry_reports_required_version() {
+        let supported = encode(5, &7_u32, &Records::default());
         let newer = encode(5, &Newer, &Records::default());
-        assert_eq!((needed(&known), needed(&newer)), (0, u32::from(VERSION) + 1));
+        assert_eq!((needed(&supported), needed(&newer)), (0, u32::from(VERSION) + 1));
         assert!(matches!(stamp(&newer), Err(DecodeError::Version { .. })));
     }
 
     #[test]
-    fn a_body_comes_back_as_a_slice_of_the_entry() {
+    fn body_is_decoded_as_slice_of_entry() {
         let envelope = Envelope {
             key: Some("k".into()),
             content_type: "text/plain".into(),
@@ -338,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_priority_is_kept_where_earlier_releases_do_not_look() {
+    fn original_priority_is_invisible_to_older_releases() {
         let note = |priority| DeadLetterNote {
             source: "queue/q".into(),
             source_id: "1".into(),
@@ -365,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_bytes_are_an_error_and_not_a_panic() {
+    fn invalid_bytes_fail_without_panic() {
         let no_number = [&[VERSION, 0, 0, 0, 0, 0, 0, 0, 0][..], &[0xff; 6]].concat();
         for bytes in [&[][..], &[200, 0], &[VERSION], &[VERSION, 0, 0, 0, 0, 0, 0, 0], &no_number] {
             assert!(decode::<u32>(bytes).is_err(), "{bytes:?}");
@@ -376,19 +371,19 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_stamps_what_it_was_passed_and_changes_nothing_else() {
+    fn restamp_changes_only_stamp() {
         let mut records = Records::default();
         records.push(&Envelope::default(), b"body");
         let payload = encode(5, &7_u32, &records);
         let stamped = restamp(payload.clone(), 6);
         assert_eq!(stamped, encode(6, &7_u32, &records));
-        assert_eq!(stamp(&payload).unwrap(), 5, "others still hold the first one");
+        assert_eq!(stamp(&payload).unwrap(), 5, "the shared original is unchanged");
         let foreign = Bytes::from_static(&[1, 2, 3]);
         assert_eq!(restamp(foreign.clone(), 6), foreign);
     }
 
     #[test]
-    fn an_entry_of_an_earlier_version_says_what_to_do() {
+    fn unsupported_version_error_includes_remedy() {
         let error = decode::<u32>(&[1, 7]).unwrap_err();
         assert!(matches!(error, DecodeError::Version { version: 1 }));
         assert!(error.to_string().contains("data directory"), "{error}");

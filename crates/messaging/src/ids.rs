@@ -1,17 +1,17 @@
-//! Names, positions and identities.
+//! Names, offsets and ids.
 
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds since the Unix epoch. It comes from whoever proposes, never from a clock here.
+/// Milliseconds since the Unix epoch. Always supplied by the caller; this crate reads no clock.
 pub type Millis = u64;
 
-/// The name of a topic, a subscription or a queue: 1 to 80 of `A-Z a-z 0-9 . _ -`, and neither
-/// `.` nor `..`. Checked once, where it enters the program. Case counts, as it does in SQS.
+/// A validated topic, subscription or queue name: 1 to 80 characters of `A-Z a-z 0-9 . _ -`, other
+/// than `.` and `..`. Names are case-sensitive, as in SQS.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Name(String);
 
-/// A name with a character, or of a length, that names may not have.
+/// A name has an invalid character or length.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid name `{shown}`: use 1 to 80 characters from A-Z, a-z, 0-9, `.`, `_` and `-`")]
 pub struct InvalidName {
@@ -22,8 +22,8 @@ impl Name {
     /// Longest name, in bytes.
     pub const MAX_BYTES: usize = 80;
 
-    /// Whether a topic or subscription may be called so: at most 64 bytes and no capitals. Only
-    /// queues are reached by clients that bring their own names.
+    /// Returns true if the name is valid for a topic or subscription: at most 64 bytes and no upper
+    /// case. Only queues need the wider rule, for SQS clients.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.0.len() <= 64 && !self.0.bytes().any(|c| c.is_ascii_uppercase())
@@ -37,24 +37,24 @@ names::impl_name!(Name, InvalidName, Name::MAX_BYTES);
 #[serde(transparent)]
 pub struct Offset(pub u64);
 
-/// The identity of a message in its queue. Grows with every message, is never used twice.
+/// The id of a message in its queue. Ids increase and are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MessageId(pub u64);
 
-/// The identity of a subscription: one that is deleted and made again has another.
+/// The id of a subscription. A re-created subscription gets a new one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SubscriptionId(pub u64);
 
-/// One life of the process that hands out messages. Two lives never have the same, so that an
-/// ack id from before a restart cannot be mistaken for a delivery made after it.
+/// Identifies one incarnation of a group's leader. Epochs are never reused, so an ack id from
+/// before a restart cannot match a delivery made after it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
 
-/// A stable 64-bit hash (FNV-1a) of a key or group: it chooses partitions and is kept instead of
-/// the text. Two groups that share a hash wait for each other; nothing else comes of it.
+/// Returns a stable 64-bit hash (FNV-1a) of a key or message group. It selects the partition and is
+/// stored instead of the text. A collision only makes two groups wait for each other.
 #[must_use]
 pub fn stable_hash(text: &[u8]) -> u64 {
     let fnv = text.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_checked() {
+    fn name_rejects_invalid_characters_and_lengths() {
         for good in ["a", "orders.created", "x_1-2", "Orders.fifo", &"a".repeat(80)] {
             assert!(good.parse::<Name>().is_ok(), "{good}");
         }

@@ -1,55 +1,117 @@
-//! Topics, subscriptions, queues and streams as deterministic state machines.
+//! Topics, subscriptions, queues and streams as deterministic replicated state machines.
 //!
-//! A machine is fed log entries, in order, through its `apply`. The same entries always make the
-//! same state and the same replies: there is no clock, no randomness and no I/O in here, and time
-//! comes with the commands. Between entries the leader of a group also asks its machine to hand
-//! out messages; what it keeps for that is its own and is not replicated.
+//! Each state machine applies the entries of one Raft group's log, in order. The same entries
+//! always produce the same state and replies: the crate has no clock, randomness or I/O, and time
+//! arrives with the commands. Between entries, the group's leader also delivers messages to
+//! consumers. The state that it needs for that is local and is not replicated.
 //!
-//! | machine | group | holds |
+//! # Example
+//!
+//! ```
+//! use consensus::Index;
+//! use messaging::config::QueueConfig;
+//! use messaging::frame::{self, Envelope, Records};
+//! use messaging::ids::Epoch;
+//! use messaging::queue::{Outgoing, Queue, QueueCommand, SettleReason};
+//!
+//! let (now, no_records) = (1_000, Records::default());
+//! let mut queue = Queue::new();
+//! let configure = QueueCommand::Configure { version: 1, config: QueueConfig::default() };
+//! queue.apply(Index(1), &frame::encode(now, &configure, &no_records));
+//!
+//! // Every replica applies the send. The body stays in the log entry.
+//! let mut records = Records::default();
+//! records.push(&Envelope::default(), b"hello");
+//! let messages = vec![Outgoing { size: records.sizes[0], ..Outgoing::default() }];
+//! let send = QueueCommand::Send { idempotency_key: None, messages };
+//! let entry = frame::encode(now, &send, &records);
+//! queue.apply(Index(2), &entry);
+//!
+//! // Only the leader delivers, and it writes no log entry to do so.
+//! queue.lead(Epoch(1));
+//! let receipt = queue.receive(now, 1, None)?.receipts.remove(0);
+//! let record = frame::record(&entry, receipt.stored.at as usize, receipt.stored.size);
+//! assert_eq!(record.unwrap().body, "hello");
+//!
+//! // The ack is a log entry again.
+//! let items = vec![(receipt.taken.id, receipt.taken.delivery)];
+//! let ack = QueueCommand::Settle { why: SettleReason::Acked, items };
+//! queue.apply(Index(3), &frame::encode(now, &ack, &no_records));
+//! assert!(queue.is_empty());
+//! # Ok::<(), messaging::dispatch::NotLeading>(())
+//! ```
+//!
+//! # Modules
+//!
+//! State machines:
+//!
+//! - [`catalog`]: cluster metadata (brokers, topics, queues, replica assignments); one per cluster.
+//! - [`partition`]: the offsets, retention and subscriptions of one topic partition.
+//! - [`queue`]: the messages, priorities and deduplication window of one queue.
+//! - [`stream`]: Durable Streams, sharded by path over a fixed number of groups.
+//!
+//! Mechanisms:
+//!
+//! - [`placement`]: replica reassignment and leader balancing.
+//! - [`subscription`]: a subscription's position and acks in one partition.
+//! - [`dispatch`]: leases, redelivery, priorities and FIFO message groups.
+//! - `offset_index`: maps the offsets of a partition to log entries.
+//! - `redrive_task`: the replicated record of a dead-letter redrive.
+//! - [`dedup`]: time-limited deduplication windows.
+//! - [`filter`]: subscription filters on message attributes.
+//! - [`subject`]: wildcard patterns over topic names.
+//!
+//! Formats and value types:
+//!
+//! - [`frame`]: the encoding of log entries.
+//! - [`extension`]: the commands of entry version 7.
+//! - [`skip`]: the command that skips ids after a restore.
+//! - [`snapshot`]: snapshot versions.
+//! - [`export`]: the state of a group in a backup.
+//! - [`ack`]: ack ids (receipt handles).
+//! - [`config`]: topic, subscription and queue settings.
+//! - [`ids`]: names, offsets and ids.
+//! - [`bits`], [`ranges`]: integer sets, as a bitset and as ranges.
+//! - `mutants`: injected bugs for mutation testing.
+//!
+//! # Guarantees
+//!
+//! | Event | Guarantee | Mechanism |
 //! | --- | --- | --- |
-//! | [`catalog::Catalog`] | one for the cluster | what exists, and in which group it lives |
-//! | [`partition::Partition`] | one per partition of a topic | offsets, retention, subscriptions |
-//! | [`queue::Queue`] | one per queue | messages, priorities, dedup window |
-//! | [`stream::Streams`] | a fixed number of them | streams of bytes, by path |
+//! | A publish or send succeeds | it survives any crash | `apply` replies after the entry is durable |
+//! | A message is delivered | at least once, until it is acked, expires or runs out of deliveries | only a log entry removes it |
+//! | An ack succeeds | the message is not redelivered | `apply` produces the reply |
+//! | An ack is late | it is reported, never accepted | see below |
+//! | Messages share a key or group | each is delivered after its predecessor is settled, or in the same batch | [`dispatch`] |
+//! | A topic is compacted | the latest message of each key is kept, and every reader reaches it | [`partition::keyed`] |
+//! | A queue is full | the whole send is rejected, unless the queue is configured to drop the oldest | checked in `apply` |
+//! | A message is removed unsettled | its queue or subscription counts it | replicated counters |
+//! | A message is dead-lettered | it is always in at least one of the two places | stored in the target, deduplicated by source, before it is removed |
 //!
-//! # What is promised
+//! # Deliveries and failover
 //!
-//! | event | promise | how |
-//! | --- | --- | --- |
-//! | a publish or send is answered | it survives any crash | the reply comes from `apply`, after the log has it on disk |
-//! | a message is delivered | at least once, until it is acked, expires or is given up | only a log entry removes it |
-//! | an ack is answered `ok` | the message is not delivered again | the reply comes from `apply` |
-//! | an ack is late | it is reported, never accepted | see below |
-//! | messages share a key or group | the next goes when the one before is settled, or with it to the same consumer | [`dispatch`] |
-//! | a topic is compacted by key | the newest message of every key stays, and whoever reads on ends with it | [`offset_index::keyed`] |
-//! | a queue is full | the send is refused whole, nothing is dropped; unless its settings say to drop the oldest | checked in `apply` |
-//! | a message is removed unsettled | its queue or subscription counts it | counters in the replicated state |
-//! | a message is dead-lettered | it is never in neither queue | stored there, once per source, before it is removed here |
+//! A delivery costs no write. The leader keeps leases in memory and replicates them in batches
+//! ([`dispatch::Progress`]) that no consumer waits for. A message that is settled before the next
+//! batch is never reported. After a leader fails or restarts:
 //!
-//! # Deliveries and restarts
+//! * A reported lease lasts until its deadline, and its consumer can still ack.
+//! * Messages delivered since the last batch (about 50 ms at most) are redelivered immediately.
+//!   Their delivery count can miss those deliveries, but never falls below the reported count.
+//! * A leader change is not a failed delivery: `max_deliveries` counts only nacks and ack timeouts.
+//!   The timeout of a lease from a previous leader does not count either, because the consumer may
+//!   have released the message to that leader.
+//! * An ack for a previous leader's delivery is accepted only if that delivery was reported and is
+//!   the message's latest. [`ack::AckId`] contains the leader's [`ids::Epoch`], so it cannot match
+//!   a newer delivery with the same number.
+//! * A message group stays in order: a later message is never reported before an earlier one, so
+//!   the next leader starts at the first unsettled message and waits while it is leased.
 //!
-//! Handing out a message costs no write. The leader keeps who holds what in memory, and reports it
-//! in batches ([`dispatch::Progress`]) that no consumer waits for; a message settled before the
-//! next batch is never reported at all. So when a leader is lost or restarted,
+//! **Invariant:** `apply` depends only on the preceding entries, never on leases.
 //!
-//! * what was reported stays held until its deadline, and its holder may still ack it;
-//! * what was delivered since the last batch, some 50 ms at most, is delivered again at once. Its
-//!   delivery count may then be too low by the deliveries of that window; it never falls below
-//!   what was reported. A change of leaders is no failure of a message: `max_deliveries` counts
-//!   deliveries that were given back as failed or held too long, and nothing else. A delivery
-//!   that outlives its leader and is then held too long is not counted either: its holder may
-//!   have given it back untried to the leader that is gone;
-//! * an ack for a delivery of an earlier life is accepted only if that delivery was reported and
-//!   is the message's latest. [`ack::AckId`] names the life ([`ids::Epoch`]), so that it cannot
-//!   be taken for a newer delivery with the same number;
-//! * messages of one group that went together stay in order: a later one is never reported before
-//!   an earlier one, so whoever leads next begins with the first that is not settled, and waits
-//!   for it while it is held.
+//! **Invariant:** payloads are opaque. A state machine stores a body's location and never decodes
+//! or copies the body.
 //!
-//! **Invariant:** `apply` depends on nothing but the entries before it, above all not on who holds
-//! what.
-//! **Invariant:** payloads are opaque. No body is decoded or copied; machines keep where it is.
-//! **Invariant:** memory is bounded per message and per group; every limit has a name here.
+//! **Invariant:** memory is bounded per message and per group, and every limit is a named constant.
 
 pub mod ids;
 
@@ -79,5 +141,6 @@ pub mod mutants;
 mod mutants;
 mod offset_index;
 pub mod ranges;
+mod redrive_task;
 pub mod skip;
 pub mod snapshot;

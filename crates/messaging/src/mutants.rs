@@ -1,59 +1,59 @@
-//! Bugs to plant, to see that the tests would notice: `cargo test -p messaging --features mutants
-//! --test it mutants`.
+//! Injected bugs that the tests must detect: `cargo test -p messaging --features mutants --test it
+//! mutants`.
 //!
-//! Without the feature every question here is answered with a constant `false`.
+//! Without the feature, every switch is a constant `false`.
 
 /// One deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "mutants"), expect(unreachable_pub, reason = "public with the feature"))]
 pub enum Mutant {
-    /// A queue's snapshot leaves out what was sent lately.
+    /// A queue's snapshot omits the deduplication window.
     DedupForgotten,
-    /// A send needs room for one message, however many it has.
+    /// The capacity check counts a batch as one message.
     RoomForOne,
-    /// What comes before the settings is taken.
+    /// A queue accepts sends before it is configured.
     TakenUnconfigured,
-    /// The settings of a leader that is behind take the place of newer ones.
+    /// Stale settings overwrite newer ones.
     OldSettings,
-    /// An ack is taken although a later delivery has been reported.
+    /// An ack is accepted although a later delivery has been reported.
     LateAckSettles,
-    /// An ack of an earlier life is taken for one of this.
+    /// An ack from a previous epoch matches a delivery of the current one.
     AnyLifeAcks,
-    /// The first delivery counts as one again.
+    /// The first delivery counts as a redelivery.
     FirstCountsAsAgain,
-    /// The body of a message goes with its neighbour in the same entry.
+    /// Removing a message releases a log entry that holds other messages.
     NeighbourDropped,
-    /// What is moved here once more is stored once more.
+    /// A retried dead-lettering or redrive is not deduplicated.
     SourceForgotten,
-    /// A message that is to wait does not.
+    /// A delayed message is delivered immediately.
     DelayIgnored,
-    /// A message that was given back lets the next of its group go.
+    /// A released message is overtaken by the next one of its group.
     GroupPassed,
-    /// What is given back untried counts as failed.
+    /// A release without an attempt counts as a failure.
     FreeFails,
-    /// A message goes also when its time is over.
+    /// An expired message is delivered.
     ExpiredGoes,
-    /// After a change of leaders nobody holds what was reported as held.
+    /// A new leader ignores reported leases.
     HoldersForgotten,
-    /// A leader that knows less takes deliveries back.
+    /// A stale progress report lowers the delivery count.
     AttemptsGoBack,
-    /// Who leads no more goes on handing out messages.
+    /// A deposed leader keeps delivering.
     DeposedHandsOut,
-    /// Who leads no more keeps what it knew alone.
+    /// A deposed leader keeps its unreplicated state.
     OwnKept,
-    /// Retention drops more than it has to.
+    /// Retention removes too much.
     TrimsTooMuch,
-    /// A publish that was answered before and appended nothing counts when messages are looked for.
+    /// A duplicate publish, which appended nothing, stays within a span.
     RepeatInSpan,
-    /// A partition's snapshot leaves out what was answered lately.
+    /// A partition's snapshot omits the idempotency window.
     ResultsForgotten,
-    /// A partition's snapshot leaves out who numbers its publishes.
+    /// A partition's snapshot omits the idempotent producers.
     ProducersForgotten,
-    /// A new leader of a subscription begins at the floor, whatever is settled above it.
+    /// A new leader redelivers settled messages above a subscription's floor.
     SettledAgain,
-    /// A delivery from before a seek settles what is there after it.
+    /// An ack from before a seek settles a message after it.
     SeekIgnored,
-    /// The end of a move is taken for that of whichever is under way.
+    /// The end of a reassignment applies to any generation.
     AnyMoveEnds,
 }
 

@@ -1,116 +1,101 @@
-//! A set of numbers kept as ranges: settled offsets, live log indexes.
+//! A range set of integers, such as settled offsets or live log indexes.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use serde::{Deserialize, Serialize};
+use rangemap::RangeInclusiveSet;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Disjoint ranges that do not touch, by their first number: first → last, inclusive.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ranges(BTreeMap<u64, u64>);
+/// A set of integers, stored as disjoint, non-adjacent ranges.
+///
+/// Snapshots store it as a map from the first to the last number of each range.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ranges(RangeInclusiveSet<u64>);
 
 impl Ranges {
-    /// Adds all of `first..=last`. Returns how many were new.
+    /// Adds `first..=last`. Returns the count of numbers that were not in the set.
     pub fn insert(&mut self, first: u64, last: u64) -> u64 {
         debug_assert!(first <= last, "a range must not be empty");
-        let (mut from, mut to) = (first, last);
-        let mut known = 0;
-        let touching: Vec<_> = self
-            .0
-            .range(..=last.saturating_add(1))
-            .rev()
-            .take_while(|(_, end)| first <= end.saturating_add(1))
-            .map(|(start, end)| (*start, *end))
-            .collect();
-        for (start, end) in touching {
-            self.0.remove(&start);
-            from = from.min(start);
-            to = to.max(end);
-            let overlap = end.min(last).checked_sub(start.max(first));
-            known += overlap.map_or(0, |span| span + 1);
-        }
-        self.0.insert(from, to);
-        last - first + 1 - known
+        let present = self.count(first, last);
+        self.0.insert(first..=last);
+        last - first + 1 - present
     }
 
-    /// Whether this number is in it.
+    /// Returns true if the set contains `number`.
     #[must_use]
     pub fn contains(&self, number: u64) -> bool {
-        self.0.range(..=number).next_back().is_some_and(|(_, last)| number <= *last)
+        self.0.contains(&number)
     }
 
-    /// Whether any of `first..=last` is in it.
+    /// Returns true if the set overlaps `first..=last`.
     #[must_use]
     pub fn meets(&self, first: u64, last: u64) -> bool {
-        self.0.range(..=last).next_back().is_some_and(|(_, end)| first <= *end)
+        self.0.overlaps(&(first..=last))
     }
 
-    /// The parts of `first..=last` that are in the set, in descending order.
+    /// Iterates over the parts of `first..=last` that are in the set.
     pub(crate) fn within(
         &self,
         first: u64,
         last: u64,
     ) -> impl Iterator<Item = RangeInclusive<u64>> + '_ {
-        let overlapping = self.0.range(..=last).rev().take_while(move |(_, end)| **end >= first);
-        overlapping.map(move |(start, end)| first.max(*start)..=last.min(*end))
+        let overlapping = self.0.overlapping(first..=last);
+        overlapping.map(move |range| first.max(*range.start())..=last.min(*range.end()))
     }
 
-    /// The first number from `number` on that is not in it.
+    /// Returns the lowest number at or above `number` that is not in the set.
     #[must_use]
     pub fn first_gap(&self, number: u64) -> u64 {
-        match self.0.range(..=number).next_back() {
-            Some((_, last)) if number <= *last => last + 1,
-            _ => number,
-        }
+        self.0.get(&number).map_or(number, |range| range.end() + 1)
     }
 
-    /// Takes out all of `first..=last` that is in it.
+    /// Removes `first..=last`.
     pub fn remove(&mut self, first: u64, last: u64) {
-        let reaching = self.0.range(..=last).rev().take_while(|(_, end)| first <= **end);
-        let reaching: Vec<_> = reaching.map(|(start, end)| (*start, *end)).collect();
-        for (start, end) in reaching {
-            self.0.remove(&start);
-            if start < first {
-                self.0.insert(start, first - 1);
-            }
-            if last < end {
-                self.0.insert(last + 1, end);
-            }
-        }
+        self.0.remove(first..=last);
     }
 
-    /// Forgets everything below `number`. Returns how many numbers that were.
+    /// Removes all numbers below `number`, and returns their count.
     pub fn remove_below(&mut self, number: u64) -> u64 {
-        let mut removed = 0;
-        while let Some(entry) = self.0.first_entry() {
-            let (first, last) = (*entry.key(), *entry.get());
-            if number <= first {
-                break;
-            }
-            entry.remove();
-            if number <= last {
-                self.0.insert(number, last);
-            }
-            removed += last.min(number - 1) - first + 1;
+        if self.0.first().is_none_or(|range| *range.start() >= number) {
+            return 0;
         }
+        let removed = self.count(0, number - 1);
+        self.remove(0, number - 1);
         removed
     }
 
-    /// How many ranges.
+    /// Returns the number of ranges.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether nothing is in it.
+    /// Returns true if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The ranges, in order.
+    /// Iterates over the ranges in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = RangeInclusive<u64>> + '_ {
-        self.0.iter().map(|(first, last)| *first..=*last)
+        self.0.iter().cloned()
+    }
+
+    fn count(&self, first: u64, last: u64) -> u64 {
+        self.within(first, last).map(|part| part.end() - part.start() + 1).sum()
+    }
+}
+
+impl Serialize for Ranges {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.iter().map(RangeInclusive::into_inner))
+    }
+}
+
+impl<'de> Deserialize<'de> for Ranges {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bounds = BTreeMap::<u64, u64>::deserialize(deserializer)?;
+        Ok(Self(bounds.into_iter().map(|(first, last)| first..=last).collect()))
     }
 }
 
@@ -124,7 +109,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set_of_numbers(
+        fn ranges_match_btree_set(
             inserts in proptest::collection::vec((0_u64..60, 0_u64..8), 0..40),
             cut in 0_u64..70,
             (hole, wide) in (0_u64..70, 0_u64..20),
@@ -151,5 +136,29 @@ mod tests {
             let bounds: Vec<_> = ranges.iter().collect();
             prop_assert!(bounds.windows(2).all(|w| w[0].end() + 1 < *w[1].start()));
         }
+    }
+
+    #[test]
+    fn encoding_is_map_from_first_to_last() {
+        let mut ranges = Ranges::default();
+        for (first, last) in [(300, 300), (1, 2), (3, 5)] {
+            ranges.insert(first, last);
+        }
+        let stored = [2, 1, 5, 0xac, 2, 0xac, 2];
+        assert_eq!(postcard::to_stdvec(&ranges).unwrap(), stored);
+        assert_eq!(postcard::from_bytes::<Ranges>(&stored).unwrap(), ranges);
+        assert_eq!(format!("{ranges:?}"), "Ranges({1..=5, 300..=300})");
+    }
+
+    #[test]
+    fn bounds_of_u64_do_not_overflow() {
+        const MAX: u64 = u64::MAX;
+        let mut ranges = Ranges::default();
+        assert_eq!((ranges.insert(MAX, MAX), ranges.insert(MAX - 2, MAX)), (1, 2));
+        assert_eq!((ranges.insert(MAX, MAX), ranges.insert(0, 0)), (0, 1));
+        assert_eq!((ranges.remove_below(0), ranges.remove_below(MAX)), (0, 3));
+        assert!(ranges.iter().eq([MAX..=MAX]) && ranges.meets(0, MAX));
+        ranges.remove(0, MAX);
+        assert!(ranges.is_empty());
     }
 }

@@ -1,30 +1,30 @@
-//! Subjects: names of topics taken as tokens between dots, and patterns over them.
+//! Wildcard patterns over topic names, which consist of dot-separated tokens.
 //!
-//! The grammar is that of NATS, <https://docs.nats.io/nats-concepts/subjects>: `*` stands for one
-//! token, `>` at the end for one or more. Matching is one walk over both, without going back.
+//! The grammar is that of NATS subjects, <https://docs.nats.io/nats-concepts/subjects>: `*` matches
+//! one token, and a final `>` matches one or more. Matching takes one pass without backtracking.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Longest pattern, in bytes: that of the longest name, and some.
+/// Maximum length of a pattern, in bytes. It exceeds the longest name.
 pub const MAX_PATTERN_BYTES: usize = 128;
 
-/// Which subjects are meant.
+/// A validated wildcard pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     text: Box<str>,
 }
 
-/// Why a text is no pattern.
+/// The reason why a pattern is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidPattern {
     /// Too short or too long.
     #[error("a pattern must be 1 to {MAX_PATTERN_BYTES} bytes long")]
     Length,
-    /// A wildcard with something beside it.
+    /// A wildcard is only part of a token.
     #[error("`*` and `>` must be whole tokens between dots: write orders.*.created, not orders.v*")]
     Wildcard,
-    /// Something behind the rest.
+    /// A token follows `>`.
     #[error("`>` must be the last token of a pattern")]
     Rest,
     /// Neither a wildcard nor part of a name.
@@ -35,13 +35,13 @@ pub enum InvalidPattern {
 }
 
 impl Pattern {
-    /// Whether this subject is meant.
+    /// Returns true if the pattern matches `subject`.
     #[must_use]
     pub fn matches(&self, subject: &str) -> bool {
         let mut tokens = subject.split('.');
-        for wanted in self.text.split('.') {
+        for expected in self.text.split('.') {
             let Some(token) = tokens.next() else { return false };
-            match wanted {
+            match expected {
                 ">" => return true,
                 "*" => {}
                 name if name == token => {}
@@ -59,8 +59,8 @@ impl FromStr for Pattern {
         if text.is_empty() || text.len() > MAX_PATTERN_BYTES {
             return Err(InvalidPattern::Length);
         }
-        let is_known = |c: char| c.is_ascii_alphanumeric() || "._-*>".contains(c);
-        if let Some(other) = text.chars().find(|c| !is_known(*c)) {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-*>".contains(c);
+        if let Some(other) = text.chars().find(|c| !is_allowed(*c)) {
             return Err(InvalidPattern::Character(other));
         }
         let mut tokens = text.split('.').peekable();
@@ -88,13 +88,13 @@ mod tests {
 
     use super::*;
 
-    /// By trying every way.
+    /// The reference matcher.
     fn naive(pattern: &[&str], subject: &[&str]) -> bool {
         match (pattern, subject) {
             ([], []) | ([">"], [_, ..]) => true,
             (["*", pattern @ ..], [_, subject @ ..]) => naive(pattern, subject),
-            ([wanted, pattern @ ..], [token, subject @ ..]) => {
-                wanted == token && naive(pattern, subject)
+            ([expected, pattern @ ..], [token, subject @ ..]) => {
+                expected == token && naive(pattern, subject)
             }
             _ => false,
         }
@@ -102,7 +102,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_means_what_the_naive_matcher_says(
+        fn pattern_agrees_with_naive_matcher(
             pattern in proptest::collection::vec(prop_oneof!["[ab]{0,2}", Just("*".to_owned())], 1..5),
             rest in any::<bool>(),
             subject in proptest::collection::vec("[ab]{0,2}", 1..6),
@@ -111,13 +111,13 @@ mod tests {
             pattern.extend(rest.then_some(">"));
             let subject: Vec<&str> = subject.iter().map(String::as_str).collect();
             prop_assume!(pattern != [""]);
-            let parsed: Pattern = pattern.join(".").parse().expect("it is one");
+            let parsed: Pattern = pattern.join(".").parse().expect("the pattern is valid");
             prop_assert_eq!(parsed.matches(&subject.join(".")), naive(&pattern, &subject));
         }
     }
 
     #[test]
-    fn what_is_no_pattern_is_refused_with_the_reason() {
+    fn invalid_pattern_is_rejected_with_reason() {
         for (text, reason) in [
             ("", InvalidPattern::Length),
             (&"a".repeat(MAX_PATTERN_BYTES + 1), InvalidPattern::Length),

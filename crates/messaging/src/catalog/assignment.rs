@@ -1,4 +1,4 @@
-//! Who gets a copy.
+//! Zone-aware assignment of replicas to brokers.
 
 use std::cmp::Reverse;
 
@@ -6,30 +6,31 @@ use consensus::NodeId;
 
 use crate::catalog::{BrokerEntry, Brokers, Kind, Load, Placement, Replica};
 
-/// How many copies there can be, when so many are wanted and so many brokers are there. Two are
-/// no safer than one, but for who asks for two: with both needed for every write, either failure
-/// stops the group. So what cannot be had in full is made odd.
+/// Returns the replica count to use for a replication factor of `wanted` on `brokers` brokers.
+///
+/// If there are too few brokers, the count is rounded down to an odd number. Two replicas are no
+/// more available than one, because every write needs both.
 #[must_use]
 pub fn target(wanted: u8, brokers: usize) -> usize {
     let wanted = usize::from(wanted);
     if wanted <= brokers { wanted } else { brokers.saturating_sub(1 - brokers % 2) }
 }
 
-/// Puts a new group on brokers. `None` if no broker takes anything.
+/// Assigns the replicas of a new group. Returns `None` if no broker is eligible.
 ///
-/// Brokers that are down are taken last, and never so many that the group could not begin
-/// without them. Costs O(brokers), however many groups there are.
+/// Brokers that are down are chosen last, and only as a minority, so that the group can bootstrap
+/// without them. Costs O(brokers), independent of the number of groups.
 #[must_use]
 pub fn place(brokers: &Brokers, load: &Load, wanted: u8, kind: Kind) -> Option<Placement> {
-    let takes: Vec<_> = brokers.iter().filter(|(_, broker)| !broker.draining).collect();
-    let up = takes.iter().filter(|(_, broker)| broker.up).count();
-    let count = target(wanted, takes.len().min((2 * up).saturating_sub(1)));
+    let eligible: Vec<_> = brokers.iter().filter(|(_, broker)| !broker.draining).collect();
+    let up = eligible.iter().filter(|(_, broker)| broker.up).count();
+    let count = target(wanted, eligible.len().min((2 * up).saturating_sub(1)));
     let mut founders = Vec::with_capacity(count);
     for _ in 0..count {
         founders.extend(choose(brokers, load, &founders, |_, broker| !broker.draining));
     }
-    let leading = founders.iter().filter(|node| brokers.get(*node).is_some_and(|b| b.up));
-    let preferred = *leading.min_by_key(|node| (load.of(**node).preferred, **node))?;
+    let candidates = founders.iter().filter(|node| brokers.get(*node).is_some_and(|b| b.up));
+    let preferred = *candidates.min_by_key(|node| (load.of(**node).preferred, **node))?;
     let replicas = founders.iter().map(|node| Replica { node: *node, since: 0, damaged: false });
     Some(Placement {
         kind,
@@ -43,7 +44,8 @@ pub fn place(brokers: &Brokers, load: &Load, wanted: u8, kind: Kind) -> Option<P
     })
 }
 
-/// The best broker for one more copy beside these: up, in a zone of its own, with little to carry.
+/// Chooses the broker for one more replica in addition to those on `beside`. Prefers one that is
+/// up, then one in an unused zone, then the least loaded.
 pub(crate) fn choose(
     brokers: &Brokers,
     load: &Load,
@@ -53,20 +55,20 @@ pub(crate) fn choose(
     let others = brokers.iter().filter(|(node, _)| !beside.contains(node));
     let allowed = others.filter(|(node, broker)| allowed(**node, broker));
     let best = allowed.min_by_key(|(node, broker)| {
-        let crowded = shares_zone(brokers, beside, **node);
+        let same_zone = shares_zone(brokers, beside, **node);
         let share = load.of(**node);
-        (Reverse(broker.up), crowded, share.replicas, share.preferred, **node)
+        (Reverse(broker.up), same_zone, share.replicas, share.preferred, **node)
     });
     best.map(|(node, _)| *node)
 }
 
-/// Whether one of these is in the broker's zone.
+/// Returns true if another broker of `beside` is in the zone of `node`.
 pub(crate) fn shares_zone(brokers: &Brokers, beside: &[NodeId], node: NodeId) -> bool {
     let zone = zone(brokers, node);
     beside.iter().any(|other| *other != node && self::zone(brokers, *other) == zone)
 }
 
-/// How many zones these are in.
+/// Counts the distinct zones of `nodes`.
 pub(crate) fn zones(brokers: &Brokers, nodes: &[NodeId]) -> usize {
     let first = |at: &usize| !shares_zone(brokers, &nodes[..*at], nodes[*at]);
     (0..nodes.len()).filter(first).count()
@@ -79,11 +81,11 @@ fn zone(brokers: &Brokers, node: NodeId) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::Announced;
+    use crate::catalog::BrokerRegistration;
 
     fn brokers(zones: &[&str]) -> Brokers {
         let broker = |(node, zone): (u64, &&str)| {
-            let announced = Announced {
+            let announced = BrokerRegistration {
                 name: format!("b{node}"),
                 client_url: String::new(),
                 peer_url: String::new(),
@@ -101,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_had_in_full_is_odd() {
+    fn target_with_too_few_brokers_is_odd() {
         let cases = [(3, 0, 0), (3, 1, 1), (3, 2, 1), (2, 2, 2), (3, 3, 3), (5, 4, 3), (4, 9, 4)];
         for (wanted, brokers, expected) in cases {
             assert_eq!(target(wanted, brokers), expected, "{wanted} of {brokers}");
@@ -109,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_in_different_zones_before_anything_else() {
+    fn placement_prefers_distinct_zones() {
         let brokers = brokers(&["a", "a", "a", "b", "c"]);
         let placement = placed(&brokers, 3).unwrap();
         assert_eq!(placement.founders, [NodeId(1), NodeId(4), NodeId(5)]);
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn brokers_that_are_down_get_only_what_a_group_can_begin_without() {
+    fn down_brokers_get_only_minority_of_replicas() {
         let mut brokers = brokers(&["", "", "", "", ""]);
         for node in [1, 2, 3] {
             brokers.get_mut(&NodeId(node)).unwrap().up = false;

@@ -1,4 +1,4 @@
-//! The brokers, as the catalog knows them.
+//! Broker registrations and liveness.
 
 use consensus::NodeId;
 use imbl::OrdMap;
@@ -6,12 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Millis;
 
-/// Most brokers. Each is a member of the catalog's group, and choosing looks at all of them.
+/// Maximum number of brokers. Each is a member of the catalog's group, and replica assignment
+/// examines all of them.
 pub const MAX_BROKERS: usize = 64;
 /// Longest name, address or zone of a broker, in bytes.
 pub const MAX_BROKER_TEXT: usize = 256;
-/// Forgotten brokers that are remembered as such. Theirs are ids of data directories, drawn at
-/// random: one beyond these is only refused by the group it is no member of.
+/// Maximum number of removed brokers that the catalog remembers. Their ids are random, one per data
+/// directory; an older one is still rejected by the Raft group, of which it is no member.
 pub const MAX_FORGOTTEN: usize = 4_096;
 /// The newest version of commands that this code understands.
 pub const VERSION: u32 = crate::frame::VERSION as u32;
@@ -19,16 +20,16 @@ pub const VERSION: u32 = crate::frame::VERSION as u32;
 /// All brokers.
 pub type Brokers = OrdMap<NodeId, BrokerEntry>;
 
-/// What a broker says of itself.
+/// The details with which a broker registers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Announced {
-    /// As people call it. No two have the same.
+pub struct BrokerRegistration {
+    /// The unique, human-readable name.
     pub name: String,
-    /// Where clients reach it.
+    /// The URL for clients.
     pub client_url: String,
-    /// Where other brokers reach it.
+    /// The URL for other brokers.
     pub peer_url: String,
-    /// What fails together: copies are kept in different zones where there are some.
+    /// The failure domain. Replicas are placed in different zones where possible.
     pub zone: String,
     /// The newest command version it understands.
     pub version: u32,
@@ -37,18 +38,18 @@ pub struct Announced {
 /// A broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerEntry {
-    /// As it announced itself.
-    pub announced: Announced,
-    /// Whether it was heard of lately. Decides where copies go, and nothing else.
+    /// The broker's latest registration.
+    pub announced: BrokerRegistration,
+    /// True if the broker responded recently. Used only for replica placement.
     pub up: bool,
-    /// When `up` last changed.
+    /// The time at which `up` last changed.
     pub since_ms: Millis,
-    /// Its copies are to be moved to others, and nothing new is placed on it.
+    /// True if its replicas are being moved away. It gets no new ones.
     pub draining: bool,
 }
 
 impl BrokerEntry {
-    /// It was not heard of for this long.
+    /// Returns the milliseconds for which the broker has been down, or `None` if it is up.
     #[must_use]
     pub fn down_for(&self, now: Millis) -> Option<u64> {
         (!self.up).then(|| now.saturating_sub(self.since_ms))

@@ -1,4 +1,4 @@
-//! What changed lately, so that a node does not have to compare everything with everything.
+//! A bounded history of catalog changes, which lets a broker reconcile incrementally.
 
 use std::collections::BTreeSet;
 
@@ -7,39 +7,38 @@ use imbl::Vector;
 
 use crate::ids::Name;
 
-/// Changes that are remembered. Whoever is further behind looks at everything.
+/// Length of the history. A reader that is further behind must resynchronize everything.
 pub const MAX_CHANGES: usize = 4_096;
 
-/// Something that changed, came or went.
+/// An item of the catalog that was created, updated or deleted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Touched {
+pub enum ChangedItem {
     /// A broker.
     Broker(NodeId),
     /// A topic or one of its subscriptions.
     Topic(Name),
     /// A queue.
     Queue(Name),
-    /// The groups in which streams live.
+    /// The stream groups.
     Streams,
-    /// Where a group lives, or which of its copies are to go.
+    /// The placement of a group, or its replicas awaiting removal.
     Group(GroupId),
 }
 
-/// The latest changes, the newest last. Not part of the replicated state: a node that takes over
-/// a snapshot begins without any.
+/// Recent changes, oldest first. They are not replicated, and restoring a snapshot clears them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Changes(Vector<Touched>);
+pub(super) struct Changes(Vector<ChangedItem>);
 
 impl Changes {
-    pub(super) fn push(&mut self, touched: Touched) {
+    pub(super) fn push(&mut self, touched: ChangedItem) {
         self.0.push_back(touched);
         if self.0.len() > MAX_CHANGES {
             self.0.pop_front();
         }
     }
 
-    /// The last ones, each thing once. `None` if so many are not remembered.
-    pub(super) fn last(&self, count: u64) -> Option<Vec<Touched>> {
+    /// Returns the distinct items of the last `count` changes, or `None` if the history is shorter.
+    pub(super) fn last(&self, count: u64) -> Option<Vec<ChangedItem>> {
         let skipped = self.0.len().checked_sub(usize::try_from(count).ok()?)?;
         let distinct: BTreeSet<_> = self.0.iter().skip(skipped).collect();
         Some(distinct.into_iter().cloned().collect())
@@ -51,10 +50,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_so_many_changes_are_remembered_and_each_thing_is_named_once() {
+    fn history_is_bounded_and_deduplicated() {
         let mut changes = Changes::default();
         for group in 0..MAX_CHANGES as u64 + 10 {
-            changes.push(Touched::Group(GroupId(group / 2)));
+            changes.push(ChangedItem::Group(GroupId(group / 2)));
         }
         assert_eq!(changes.last(0), Some(Vec::new()));
         assert_eq!(changes.last(4).map(|touched| touched.len()), Some(2));

@@ -1,214 +1,212 @@
-//! What is logged in the catalog's group.
+//! The commands in the catalog's log.
 
 use consensus::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::brokers::Announced;
+use super::brokers::BrokerRegistration;
 use super::webhook::{NewPush, Secret};
 use crate::config::{QueueConfig, Retention, Start, SubscriptionConfig};
 use crate::ids::Name;
 
-/// How many copies are asked for.
+/// The requested replication factor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Copies {
-    /// `None`: as it is, and for a new one the default.
+pub struct ReplicationFactor {
+    /// The explicit factor. `None` keeps the current one, or uses `default` for a new resource.
     pub asked: Option<u8>,
-    /// For a new one, if nothing is asked for. With fewer brokers there are fewer copies, and
-    /// more as soon as there are more brokers.
+    /// The factor for a new resource if none is requested. With too few brokers the resource starts
+    /// with fewer replicas, and gains more as brokers join.
     pub default: u8,
 }
 
-impl Default for Copies {
+impl Default for ReplicationFactor {
     fn default() -> Self {
         Self { asked: None, default: 3 }
     }
 }
 
-/// A change of the catalog. Each may be repeated: what is done already changes nothing. Variants
-/// are only ever added, at the end.
+/// A change of the catalog. Every command is idempotent. The order of the variants is part of the
+/// log format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogCommand {
     /// Creates a topic or changes its settings.
     PutTopic {
-        /// Its name.
+        /// The topic.
         name: Name,
-        /// How many partitions. `None`: as many as there are, or 1.
+        /// The partition count. `None` keeps the current count, or uses 1 for a new topic.
         partitions: Option<u32>,
-        /// When old messages go.
+        /// The retention limits.
         retention: Retention,
-        /// How many copies of each partition.
-        copies: Copies,
+        /// The replication factor of each partition.
+        copies: ReplicationFactor,
     },
     /// Deletes a topic with everything in it.
     DeleteTopic {
-        /// Its name.
+        /// The topic.
         name: Name,
     },
     /// Creates a subscription or changes its settings.
     PutSubscription {
-        /// Of which topic.
+        /// The topic.
         topic: Name,
-        /// Its name.
+        /// The subscription.
         name: Name,
         /// Its settings.
         config: SubscriptionConfig,
-        /// Where a new one begins.
+        /// The start position, if the subscription is new.
         start: Start,
-        /// Where its messages go by themselves, if they do.
+        /// The webhook of a push subscription.
         push: Option<NewPush>,
     },
     /// Deletes a subscription.
     DeleteSubscription {
-        /// Of which topic.
+        /// The topic.
         topic: Name,
-        /// Its name.
+        /// The subscription.
         name: Name,
     },
     /// Creates a queue or changes its settings.
     PutQueue {
-        /// Its name.
+        /// The queue.
         name: Name,
         /// Its settings.
         config: QueueConfig,
-        /// How many copies.
-        copies: Copies,
+        /// The replication factor.
+        copies: ReplicationFactor,
     },
     /// Deletes a queue with everything in it.
     DeleteQueue {
-        /// Its name.
+        /// The queue.
         name: Name,
     },
-    /// A broker is there, or has another address.
+    /// Registers a broker or updates its registration.
     Announce {
-        /// Which: one life of a data directory.
+        /// The broker's id, which is tied to its data directory.
         node: NodeId,
-        /// What it says of itself.
-        announced: Announced,
+        /// The registration.
+        announced: BrokerRegistration,
     },
-    /// A broker has fallen silent or was heard again, as the catalog's leader saw it.
+    /// Marks a broker as up or down, as observed by the catalog's leader.
     SetUp {
-        /// Which.
+        /// The broker.
         node: NodeId,
-        /// Whether it was heard.
+        /// True if it responds.
         up: bool,
     },
-    /// A broker is to be emptied, or is not any more.
+    /// Starts or stops draining a broker.
     SetDraining {
-        /// Which.
+        /// The broker.
         node: NodeId,
-        /// Whether.
+        /// True to start draining.
         on: bool,
     },
-    /// A broker will not come back. Refused while a group needs it.
+    /// Removes a broker permanently. Rejected while it hosts replicas.
     Forget {
-        /// Which.
+        /// The broker.
         node: NodeId,
     },
-    /// A group's members are to change. At least one of the two is given.
+    /// Starts a replica reassignment. At least one of `add` and `remove` must be set.
     BeginMove {
-        /// Which group.
+        /// The group.
         group: GroupId,
-        /// The generation that this was planned for. Nothing is done if it is another.
+        /// The expected generation of the placement. If it differs, the command does nothing.
         expect: u64,
-        /// Who gets a copy.
+        /// The broker that gains a replica.
         add: Option<NodeId>,
-        /// Whose copy goes.
+        /// The broker that loses its replica.
         remove: Option<NodeId>,
     },
-    /// The group's members have changed, or are as they were: see
-    /// [`Step::End`](crate::placement::Step::End) for who may say so.
+    /// Ends a reassignment. [`step`](crate::placement::step()) states when a leader may propose it.
     EndMove {
-        /// Which group.
+        /// The group.
         group: GroupId,
         /// The generation of the move.
         generation: u64,
-        /// Whether they have changed. Only a cancelled move ends without.
+        /// True if the membership has changed. Only a cancelled move can end with `false`.
         done: bool,
     },
-    /// A move is to be undone, if that is still possible.
+    /// Cancels a reassignment, if it can still be rolled back.
     CancelMove {
-        /// Which group.
+        /// The group.
         group: GroupId,
         /// The generation of the move.
         generation: u64,
     },
-    /// Who should lead. Whoever has no copy is passed over.
+    /// Sets preferred leaders. A broker without a replica of the group is ignored.
     SetPreferred {
         /// At most [`MAX_PREFERRED`](super::MAX_PREFERRED).
         moves: Vec<(GroupId, NodeId)>,
     },
-    /// A node has removed its copies.
+    /// Confirms that a broker has removed replicas.
     Left {
-        /// Which node.
+        /// The broker.
         node: NodeId,
-        /// Which groups, each with the generation under which it was told to.
+        /// The groups, each with the generation that ordered the removal.
         copies: Vec<(GroupId, u64)>,
     },
-    /// A node cannot use its copy.
+    /// Reports a corrupt replica.
     ReportDamaged {
-        /// Which node.
+        /// The broker that hosts it.
         node: NodeId,
-        /// Of which group.
+        /// The group.
         group: GroupId,
-        /// Which copy: see [`Replica::since`](super::Replica).
+        /// The replica's [`since`](super::Replica::since), which distinguishes it from later ones.
         since: u64,
     },
-    /// Creates a queue, or changes exactly the one that was looked at: nothing is overwritten that
-    /// its proposer has not seen.
+    /// Creates or updates a queue with compare-and-swap.
     PutQueueAs {
-        /// Its name.
+        /// The queue.
         name: Name,
-        /// The queue as it was seen: its group and version. `None`: there was none.
+        /// The expected group and version of the queue. `None` expects that it does not exist.
         seen: Option<(GroupId, u64)>,
         /// Its settings.
         config: QueueConfig,
         /// See [`QueueEntry::notes`](super::QueueEntry). At most [`MAX_NOTES`](super::MAX_NOTES)
         /// bytes.
         notes: String,
-        /// How many copies.
-        copies: Copies,
+        /// The replication factor.
+        copies: ReplicationFactor,
     },
-    /// Makes the groups in which streams live, unless there are some.
+    /// Creates the stream groups, unless they exist.
     FoundStreams {
-        /// How many: 1 to [`MAX_STREAM_GROUPS`](super::MAX_STREAM_GROUPS).
+        /// The number of groups: 1 to [`MAX_STREAM_GROUPS`](super::MAX_STREAM_GROUPS).
         groups: u32,
-        /// How many copies of each.
-        copies: Copies,
+        /// The replication factor of each.
+        copies: ReplicationFactor,
     },
-    /// A subscription stops pushing, or goes on. Nothing is done if it pushes elsewhere by now.
+    /// Pauses or resumes a push subscription.
     SetPaused {
-        /// Of which topic.
+        /// The topic.
         topic: Name,
-        /// Its name.
+        /// The subscription.
         name: Name,
-        /// Where it pushed when this was decided.
+        /// The expected webhook URL. If it has changed, the command does nothing.
         url: String,
-        /// Why it stops. `None`: it goes on.
+        /// The reason for the pause. `None` resumes.
         reason: Option<String>,
     },
-    /// A subscription signs with another secret.
+    /// Rotates the signing secret of a webhook.
     RotateSecret {
-        /// Of which topic.
+        /// The topic.
         topic: Name,
-        /// Its name.
+        /// The subscription.
         name: Name,
-        /// The new one.
+        /// The new secret.
         secret: Secret,
-        /// How long it signs with the former one too.
+        /// The period during which requests are also signed with the previous secret.
         keep_ms: u64,
     },
-    /// As [`PutTopic`](Self::PutTopic), and says whether the topic is compacted by key. One that
-    /// exists must be so already.
+    /// Like [`PutTopic`](Self::PutTopic), with the compaction setting, which must match that of an
+    /// existing topic.
     PutTopicAs {
-        /// Its name.
+        /// The topic.
         name: Name,
-        /// How many partitions. `None`: as many as there are, or 1.
+        /// The partition count. `None` keeps the current count, or uses 1 for a new topic.
         partitions: Option<u32>,
-        /// When old messages go.
+        /// The retention limits.
         retention: Retention,
-        /// How many copies of each partition.
-        copies: Copies,
-        /// Whether.
+        /// The replication factor of each partition.
+        copies: ReplicationFactor,
+        /// True if the topic is compacted by key.
         compacted: bool,
     },
 }

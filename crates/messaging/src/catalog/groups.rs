@@ -1,15 +1,16 @@
-//! Where groups live, and where they are moving.
+//! The replica placement of each Raft group, and its reassignments ("moves").
 //!
 //! ```text
-//! Put… ─▶ founded on `founders` ─▶ BeginMove ─▶ (the group's leader changes its members)
-//!                                     │  └────── CancelMove: it undoes what it has begun
-//!                                     └─▶ EndMove: who has to go is `leaving`
-//! Delete… ─▶ all copies are `leaving` ─▶ Left, by each node that has removed its copy
+//! Put… ─▶ bootstrapped on `founders` ─▶ BeginMove ─▶ (the group's leader changes the membership)
+//!                                          │  └────── CancelMove: the leader rolls back
+//!                                          └─▶ EndMove: the surplus replica is `leaving`
+//! Delete… ─▶ all replicas are `leaving` ─▶ Left, from each broker that has removed its replica
 //! ```
 //!
-//! **Invariant:** a node removes a copy only while the catalog lists it as leaving, or when it runs
-//! one again after it has said that it left: see [`Catalog::has_no_copy`](super::Catalog::has_no_copy).
-//! **Invariant:** a group has one move at a time, and `generation` tells moves apart.
+//! **Invariant:** a broker removes a replica only while the catalog lists it as leaving, or if it
+//! is an [orphan](super::Catalog::has_no_copy).
+//!
+//! **Invariant:** a group has at most one move at a time, identified by `generation`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,30 +20,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Millis, Name};
 
-/// Most copies of a group.
+/// Maximum number of replicas per group.
 pub const MAX_REPLICAS: u8 = 7;
-/// How long a node that has removed its copy does not get another one: longer than any message
-/// of its former life is under way.
+/// Cooldown before a broker that removed its replica can get another of the same group. It is
+/// longer than any message of the old replica can be in flight.
 pub const COMEBACK_MS: u64 = 60_000;
 
-/// What lives in a group.
+/// The resource that a group stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// A partition of a topic.
     Partition {
-        /// Of which topic.
+        /// The topic.
         topic: Name,
-        /// Its number there.
+        /// The partition number.
         number: u32,
     },
     /// A queue.
     Queue {
-        /// Which.
+        /// The queue's name.
         name: Name,
     },
-    /// Streams: those whose paths hash to this number.
+    /// The streams whose paths hash to `number`.
     Streams {
-        /// Which of the groups of streams.
+        /// The number of the stream group.
         number: u32,
     },
 }
@@ -58,73 +59,74 @@ impl fmt::Display for Kind {
     }
 }
 
-/// One copy.
+/// One replica of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// Where.
+    /// The broker that hosts it.
     pub node: NodeId,
-    /// The move that brought it; 0 for founders. A copy that was brought begins empty.
+    /// The generation of the move that added it, or 0 for an initial member. An added replica
+    /// starts empty.
     pub since: u64,
-    /// The node cannot use it.
+    /// True if the broker reported it as corrupt.
     pub damaged: bool,
 }
 
-/// A change of a group's members that is under way.
+/// A replica reassignment in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// Who gets a copy.
+    /// The broker that gains a replica.
     pub add: Option<NodeId>,
-    /// Whose copy goes.
+    /// The broker that loses its replica.
     pub remove: Option<NodeId>,
-    /// When it began.
+    /// The start time.
     pub since_ms: Millis,
-    /// It is to be undone, unless it is done already.
+    /// True if the move is to be rolled back, unless it has already taken effect.
     pub cancelled: bool,
 }
 
-/// Where a group lives.
+/// The replica assignment of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// What lives there.
+    /// The resource that the group stores.
     pub kind: Kind,
-    /// How many copies there should be.
+    /// The desired number of replicas.
     pub wanted: u8,
-    /// Who founded it: fixed for ever, as each of them writes it into its log.
+    /// The initial members. They never change, because each writes them into its bootstrap entry.
     pub founders: Vec<NodeId>,
-    /// Its copies. Never none.
+    /// The current replicas; never empty.
     pub replicas: Vec<Replica>,
-    /// Who should lead.
+    /// The preferred leader.
     pub preferred: NodeId,
-    /// The move under way.
+    /// The reassignment in progress.
     pub move_: Option<Move>,
-    /// Counts the steps of moves.
+    /// Incremented whenever a move starts, is cancelled or ends.
     pub generation: u64,
-    /// Who has removed a copy lately, and when.
+    /// The brokers that recently removed a replica, with the time of removal.
     pub left: Vec<(NodeId, Millis)>,
 }
 
-/// How a node begins its copy of a group.
+/// The way in which a broker starts its replica of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Duty {
-    /// With the founding entry.
+pub enum ReplicaStart {
+    /// As an initial member, with the bootstrap entry.
     Found,
-    /// Empty: its leader sends everything.
+    /// Empty, to be caught up by the leader.
     Join,
 }
 
 impl Placement {
-    /// Its copy on this node.
+    /// Returns the replica on `node`.
     #[must_use]
     pub fn replica(&self, node: NodeId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
-    /// The nodes that have a copy.
+    /// Iterates over the brokers that host a replica.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.replicas.iter().map(|replica| replica.node)
     }
 
-    /// The nodes that will have a copy when the move is over.
+    /// Iterates over the brokers that will host a replica after the current move.
     pub fn planned(&self) -> impl Iterator<Item = NodeId> + '_ {
         let moving = self.move_.filter(|moving| !moving.cancelled);
         let remove = moving.and_then(|moving| moving.remove);
@@ -132,80 +134,80 @@ impl Placement {
         self.nodes().filter(move |node| Some(*node) != remove).chain(add)
     }
 
-    /// What this node has to do for the group: nothing, if `None`.
+    /// Returns the way in which `node` starts its replica, or `None` if it is assigned none.
     #[must_use]
-    pub fn duty(&self, node: NodeId) -> Option<Duty> {
+    pub fn duty(&self, node: NodeId) -> Option<ReplicaStart> {
         match self.replica(node) {
-            Some(Replica { since: 0, .. }) => Some(Duty::Found),
-            Some(_) => Some(Duty::Join),
-            None => (self.move_?.add == Some(node)).then_some(Duty::Join),
+            Some(Replica { since: 0, .. }) => Some(ReplicaStart::Found),
+            Some(_) => Some(ReplicaStart::Join),
+            None => (self.move_?.add == Some(node)).then_some(ReplicaStart::Join),
         }
     }
 
-    /// Whether the node has removed a copy so lately that it must not get another one yet.
+    /// Returns true if `node` is within the [cooldown](COMEBACK_MS) after removing a replica.
     #[must_use]
     pub fn has_just_left(&self, node: NodeId, now: Millis) -> bool {
         self.left.iter().any(|(left, at)| *left == node && now < at.saturating_add(COMEBACK_MS))
     }
 }
 
-/// What a broker carries.
+/// The load of one broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// Copies, with those on their way and without those about to go.
+    /// The number of replicas after all current moves.
     pub replicas: u32,
-    /// Groups it should lead.
+    /// The number of groups of which it is the preferred leader.
     pub preferred: u32,
 }
 
-/// What each broker carries. Kept up with every change, so that placing a group does not have to
-/// look at the others.
+/// The load of all brokers. It is maintained incrementally, so placing a group does not scan the
+/// other groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Load(BTreeMap<NodeId, Share>);
 
 impl Load {
-    /// What this broker carries.
+    /// Returns the load of `node`.
     #[must_use]
     pub fn of(&self, node: NodeId) -> Share {
         self.0.get(&node).copied().unwrap_or_default()
     }
 
-    /// Counts a group.
+    /// Adds the replicas and the preferred leader of a group.
     pub fn add(&mut self, placement: &Placement) {
         for node in placement.planned() {
-            self.change(node, |share| share.replicas += 1);
+            self.change(node, |load| load.replicas += 1);
         }
-        self.change(placement.preferred, |share| share.preferred += 1);
+        self.change(placement.preferred, |load| load.preferred += 1);
     }
 
-    /// No longer counts a group.
+    /// Subtracts the replicas and the preferred leader of a group.
     pub fn remove(&mut self, placement: &Placement) {
         for node in placement.planned() {
-            self.change(node, |share| share.replicas -= 1);
+            self.change(node, |load| load.replicas -= 1);
         }
-        self.change(placement.preferred, |share| share.preferred -= 1);
+        self.change(placement.preferred, |load| load.preferred -= 1);
     }
 
-    /// Counts a move that is planned.
-    pub(crate) fn move_copy(&mut self, add: Option<NodeId>, remove: Option<NodeId>) {
+    /// Accounts for a planned reassignment.
+    pub(crate) fn move_replica(&mut self, add: Option<NodeId>, remove: Option<NodeId>) {
         if let Some(node) = add {
-            self.change(node, |share| share.replicas += 1);
+            self.change(node, |load| load.replicas += 1);
         }
         if let Some(node) = remove {
-            self.change(node, |share| share.replicas -= 1);
+            self.change(node, |load| load.replicas -= 1);
         }
     }
 
-    /// Counts that another leads.
-    pub(crate) fn move_lead(&mut self, from: NodeId, to: NodeId) {
-        self.change(from, |share| share.preferred -= 1);
-        self.change(to, |share| share.preferred += 1);
+    /// Accounts for a planned change of the preferred leader.
+    pub(crate) fn move_leader(&mut self, from: NodeId, to: NodeId) {
+        self.change(from, |load| load.preferred -= 1);
+        self.change(to, |load| load.preferred += 1);
     }
 
     fn change(&mut self, node: NodeId, change: impl FnOnce(&mut Share)) {
-        let share = self.0.entry(node).or_default();
-        change(share);
-        if *share == Share::default() {
+        let load = self.0.entry(node).or_default();
+        change(load);
+        if *load == Share::default() {
             self.0.remove(&node);
         }
     }

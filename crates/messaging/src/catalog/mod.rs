@@ -1,16 +1,17 @@
-//! What exists: brokers, topics with their partitions and subscriptions, queues, and where the
-//! groups live in which their messages are.
+//! Cluster metadata: brokers, topics, subscriptions, queues and replica assignments.
 //!
-//! The catalog is a group of its own, [`CATALOG`], of which every broker is a member. It decides
-//! names, identities and places; a partition or queue then takes its settings into its own log,
-//! and the members of its group follow its [`Placement`]. Every setting has a version, so that
-//! after a crash between the two the one can be brought up to the other.
+//! The catalog is its own Raft group, [`CATALOG`], of which every broker is a member. It assigns
+//! names, ids and placements. Each partition or queue then copies its settings into its own log,
+//! and its Raft membership follows its [`Placement`]. Settings are versioned, so a group can be
+//! reconciled with the catalog after a crash between the two steps.
 //!
-//! **Invariant:** a group id is given out once, also when what it stood for is deleted.
-//! **Invariant:** nothing but a broker's own word ([`CatalogCommand::Left`]) or its end
-//! ([`CatalogCommand::Forget`]) takes a copy off the list of those that are to go.
-//! **Invariant:** a change costs O(log n) and O(brokers), never O(groups), except a deletion of
-//! what others may need: of a queue, or of a broker.
+//! **Invariant:** a group id is never reused.
+//!
+//! **Invariant:** a replica stays listed for removal until its broker confirms the removal
+//! ([`CatalogCommand::Left`]) or is itself removed ([`CatalogCommand::Forget`]).
+//!
+//! **Invariant:** a change costs O(log n) and O(brokers), never O(groups). The exceptions are the
+//! deletion of a queue or a broker, which must check for dependents.
 
 mod apply;
 pub(crate) mod assignment;
@@ -30,39 +31,40 @@ use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Millis, Name, SubscriptionId};
+use crate::snapshot;
 use changes::Changes;
 
-pub use apply::{CatalogRefused, CatalogReply, Changed};
-pub use brokers::{Announced, BrokerEntry, Brokers};
+pub use apply::{CatalogRejection, CatalogReply, Changed};
+pub use brokers::{BrokerEntry, BrokerRegistration, Brokers};
 pub use brokers::{MAX_BROKER_TEXT, MAX_BROKERS, MAX_FORGOTTEN, VERSION};
-pub use changes::{MAX_CHANGES, Touched};
-pub use command::{CatalogCommand, Copies};
+pub use changes::{ChangedItem, MAX_CHANGES};
+pub use command::{CatalogCommand, ReplicationFactor};
 pub use export::RestoredCatalog;
 pub use groups::{COMEBACK_MS, MAX_REPLICAS};
-pub use groups::{Duty, Kind, Load, Move, Placement, Replica, Share};
+pub use groups::{Kind, Load, Move, Placement, Replica, ReplicaStart, Share};
 pub use settings::{QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
 pub use webhook::{MAX_PUSH_URL, NewPush, Push, PushFormat, Secret};
 
 /// The catalog's own group.
 pub const CATALOG: GroupId = GroupId(1);
-/// Most topics.
+/// Maximum number of topics.
 pub const MAX_TOPICS: usize = 10_000;
-/// Most queues.
+/// Maximum number of queues.
 pub const MAX_QUEUES: usize = 10_000;
-/// Most subscriptions of one topic.
+/// Maximum number of subscriptions per topic.
 pub const MAX_SUBSCRIPTIONS: usize = 64;
-/// Most partitions of one topic.
+/// Maximum number of partitions per topic.
 pub const MAX_PARTITIONS: u32 = 64;
-/// Most partitions and queues together: each is a group with a log of its own.
+/// Maximum number of partitions and queues together. Each is a Raft group.
 pub const MAX_GROUPS: usize = 20_000;
-/// Most groups in which streams live.
+/// Maximum number of stream groups.
 pub const MAX_STREAM_GROUPS: u32 = 256;
-/// Most bytes of notes on one queue.
+/// Maximum size of [`QueueEntry::notes`], in bytes.
 pub const MAX_NOTES: usize = 64 * 1024;
-/// Most groups in one command that says who should lead.
+/// Maximum number of groups in one [`CatalogCommand::SetPreferred`].
 pub const MAX_PREFERRED: usize = 1_024;
 
-/// What every replica of the catalog has alike; what a snapshot holds.
+/// The replicated state, as stored in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct State {
     next_group: u64,
@@ -70,16 +72,16 @@ struct State {
     /// The latest stamp of a command.
     now: Millis,
     min_version: u32,
-    /// Counts everything that was touched.
+    /// Incremented for every changed item.
     revision: u64,
     brokers: Brokers,
-    /// Brokers that must not come back.
+    /// Removed brokers, which must not rejoin.
     forgotten: Vector<NodeId>,
     topics: OrdMap<Name, Arc<Topic>>,
     queues: OrdMap<Name, Arc<QueueEntry>>,
     streams: Option<Arc<StreamsEntry>>,
     groups: OrdMap<GroupId, Arc<Placement>>,
-    /// Copies that are to go, each with the generation under which it was told to.
+    /// Replicas awaiting removal, each with the generation that ordered it.
     leaving: OrdMap<GroupId, BTreeMap<NodeId, u64>>,
 }
 
@@ -102,17 +104,17 @@ impl Default for State {
     }
 }
 
-/// Everything that exists. A clone shares what it can, and costs next to nothing.
+/// The metadata state machine. Clones share their memory and are cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     state: State,
-    /// Follows from the state, as do the groups that move.
+    /// Derived from `state`, as is `moving`.
     load: Load,
     moving: OrdSet<GroupId>,
     changes: Changes,
 }
 
-/// What changed lately is this node's own, and what follows from the state is no difference.
+/// Compares only the replicated state.
 impl PartialEq for Catalog {
     fn eq(&self, other: &Self) -> bool {
         self.state == other.state
@@ -138,36 +140,35 @@ impl Catalog {
         &self.state.queues
     }
 
-    /// The groups in which streams live; none before there is a stream.
+    /// The stream groups, or `None` before the first stream is created.
     #[must_use]
     pub fn streams(&self) -> Option<&Arc<StreamsEntry>> {
         self.state.streams.as_ref()
     }
 
-    /// Where the groups live.
+    /// The placement of each group.
     #[must_use]
     pub fn groups(&self) -> &OrdMap<GroupId, Arc<Placement>> {
         &self.state.groups
     }
 
-    /// The groups whose members are changing.
+    /// The groups with a reassignment in progress.
     #[must_use]
     pub fn moving(&self) -> &OrdSet<GroupId> {
         &self.moving
     }
 
-    /// Copies that are to be removed, also of groups that exist: by group and node, each with the
-    /// generation that [`CatalogCommand::Left`] has to name.
+    /// The replicas awaiting removal, by group and node, each with the generation that
+    /// [`CatalogCommand::Left`] must name. Their groups may still exist.
     #[must_use]
     pub fn leaving(&self) -> &OrdMap<GroupId, BTreeMap<NodeId, u64>> {
         &self.state.leaving
     }
 
-    /// Whether this node neither has to have a copy of the group nor to remove one.
+    /// Returns true if `node` is assigned no replica of `group` and has none to remove.
     ///
-    /// One that runs there nevertheless was started after a restart, by a catalog older than the
-    /// removal of the copy before it: nobody is told to leave without being `leaving` in between.
-    /// It belongs to nobody's group, and has to go as well.
+    /// A replica that runs there anyway is an orphan and must be removed. The node started it after
+    /// a restart, from a catalog state that predates the replica's removal.
     #[must_use]
     pub fn has_no_copy(&self, group: GroupId, node: NodeId) -> bool {
         let is_leaving = self.state.leaving.get(&group).is_some_and(|all| all.contains_key(&node));
@@ -175,13 +176,13 @@ impl Catalog {
         !is_leaving && placement.is_none_or(|placement| placement.duty(node).is_none())
     }
 
-    /// What each broker carries.
+    /// The replica and leader counts of each broker.
     #[must_use]
     pub fn load(&self) -> &Load {
         &self.load
     }
 
-    /// The newest version of commands that every broker understands. Nobody proposes newer ones.
+    /// The newest entry version that every broker supports. No leader proposes a newer command.
     #[must_use]
     pub fn min_version(&self) -> u32 {
         self.state.min_version
@@ -193,39 +194,41 @@ impl Catalog {
         self.state.now
     }
 
-    /// Subscriptions that were ever created have smaller identities.
+    /// The id of the next subscription.
     #[must_use]
     pub fn next_subscription(&self) -> SubscriptionId {
         SubscriptionId(self.state.next_subscription)
     }
 
-    /// Grows with every change. [`since`](Self::since) tells what is newer than a revision.
+    /// The revision, which increases with every change. See [`since`](Self::since).
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.state.revision
     }
 
-    /// What was touched after this revision, each thing once. `None`: look at everything.
+    /// Returns the distinct items that changed after `revision`, or `None` if the history does not
+    /// reach back that far and the caller must resynchronize everything.
     #[must_use]
-    pub fn since(&self, revision: u64) -> Option<Vec<Touched>> {
+    pub fn since(&self, revision: u64) -> Option<Vec<ChangedItem>> {
         self.changes.last(self.state.revision.checked_sub(revision)?)
     }
 
-    /// A copy of everything, to be encoded later and elsewhere.
+    /// Captures the state and returns a closure that encodes it, for use on another thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let state = self.state.clone();
         move || {
             let compacted = state.topics.iter().filter(|(_, topic)| topic.compacted);
             let compacted: Vec<&Name> = compacted.map(|(name, _)| name).collect();
-            let more = (!compacted.is_empty()).then_some(&compacted);
-            crate::snapshot::encode_with(&state, more)
+            match compacted.is_empty() {
+                true => snapshot::encode(snapshot::VERSION, &state),
+                false => snapshot::encode(snapshot::WITH_MORE, &(&state, compacted)),
+            }
         }
     }
 
-    /// Takes the place of everything so far.
-    pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
-        let (mut state, compacted): (State, Option<Vec<Name>>) =
-            crate::snapshot::decode_with(snapshot)?;
+    /// Replaces the state with a snapshot.
+    pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
+        let (mut state, compacted): (State, Option<Vec<Name>>) = snapshot::decode_with(snapshot)?;
         for name in compacted.unwrap_or_default() {
             if let Some(topic) = state.topics.get_mut(&name) {
                 Arc::make_mut(topic).compacted = true;
@@ -239,20 +242,40 @@ impl Catalog {
         Ok(())
     }
 
-    fn touch(&mut self, touched: Touched) {
+    fn touch(&mut self, touched: ChangedItem) {
         self.state.revision += 1;
         self.changes.push(touched);
     }
 }
 
+/// Former name of [`ReplicationFactor`].
+#[deprecated(note = "use `ReplicationFactor`")]
+pub type Copies = ReplicationFactor;
+
+/// Former name of [`BrokerRegistration`].
+#[deprecated(note = "use `BrokerRegistration`")]
+pub type Announced = BrokerRegistration;
+
+/// Former name of [`ChangedItem`].
+#[deprecated(note = "use `ChangedItem`")]
+pub use self::ChangedItem as Touched;
+
+/// Former name of [`ReplicaStart`].
+#[deprecated(note = "use `ReplicaStart`")]
+pub use self::ReplicaStart as Duty;
+
+/// Former name of [`CatalogRejection`].
+#[deprecated(note = "use `CatalogRejection`")]
+pub use self::CatalogRejection as CatalogRefused;
+
 #[cfg(test)]
 mod tests {
-    use super::apply::testing::{announce, apply, founded, put_queue, put_topic};
+    use super::apply::testing::{announce, apply, put_queue, put_topic, with_brokers};
     use super::*;
 
     #[test]
-    fn a_snapshot_holds_everything_but_what_changed_lately() {
-        let mut catalog = founded(3);
+    fn snapshot_restores_state_without_change_history() {
+        let mut catalog = with_brokers(3);
         apply(&mut catalog, &put_topic("t", Some(2))).unwrap();
         let revision = catalog.revision();
         apply(&mut catalog, &put_queue("q", None)).unwrap();
@@ -265,8 +288,8 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_stray_only_after_its_node_has_said_that_it_left() {
-        let mut catalog = founded(4);
+    fn replica_is_orphan_only_after_confirmed_removal() {
+        let mut catalog = with_brokers(4);
         apply(&mut catalog, &put_queue("q", None)).unwrap();
         let group = catalog.queues()["q"].group;
         let all: Vec<NodeId> = catalog.brokers().keys().copied().collect();
@@ -275,33 +298,33 @@ mod tests {
         };
         let placement = catalog.groups()[&group].clone();
         let none = has_no_copy(&catalog);
-        let (added, gone) = (none[0], placement.replicas[0].node);
-        let (expect, add, remove) = (placement.generation, Some(added), Some(gone));
+        let (added, removed) = (none[0], placement.replicas[0].node);
+        let (expect, add, remove) = (placement.generation, Some(added), Some(removed));
         apply(&mut catalog, &CatalogCommand::BeginMove { group, expect, add, remove }).unwrap();
         assert_eq!(has_no_copy(&catalog), none[1..], "one joins, the other is still a member");
         let generation = catalog.groups()[&group].generation;
         let end = CatalogCommand::EndMove { group, generation, done: true };
         apply(&mut catalog, &end).unwrap();
         assert_eq!(has_no_copy(&catalog), none[1..], "it is leaving");
-        let copies = vec![(group, catalog.leaving()[&group][&gone])];
-        apply(&mut catalog, &CatalogCommand::Left { node: gone, copies }).unwrap();
-        assert!(catalog.has_no_copy(group, gone));
+        let copies = vec![(group, catalog.leaving()[&group][&removed])];
+        apply(&mut catalog, &CatalogCommand::Left { node: removed, copies }).unwrap();
+        assert!(catalog.has_no_copy(group, removed));
         assert!(!catalog.has_no_copy(group, added));
     }
 
     #[test]
-    fn what_changed_is_told_by_revision() {
-        let mut catalog = founded(3);
+    fn since_lists_changes_after_revision() {
+        let mut catalog = with_brokers(3);
         let revision = catalog.revision();
         apply(&mut catalog, &put_queue("q", None)).unwrap();
-        let queue = Touched::Queue("q".parse().unwrap());
-        let group = Touched::Group(catalog.queues()["q"].group);
+        let queue = ChangedItem::Queue("q".parse().unwrap());
+        let group = ChangedItem::Group(catalog.queues()["q"].group);
         assert_eq!(catalog.since(revision), Some(vec![queue, group]));
         let revision = catalog.revision();
         apply(&mut catalog, &put_queue("q", None)).unwrap();
         assert_eq!(catalog.revision(), revision, "nothing changed");
         apply(&mut catalog, &announce(4)).unwrap();
-        assert_eq!(catalog.since(revision), Some(vec![Touched::Broker(NodeId(4))]));
-        assert_eq!(catalog.since(revision + 100), None, "that was never");
+        assert_eq!(catalog.since(revision), Some(vec![ChangedItem::Broker(NodeId(4))]));
+        assert_eq!(catalog.since(revision + 100), None, "a future revision");
     }
 }

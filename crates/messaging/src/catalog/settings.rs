@@ -1,4 +1,4 @@
-//! Topics, subscriptions and queues, as the catalog knows them.
+//! The catalog entries of topics, subscriptions, queues and stream groups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,26 +13,26 @@ use crate::ids::{Millis, Name, SubscriptionId};
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topic {
-    /// Counts the changes of its settings, from 1.
+    /// The version of the settings, starting at 1.
     pub version: u64,
     /// Its partitions, in order.
     pub partitions: Vec<GroupId>,
-    /// How many copies of each there should be.
+    /// The replication factor of each partition.
     pub replicas: u8,
-    /// When old messages go.
+    /// The retention limits.
     pub retention: Retention,
-    /// When it was created.
+    /// The creation time.
     pub created_ms: Millis,
     /// Its subscriptions.
     pub subscriptions: BTreeMap<Name, SubscriptionEntry>,
-    /// Of every key, the newest message stays for good: as it was created. A snapshot holds the
-    /// names of those that do so beside the topics.
+    /// True if the topic is compacted by key; fixed at creation. A snapshot lists the names of
+    /// compacted topics after the state.
     #[serde(skip)]
     pub compacted: bool,
 }
 
 impl Topic {
-    /// How many partitions it has.
+    /// Returns the number of partitions.
     #[must_use]
     pub fn partition_count(&self) -> u32 {
         u32::try_from(self.partitions.len()).expect("a topic has at most 64 partitions")
@@ -42,52 +42,53 @@ impl Topic {
 /// A subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionEntry {
-    /// Its identity.
+    /// Its id.
     pub id: SubscriptionId,
-    /// Counts the changes of its settings, from 1.
+    /// The version of the settings, starting at 1.
     pub version: u64,
     /// Its settings.
     pub config: SubscriptionConfig,
-    /// Where it began.
+    /// The start position.
     pub start: Start,
-    /// Partitions the topic had then. It begins at the beginning of later ones.
+    /// The topic's partition count at creation. In later partitions it starts at the earliest
+    /// offset.
     pub partitions: u32,
-    /// When it was created.
+    /// The creation time.
     pub created_ms: Millis,
-    /// Where its messages go by themselves, if they do.
+    /// The webhook of a push subscription.
     pub push: Option<Push>,
 }
 
 impl SubscriptionEntry {
-    /// Where it begins in this partition.
+    /// Returns the start position in `partition`.
     #[must_use]
     pub fn start_in(&self, partition: u32) -> Start {
         if partition < self.partitions { self.start } else { Start::Earliest }
     }
 }
 
-/// Where streams live: by the hash of their path in one of these.
+/// The groups over which streams are sharded by the hash of their path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamsEntry {
-    /// As many for ever.
+    /// The groups. Their number never changes.
     pub groups: Vec<GroupId>,
-    /// How many copies of each there should be.
+    /// The replication factor of each.
     pub replicas: u8,
 }
 
 /// A queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueEntry {
-    /// Where it lives.
+    /// Its Raft group.
     pub group: GroupId,
-    /// Counts the changes of its settings, from 1.
+    /// The version of the settings, starting at 1.
     pub version: u64,
-    /// How many copies there should be.
+    /// The replication factor.
     pub replicas: u8,
     /// Its settings.
     pub config: QueueConfig,
-    /// What a compatible face keeps with it, such as tags. Opaque here.
+    /// Opaque metadata of the SQS-compatible API, such as tags.
     pub notes: Arc<str>,
-    /// When it was created.
+    /// The creation time.
     pub created_ms: Millis,
 }

@@ -1,4 +1,4 @@
-//! Push, as the catalog keeps it: where messages of a subscription go by themselves.
+//! The webhook settings of push subscriptions.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ pub const MAX_PUSH_URL: usize = 2_048;
 /// Longest reason of a pause, in bytes.
 const MAX_PAUSE_REASON: usize = 512;
 
-/// What calls are signed with. It does not show in logs.
+/// The secret that signs webhook requests. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(pub Vec<u8>);
 
@@ -21,7 +21,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// How a message looks to a webhook. Variants are only ever added, at the end.
+/// The format of a webhook request. The order of the variants is part of the log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PushFormat {
     /// The body, with attributes as headers.
@@ -32,57 +32,59 @@ pub enum PushFormat {
     CloudeventsStructured,
 }
 
-/// As it is asked for.
+/// The requested settings of a webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewPush {
-    /// Where to.
+    /// The endpoint.
     pub url: String,
-    /// What to sign with.
+    /// The signing secret.
     pub secret: Secret,
-    /// Nobody asked for this secret: one that is there already stays.
+    /// True if the server generated `secret`. An existing secret is then kept.
     pub is_drawn: bool,
-    /// How.
+    /// The request format.
     pub format: PushFormat,
-    /// Most calls at a time.
+    /// Maximum number of concurrent requests.
     pub max_in_flight: u32,
-    /// How long a call may take.
+    /// The request timeout.
     pub timeout_ms: u64,
 }
 
-/// As it is.
+/// The stored settings and state of a webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Push {
-    /// Where to.
+    /// The endpoint.
     pub url: String,
-    /// What calls are signed with.
+    /// The signing secret.
     pub secret: Secret,
-    /// The former secret, and until when it signs too.
+    /// The previous secret, and the time until which requests are also signed with it.
     pub former: Option<(Secret, Millis)>,
-    /// How messages look.
+    /// The request format.
     pub format: PushFormat,
-    /// Most calls at a time.
+    /// Maximum number of concurrent requests.
     pub max_in_flight: u32,
-    /// How long a call may take.
+    /// The request timeout.
     pub timeout_ms: u64,
-    /// Why it does not push, and since when.
+    /// The reason and start time of a pause.
     pub paused: Option<(String, Millis)>,
 }
 
 impl Push {
-    /// A pause ends with the URL that it is about, and a former secret with its successor.
-    pub(super) fn following(known: Option<&Self>, new: NewPush) -> Self {
+    /// Applies `new` to the current settings. A new URL ends a pause, and a new secret ends a
+    /// rotation.
+    pub(super) fn updated(current: Option<&Self>, new: NewPush) -> Self {
         let NewPush { url, secret, is_drawn, format, max_in_flight, timeout_ms } = new;
-        let secret = match known {
-            Some(known) if is_drawn => known.secret.clone(),
+        let secret = match current {
+            Some(current) if is_drawn => current.secret.clone(),
             _ => secret,
         };
-        let former = known.filter(|known| known.secret == secret);
-        let former = former.and_then(|known| known.former.clone());
-        let paused = known.filter(|known| known.url == url).and_then(|known| known.paused.clone());
+        let former = current.filter(|current| current.secret == secret);
+        let former = former.and_then(|current| current.former.clone());
+        let paused =
+            current.filter(|current| current.url == url).and_then(|current| current.paused.clone());
         Self { url, secret, former, format, max_in_flight, timeout_ms, paused }
     }
 
-    /// False if nothing changes.
+    /// Pauses, or resumes if `reason` is `None`. Returns false if nothing changes.
     pub(super) fn pause(&mut self, reason: Option<String>, now: Millis) -> bool {
         if self.paused.is_some() == reason.is_some() {
             return false;
@@ -94,7 +96,7 @@ impl Push {
         true
     }
 
-    /// False if it is this one already.
+    /// Rotates the secret. Returns false if `secret` is already the current one.
     pub(super) fn rotate(&mut self, secret: Secret, until: Millis) -> bool {
         if self.secret == secret {
             return false;
@@ -104,7 +106,7 @@ impl Push {
         true
     }
 
-    /// What a call at this time is signed with, the newest first.
+    /// Iterates over the secrets that sign a request at `now`, newest first.
     pub fn secrets(&self, now: Millis) -> impl Iterator<Item = &Secret> {
         let former = self.former.as_ref().filter(|(_, until)| now < *until);
         std::iter::once(&self.secret).chain(former.map(|(secret, _)| secret))
@@ -127,16 +129,16 @@ mod tests {
     }
 
     #[test]
-    fn a_drawn_secret_does_not_replace_the_one_that_is_there() {
-        let first = Push::following(None, new("u", 1, true));
-        assert_eq!(Push::following(Some(&first), new("u", 2, true)), first);
-        let given = Push::following(Some(&first), new("u", 3, false));
+    fn generated_secret_does_not_replace_existing_one() {
+        let first = Push::updated(None, new("u", 1, true));
+        assert_eq!(Push::updated(Some(&first), new("u", 2, true)), first);
+        let given = Push::updated(Some(&first), new("u", 3, false));
         assert_eq!(given.secret, Secret(vec![3]));
     }
 
     #[test]
-    fn a_rotated_secret_signs_for_a_while() {
-        let mut push = Push::following(None, new("u", 1, true));
+    fn previous_secret_signs_until_deadline() {
+        let mut push = Push::updated(None, new("u", 1, true));
         assert!(push.rotate(Secret(vec![2]), 100));
         assert!(!push.rotate(Secret(vec![2]), 200), "that is no rotation");
         let (new_, old) = (Secret(vec![2]), Secret(vec![1]));
@@ -145,16 +147,16 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_is_about_a_url() {
-        let mut push = Push::following(None, new("u", 1, true));
+    fn new_url_ends_pause() {
+        let mut push = Push::updated(None, new("u", 1, true));
         assert!(push.pause(Some("gone".to_owned()), 5));
-        assert!(Push::following(Some(&push), new("u", 1, true)).paused.is_some());
-        assert!(Push::following(Some(&push), new("v", 1, true)).paused.is_none());
+        assert!(Push::updated(Some(&push), new("u", 1, true)).paused.is_some());
+        assert!(Push::updated(Some(&push), new("v", 1, true)).paused.is_none());
         assert!(push.pause(None, 6) && push.paused.is_none());
     }
 
     #[test]
-    fn a_secret_does_not_show() {
-        assert!(!format!("{:?}", Push::following(None, new("u", 77, true))).contains("77"));
+    fn debug_output_redacts_secret() {
+        assert!(!format!("{:?}", Push::updated(None, new("u", 77, true))).contains("77"));
     }
 }

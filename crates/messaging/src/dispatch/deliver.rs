@@ -1,9 +1,8 @@
-//! Handing out: what goes next, and what of its group goes with it.
+//! Selects the messages to deliver, with the group semantics of SQS FIFO queues.
 //!
-//! A message of a group goes when every one before it is gone, or goes to the same consumer in the
-//! same take. So a batch holds as many of a group as there are, in order, and nobody else gets
-//! more of that group before the first of them is settled or given back; then it begins with that
-//! one again. FIFO queues of SQS do the same.
+//! A message of a group is delivered only after all its predecessors are settled, or in the same
+//! batch with them. While the first message of a group is leased, no other batch contains that
+//! group. If the message is released, delivery restarts with it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -13,113 +12,115 @@ use serde::{Deserialize, Serialize};
 use super::{Dispatcher, State};
 use crate::ids::{Epoch, Millis};
 
-/// A message handed to a consumer.
+/// A message that was leased to a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Taken {
-    /// Its number.
+pub struct LeasedMessage {
+    /// The message id or offset.
     pub id: u64,
-    /// Which delivery this is; the first is 1.
+    /// The delivery number, starting at 1.
     pub delivery: u32,
-    /// Until when it is the consumer's.
+    /// The lease deadline.
     pub until: Millis,
 }
 
-/// How many messages of one group a consumer takes at a time.
+/// The number of messages of one group that a batch may contain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PerGroup {
-    /// As many as there are: it works through them in order.
+    /// Any number, for a consumer that processes a batch in order.
     #[default]
     Many,
-    /// One: it works on all that it takes at once.
+    /// One, for a consumer that processes a batch concurrently.
     One,
 }
 
 impl Dispatcher {
-    /// Hands out up to `max` messages, to be held until then. Call [`Self::advance`] first.
+    /// Leases up to `max` messages with the deadline `until`. Call [`Self::advance`] first.
     pub fn take(
         &mut self,
         max: usize,
         per_group: PerGroup,
         until: Millis,
         epoch: Epoch,
-    ) -> Vec<Taken> {
+    ) -> Vec<LeasedMessage> {
         let mut taken = Vec::new();
-        // What this take made ready, because it goes with the one before it.
-        let mut followers = Vec::new();
-        let mut follower = None;
+        // Messages that are unblocked only because their predecessor is in this batch.
+        let mut successors = Vec::new();
+        let mut successor = None;
         while taken.len() < max
-            && let Some(id) = self.next_after(follower)
+            && let Some(id) = self.next_after(successor)
         {
-            taken.push(self.hand_out(id, until, epoch));
-            follower = match per_group {
-                PerGroup::Many => self.follower_of(id),
+            taken.push(self.deliver(id, until, epoch));
+            successor = match per_group {
+                PerGroup::Many => self.unblock_successor(id),
                 PerGroup::One => None,
             };
-            followers.extend(follower);
+            successors.extend(successor);
         }
-        for id in followers {
-            if self.work[&id].state == State::Ready {
-                self.enter(id, State::Behind);
+        for id in successors {
+            if self.tracked[&id].state == State::Ready {
+                self.enter(id, State::Blocked);
             }
         }
         taken
     }
 
-    /// Messages in the order in which one consumer that takes them all would get them.
+    /// Iterates over the messages in the order in which a single unlimited batch would contain
+    /// them.
     pub fn upcoming(&self) -> impl Iterator<Item = u64> + '_ {
         let mut ready = self.ready.iter().map(|(priority, id)| (Reverse(priority), id)).peekable();
-        // What the ones before it made ready.
-        let mut followers = BTreeSet::new();
-        let mut follower: Option<(Reverse<usize>, u64)> = None;
+        // Messages that are unblocked by a predecessor in that batch.
+        let mut successors = BTreeSet::new();
+        let mut successor: Option<(Reverse<usize>, u64)> = None;
         std::iter::from_fn(move || {
-            let firsts = ready.peek().into_iter().chain(followers.first());
+            let firsts = ready.peek().into_iter().chain(successors.first());
             let first = firsts.min().copied()?;
-            let next = follower.filter(|(priority, _)| *priority == first.0).unwrap_or(first);
-            if !followers.remove(&next) {
+            let next = successor.filter(|(priority, _)| *priority == first.0).unwrap_or(first);
+            if !successors.remove(&next) {
                 ready.next();
             }
-            follower = self.behind(next.1).map(|id| {
-                let priority = usize::from(self.work[&id].spec.priority);
+            successor = self.due_successor(next.1).map(|id| {
+                let priority = usize::from(self.tracked[&id].spec.priority);
                 (Reverse(priority), id)
             });
-            followers.extend(follower);
+            successors.extend(successor);
             Some(next.1)
         })
     }
 
-    /// Hands out one message that is ready.
-    pub(crate) fn hand_out(&mut self, id: u64, until: Millis, epoch: Epoch) -> Taken {
-        self.enter(id, State::Held { until, epoch, since: self.now });
-        let work = self.work.get_mut(&id).expect("the message was just leased");
-        work.attempts = work.attempts.saturating_add(1);
-        work.told = false;
-        if work.first_ms == 0 {
-            work.first_ms = self.now;
+    /// Leases one ready message.
+    pub(crate) fn deliver(&mut self, id: u64, until: Millis, epoch: Epoch) -> LeasedMessage {
+        self.enter(id, State::Leased { until, epoch, since: self.now });
+        let message = self.tracked.get_mut(&id).expect("the message was just leased");
+        message.attempts = message.attempts.saturating_add(1);
+        message.reported = false;
+        if message.first_ms == 0 {
+            message.first_ms = self.now;
         }
-        let delivery = work.attempts;
+        let delivery = message.attempts;
         self.report(id);
-        Taken { id, delivery, until }
+        LeasedMessage { id, delivery, until }
     }
 
-    /// One group before the next, which is left to others; unless that has a higher priority.
-    fn next_after(&self, follower: Option<u64>) -> Option<u64> {
+    /// Returns the next message of a batch. It continues the current group, which leaves other
+    /// groups to other consumers, unless a message with a higher priority is ready.
+    fn next_after(&self, successor: Option<u64>) -> Option<u64> {
         let first = self.ready.first()?;
-        let goes_on = |id: &u64| self.ready.priority(*id) == self.ready.priority(first);
-        follower.filter(goes_on).or(Some(first))
+        let has_top_priority = |id: &u64| self.ready.priority(*id) == self.ready.priority(first);
+        successor.filter(has_top_priority).or(Some(first))
     }
 
-    /// Makes ready what stands right behind a message that has just been handed out, if it is due.
-    fn follower_of(&mut self, id: u64) -> Option<u64> {
-        let next = self.behind(id)?;
+    /// Unblocks the successor of a message that was just leased, if it is due.
+    fn unblock_successor(&mut self, id: u64) -> Option<u64> {
+        let next = self.due_successor(id)?;
         self.enter(next, State::Ready);
         Some(next)
     }
 
-    /// What may go with this message: what stands right behind it, if it is due.
-    fn behind(&self, id: u64) -> Option<u64> {
-        let group = self.work.get(&id)?.spec.group?;
+    /// Returns the successor of `id` in its group, if it is blocked and due.
+    fn due_successor(&self, id: u64) -> Option<u64> {
+        let group = self.tracked.get(&id)?.spec.group?;
         let next = self.groups.after(group, id)?;
-        let work = &self.work[&next];
-        (work.state == State::Behind && work.spec.due <= self.now).then_some(next)
+        let message = &self.tracked[&next];
+        (message.state == State::Blocked && message.spec.due <= self.now).then_some(next)
     }
 }

@@ -1,4 +1,4 @@
-//! Groups: the messages of each, in order.
+//! FIFO message groups: the ordered ids of each group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -6,27 +6,28 @@ use std::ops::Bound;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Groups(BTreeMap<u64, BTreeSet<u64>>);
 
-pub(super) struct Joined {
+/// The effect of an insertion on the head of its group.
+pub(super) struct Insertion {
     /// The new message is the first of its group.
     pub(super) first: bool,
-    /// The message that was first until now.
+    /// The previous head, if the new message replaced it.
     pub(super) overtaken: Option<u64>,
 }
 
 impl Groups {
-    pub(super) fn insert(&mut self, group: u64, id: u64) -> Joined {
-        let line = self.0.entry(group).or_default();
-        let before = line.first().copied();
-        line.insert(id);
+    pub(super) fn insert(&mut self, group: u64, id: u64) -> Insertion {
+        let ids = self.0.entry(group).or_default();
+        let before = ids.first().copied();
+        ids.insert(id);
         let first = before.is_none_or(|before| id < before);
-        Joined { first, overtaken: before.filter(|_| first) }
+        Insertion { first, overtaken: before.filter(|_| first) }
     }
 
     pub(super) fn is_first(&self, group: u64, id: u64) -> bool {
-        self.0.get(&group).is_some_and(|line| line.first() == Some(&id))
+        self.0.get(&group).is_some_and(|ids| ids.first() == Some(&id))
     }
 
-    /// How many messages a group has.
+    /// Returns the number of messages in `group`.
     pub(super) fn len(&self, group: u64) -> usize {
         self.0.get(&group).map_or(0, BTreeSet::len)
     }
@@ -36,18 +37,18 @@ impl Groups {
         self.0.get(&group)?.last().copied()
     }
 
-    /// The message right behind this one.
+    /// Returns the successor of `id` in `group`.
     pub(super) fn after(&self, group: u64, id: u64) -> Option<u64> {
-        let behind = (Bound::Excluded(id), Bound::Unbounded);
-        self.0.get(&group)?.range(behind).next().copied()
+        let later = (Bound::Excluded(id), Bound::Unbounded);
+        self.0.get(&group)?.range(later).next().copied()
     }
 
-    /// Takes a message out. Answers the one that is first now, if it was not before.
+    /// Removes a message. Returns the new head if the head changed.
     pub(super) fn remove(&mut self, group: u64, id: u64) -> Option<u64> {
-        let line = self.0.get_mut(&group)?;
-        let was_first = line.first() == Some(&id);
-        line.remove(&id);
-        let first = line.first().copied();
+        let ids = self.0.get_mut(&group)?;
+        let was_first = ids.first() == Some(&id);
+        ids.remove(&id);
+        let first = ids.first().copied();
         if first.is_none() {
             self.0.remove(&group);
         }

@@ -1,96 +1,97 @@
-//! Holding, giving back, giving up.
+//! Leases on in-flight messages: validation, extension, release and exhaustion.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Depth, Dispatcher, MAX_HOLD_MS, MAX_REASON_BYTES, Reason, State, Taken};
+use super::{Depth, Dispatcher, LeasedMessage, MAX_HOLD_MS, MAX_REASON_BYTES, Reason, State};
 use crate::config::Policy;
 use crate::ids::{Epoch, Millis};
 use crate::mutants::{self, Mutant};
 
-/// The holder of a reservation: no ack id names it.
-pub(super) const NOBODY: Epoch = Epoch(u64::MAX);
+/// The epoch that marks a reservation. No ack id contains it.
+pub(super) const RESERVATION: Epoch = Epoch(u64::MAX);
 
-/// Whether a consumer still holds what it says it holds.
+/// The status of the lease that a consumer refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// It does.
+    /// The lease is current.
     Held,
-    /// Not any more: its time was over, or the message was delivered again.
+    /// The lease has timed out, or the message was redelivered.
     Late,
-    /// There is no such message (any more).
+    /// The message does not exist.
     Unknown,
 }
 
-/// Who holds a message.
+/// The lease on an in-flight message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
-    /// When this delivery began.
+pub struct ActiveLease {
+    /// The time of the delivery.
     pub since: Millis,
-    /// When it ends.
+    /// The deadline.
     pub until: Millis,
-    /// Which delivery.
+    /// The delivery number.
     pub delivery: u32,
 }
 
-/// How a consumer gives a message back.
+/// The way in which a consumer returns a message (nack).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Release {
-    /// It could not be done: the failure counts. It waits this long, or as the policy says.
+    /// Processing failed, which counts toward `max_deliveries`.
     Failed {
-        /// Milliseconds.
+        /// The redelivery delay. `None` uses the policy's backoff.
         delay_ms: Option<u64>,
-        /// Why, for people: up to [`MAX_REASON_BYTES`](super::MAX_REASON_BYTES), what is longer
-        /// is cut off. It goes into the dead letter.
+        /// A human-readable reason for the dead letter, truncated to [`MAX_REASON_BYTES`].
         reason: Option<String>,
     },
-    /// It was not tried: nothing counts against it. It waits this long.
+    /// The consumer did not try to process it, so no failure is counted.
     Free {
-        /// Milliseconds.
+        /// The redelivery delay.
         delay_ms: u64,
     },
 }
 
-/// A message that is given up and waits to be removed.
+/// A message that is waiting to be dead-lettered or discarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Doomed {
-    /// Its number.
+pub struct PendingDeadLetter {
+    /// The message id or offset.
     pub id: u64,
-    /// Why.
+    /// The reason.
     pub reason: Reason,
-    /// How often it was delivered.
+    /// The number of deliveries.
     pub attempts: u32,
-    /// What was said when it was last given back as failed.
+    /// The reason given with the last nack.
     pub failure: Option<Box<str>>,
 }
 
 impl Dispatcher {
-    /// Takes back what did not reach its consumer: no failure counts. Its delivery counts only if it
-    /// has been reported: a number that later leaders know is not given twice.
-    pub fn untake(&mut self, taken: &[Taken]) {
-        for Taken { id, delivery, .. } in taken {
-            let Some(work) = self.work.get_mut(id) else { continue };
-            let is_held = matches!(work.state, State::Held { epoch, .. } if epoch != NOBODY);
-            if work.attempts != *delivery || !is_held {
+    /// Rolls back deliveries that did not reach their consumer, without counting a failure. A
+    /// delivery number that was already reported stays used, so it is never issued twice.
+    pub fn untake(&mut self, taken: &[LeasedMessage]) {
+        for LeasedMessage { id, delivery, .. } in taken {
+            let Some(message) = self.tracked.get_mut(id) else { continue };
+            let is_held =
+                matches!(message.state, State::Leased { epoch, .. } if epoch != RESERVATION);
+            if message.attempts != *delivery || !is_held {
                 continue;
             }
-            if !work.told {
-                work.attempts -= 1;
-                if work.attempts == 0 {
-                    work.first_ms = 0;
+            if !message.reported {
+                message.attempts -= 1;
+                if message.attempts == 0 {
+                    message.first_ms = 0;
                 }
             }
             self.put_back(*id, 0);
         }
     }
 
-    /// Whether this delivery is still the consumer's.
+    /// Returns the status of the lease for this delivery.
     #[must_use]
     pub fn verdict(&self, id: u64, delivery: u32, epoch: Epoch) -> Verdict {
-        let Some(work) = self.look(id) else { return Verdict::Unknown };
-        let is_its = |holder| holder == epoch || mutants::is(Mutant::AnyLifeAcks);
-        match work.state {
-            State::Held { until, epoch: holder, .. }
-                if work.attempts == delivery && is_its(holder) && self.now < until =>
+        let Some(message) = self.lookup(id) else { return Verdict::Unknown };
+        let ignores_epoch = mutants::is(Mutant::AnyLifeAcks);
+        let is_same_epoch = |holder| holder == epoch || ignores_epoch;
+        match message.state {
+            State::Leased { until, epoch: holder, .. }
+                if message.attempts == delivery && is_same_epoch(holder) && self.now < until =>
             {
                 Verdict::Held
             }
@@ -98,41 +99,45 @@ impl Dispatcher {
         }
     }
 
-    /// Holds a message, that a consumer holds, until then; not beyond [`MAX_HOLD_MS`] from the
-    /// begin of the delivery.
+    /// Sets the deadline of a lease, to at most [`MAX_HOLD_MS`] after the delivery.
     pub fn extend(&mut self, id: u64, until: Millis) {
-        if let Some(State::Held { epoch, since, .. }) = self.work.get(&id).map(|work| work.state) {
+        if let Some(State::Leased { epoch, since, .. }) =
+            self.tracked.get(&id).map(|message| message.state)
+        {
             let until = until.min(since.saturating_add(MAX_HOLD_MS));
-            self.enter(id, State::Held { until, epoch, since });
+            self.enter(id, State::Leased { until, epoch, since });
             self.report(id);
         }
     }
 
-    /// Who holds a message, if somebody does.
+    /// Returns the lease on a message, if it is in flight.
     #[must_use]
-    pub fn held(&self, id: u64) -> Option<Held> {
-        let work = self.work.get(&id)?;
-        match work.state {
-            State::Held { until, since, epoch } if epoch != NOBODY => {
-                Some(Held { since, until, delivery: work.attempts })
+    pub fn held(&self, id: u64) -> Option<ActiveLease> {
+        let message = self.tracked.get(&id)?;
+        match message.state {
+            State::Leased { until, since, epoch } if epoch != RESERVATION => {
+                Some(ActiveLease { since, until, delivery: message.attempts })
             }
             _ => None,
         }
     }
 
-    /// Keeps a message at least until then, while its ack is on its way to the disk.
+    /// Extends a lease to `at_least`, so that it does not time out while its ack is being
+    /// committed.
     pub fn hold_for_ack(&mut self, id: u64, at_least: Millis) {
-        if let Some(State::Held { until, epoch, since }) = self.work.get(&id).map(|work| work.state)
+        if let Some(State::Leased { until, epoch, since }) =
+            self.tracked.get(&id).map(|message| message.state)
             && until < at_least
         {
-            self.enter(id, State::Held { until: at_least, epoch, since });
-            self.own.insert(id);
+            self.enter(id, State::Leased { until: at_least, epoch, since });
+            self.diverged.insert(id);
         }
     }
 
-    /// A consumer gives a message back.
+    /// Returns a leased message for redelivery.
     pub fn release(&mut self, id: u64, how: Release, policy: &Policy) {
-        if !matches!(self.work.get(&id).map(|work| work.state), Some(State::Held { .. })) {
+        if !matches!(self.tracked.get(&id).map(|message| message.state), Some(State::Leased { .. }))
+        {
             return;
         }
         match how {
@@ -150,68 +155,71 @@ impl Dispatcher {
         }
     }
 
-    /// Keeps a message from consumers without counting a delivery: it is being moved elsewhere.
-    /// False if a consumer holds it or it is given up.
+    /// Withholds a message from consumers during a redrive, without counting a delivery. Returns
+    /// false if it is in flight, reserved or awaiting dead-lettering.
     pub fn reserve(&mut self, id: u64, until: Millis) -> bool {
-        let free = self.look(id).is_some_and(|work| {
-            matches!(work.state, State::Ready | State::Waiting { .. } | State::Behind)
+        let free = self.lookup(id).is_some_and(|message| {
+            matches!(message.state, State::Ready | State::Delayed { .. } | State::Blocked)
         });
         if free {
-            self.enter(id, State::Held { until, epoch: NOBODY, since: self.now });
-            self.own.insert(id);
+            self.enter(id, State::Leased { until, epoch: RESERVATION, since: self.now });
+            self.diverged.insert(id);
         }
         free
     }
 
-    /// Gives up a reservation.
+    /// Releases a reservation.
     pub fn unreserve(&mut self, id: u64) {
-        let Some(work) = self.work.get(&id).copied() else { return };
-        if matches!(work.state, State::Held { epoch: NOBODY, .. }) {
-            if work.spec.is_expired(self.now) {
-                return self.enter(id, State::Doomed(Reason::Expired));
+        let Some(message) = self.tracked.get(&id).copied() else { return };
+        if matches!(message.state, State::Leased { epoch: RESERVATION, .. }) {
+            if message.spec.is_expired(self.now) {
+                return self.enter(id, State::DeadLettering(Reason::Expired));
             }
-            self.queue_up(id);
+            self.requeue(id);
         }
     }
 
     /// Changes the time at which a message expires; 0 means never. An expired message that is not
     /// removed yet becomes deliverable again if the new time has not passed.
     pub(crate) fn set_expiry(&mut self, id: u64, expires: Millis) {
-        let Some(mut work) = self.look(id).filter(|work| work.spec.expires != expires) else {
+        let Some(mut message) = self.lookup(id).filter(|message| message.spec.expires != expires)
+        else {
             return;
         };
-        self.expiries.remove(&(work.spec.expires, id));
-        work.spec.expires = expires;
+        self.expiries.remove(&(message.spec.expires, id));
+        message.spec.expires = expires;
         if expires > 0 {
             self.expiries.insert((expires, id));
         }
-        if work.is_plain() {
-            self.work.remove(&id);
+        if message.is_plain() {
+            self.tracked.remove(&id);
         } else {
-            self.work.insert(id, work);
+            self.tracked.insert(id, message);
         }
-        if work.state == State::Doomed(Reason::Expired) && !work.spec.is_expired(self.now) {
-            self.queue_up(id);
+        if message.state == State::DeadLettering(Reason::Expired)
+            && !message.spec.is_expired(self.now)
+        {
+            self.requeue(id);
         }
     }
 
-    /// Messages that are given up, oldest first.
-    pub fn doomed(&self, max: usize) -> Vec<Doomed> {
-        let doomed = self.doomed.iter().take(max).map(|(&id, &reason)| Doomed {
+    /// Returns up to `max` messages that await dead-lettering, oldest first.
+    pub fn doomed(&self, max: usize) -> Vec<PendingDeadLetter> {
+        let doomed = self.doomed.iter().take(max).map(|(&id, &reason)| PendingDeadLetter {
             id,
             reason,
-            attempts: self.work[&id].attempts,
+            attempts: self.tracked[&id].attempts,
             failure: self.reasons.get(&id).cloned(),
         });
         doomed.collect()
     }
 
-    /// How many stand where, for each of the [`LEVELS`](super::LEVELS) of priority from 0 on.
+    /// Iterates over the message counts of all [`LEVELS`](super::LEVELS), from priority 0 up.
     pub fn depths(&self) -> impl Iterator<Item = Depth> + '_ {
         self.ready.depths()
     }
 
-    /// How many stand where, over all priorities.
+    /// Returns the message counts over all priorities.
     #[must_use]
     pub fn depth(&self) -> Depth {
         self.depths().fold(Depth::default(), |sum, depth| Depth {
@@ -222,13 +230,13 @@ impl Dispatcher {
         })
     }
 
-    /// A delivery that came to nothing.
+    /// Counts a failed delivery, and schedules a redelivery unless the message has none left.
     pub(super) fn fail(&mut self, id: u64, delay: Option<u64>, policy: &Policy) {
-        let work = self.work.get_mut(&id).expect("a failed message was in flight");
-        work.failed = work.failed.saturating_add(1);
-        let failed = work.failed;
+        let message = self.tracked.get_mut(&id).expect("a failed message was in flight");
+        message.failed = message.failed.saturating_add(1);
+        let failed = message.failed;
         if policy.is_exhausted(failed) {
-            self.enter(id, State::Doomed(Reason::MaxDeliveries));
+            self.enter(id, State::DeadLettering(Reason::MaxDeliveries));
             self.report(id);
         } else {
             self.put_back(id, delay.unwrap_or_else(|| policy.backoff.after(id, failed)));
@@ -236,28 +244,27 @@ impl Dispatcher {
     }
 
     pub(super) fn put_back(&mut self, id: u64, wait: u64) {
-        let work = self.work.get_mut(&id).expect("a released message was in flight");
-        if work.spec.is_expired(self.now) {
-            self.enter(id, State::Doomed(Reason::Expired));
+        let message = self.tracked.get_mut(&id).expect("a released message was in flight");
+        if message.spec.is_expired(self.now) {
+            self.enter(id, State::DeadLettering(Reason::Expired));
         } else {
-            work.spec.due = self.now.saturating_add(wait);
-            self.queue_up(id);
+            message.spec.due = self.now.saturating_add(wait);
+            self.requeue(id);
         }
         self.report(id);
         if mutants::is(Mutant::GroupPassed)
-            && let Some(group) = self.work[&id].spec.group
+            && let Some(group) = self.tracked[&id].spec.group
             && let Some(next) = self.groups.remove(group, id)
         {
-            self.offer(next);
+            self.unblock(next);
         }
     }
 
-    /// Nobody holds it any more: it may go as soon as it is due, unless another of its group is
-    /// before it.
-    fn queue_up(&mut self, id: u64) {
-        self.enter(id, State::Behind);
-        if self.work[&id].spec.group.is_none_or(|group| self.groups.is_first(group, id)) {
-            self.offer(id);
+    /// Requeues a message. It stays blocked unless it is the first of its group.
+    fn requeue(&mut self, id: u64) {
+        self.enter(id, State::Blocked);
+        if self.tracked[&id].spec.group.is_none_or(|group| self.groups.is_first(group, id)) {
+            self.unblock(id);
         }
     }
 }

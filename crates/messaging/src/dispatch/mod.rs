@@ -1,21 +1,24 @@
-//! Who holds which message, and which may be handed out next: the engine under queues and
-//! subscriptions.
+//! The delivery engine of queues and subscriptions: leases, redelivery, priorities and FIFO message
+//! groups.
 //!
-//! All of this is the part of a machine that is *not* replicated. The leader alone hands out
-//! messages, and a delivery must not wait for a disk. What later leaders must know of it, how
-//! often a message was delivered and until when it is held, leaves through
-//! [`Dispatcher::take_progress`] in batches that nobody waits for.
+//! This state is *not* replicated. Only the leader delivers, and a delivery must not wait for the
+//! disk. Delivery counts and lease deadlines reach later leaders asynchronously, in batches from
+//! [`Dispatcher::take_progress`].
 //!
-//! Numbers stand for messages: ids in a queue, offsets in a subscription. Smaller ones go first.
+//! A message is identified by a number: its id in a queue, or its offset in a subscription. Lower
+//! numbers are delivered first.
 //!
-//! Most messages of a long queue just wait for their turn: no group, no time to live, never
-//! delivered. Of these plain ones nothing is kept but a bit at their priority.
+//! Most messages of a long queue are *plain*: ready, never delivered, without a group or a TTL. A
+//! plain message costs one bit in the ready set of its priority.
 //!
-//! **Invariant:** a message is in exactly one [`State`], and in exactly the index of that state.
-//! **Invariant:** a message is in `work` exactly if it is not plain.
-//! **Invariant:** of one group only the first message is ready or waiting. Others stand behind it,
-//! or are held because they went with it, or are given up.
-//! **Invariant:** a message that waits does so until `spec.due`, also behind others.
+//! **Invariant:** a message is in exactly one `State`, and only in the index of that state.
+//!
+//! **Invariant:** a message is in `tracked` if and only if it is not plain.
+//!
+//! **Invariant:** only the first message of a group is ready or delayed. The others are blocked,
+//! leased in the same batch, or awaiting dead-lettering.
+//!
+//! **Invariant:** a message is not delivered before `spec.due`, even if it was blocked.
 
 mod deliver;
 mod group;
@@ -30,75 +33,75 @@ use crate::config::Policy;
 use crate::ids::{Epoch, Millis};
 use crate::mutants::{self, Mutant};
 
-pub use deliver::{PerGroup, Taken};
-pub use lease::{Doomed, Held, Release, Verdict};
+pub use deliver::{LeasedMessage, PerGroup};
+pub use lease::{ActiveLease, PendingDeadLetter, Release, Verdict};
 pub use ready::Depth;
 
-/// Most levels of priority.
+/// Number of priority levels.
 pub const LEVELS: usize = 32;
-/// Longest time for which one delivery is held, however often that is extended: 7 days.
+/// Maximum duration of a lease, including extensions: 7 days.
 pub const MAX_HOLD_MS: Millis = 7 * 86_400_000;
 /// Longest [`Release::Failed::reason`], in bytes: it is kept in memory.
 pub const MAX_REASON_BYTES: usize = 256;
 
-/// What the dispatcher must know of a message.
+/// The delivery attributes of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Spec {
-    /// Higher goes first. Below [`LEVELS`].
+    /// The priority, below [`LEVELS`]. Higher is delivered first.
     pub priority: u8,
-    /// Messages of one group go in order: see [`Dispatcher::take`].
+    /// The message group, within which [`Dispatcher::take`] preserves order.
     pub group: Option<u64>,
-    /// Not before this. 0: at once.
+    /// The earliest delivery time; 0 means immediately.
     pub due: Millis,
-    /// Not from this on. 0: never expires.
+    /// The expiry time; 0 means never.
     pub expires: Millis,
 }
 
 impl Spec {
     fn is_expired(&self, now: Millis) -> bool {
-        0 < self.expires && self.expires <= now
+        self.expires > 0 && self.expires <= now
     }
 }
 
-/// What later leaders must know about the deliveries of a message.
+/// The replicated delivery state of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// How often it has been delivered.
+    /// The number of deliveries.
     pub attempts: u32,
-    /// How many of those deliveries failed: given back as failed, or held too long.
+    /// The number of deliveries that were nacked or timed out.
     pub failed: u32,
-    /// Which life of the leader delivered it last.
+    /// The epoch of the leader that last delivered it.
     pub epoch: Epoch,
-    /// Held by a consumer until then; or, if not held, not to be delivered before then.
+    /// The lease deadline if `held`, or else the earliest redelivery time.
     pub until: Millis,
-    /// Whether a consumer holds it.
+    /// True if the message is leased.
     pub held: bool,
-    /// When it was delivered first.
+    /// The time of the first delivery.
     pub first_ms: Millis,
-    /// When the delivery began that holds it; 0 if none does.
+    /// The start of the current lease, or 0 if there is none.
     pub since_ms: Millis,
-    /// What was said when it was last given back as failed.
+    /// The reason given with the last nack.
     pub reason: Option<Box<str>>,
-    /// Its group, where that is not kept elsewhere.
+    /// The message group, for subscriptions, which store it nowhere else.
     pub group: Option<u64>,
 }
 
-/// Only a leader hands out messages and judges who holds them.
+/// The operation needs the leader, which alone delivers messages and tracks leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this broker is not the leader")]
 pub struct NotLeading;
 
-/// Why a message is given up.
+/// The reason why a message is dead-lettered or discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reason {
-    /// Failed as often as it may.
+    /// It failed `max_deliveries` times.
     MaxDeliveries,
-    /// Its time was over.
+    /// Its TTL ended.
     Expired,
 }
 
 impl Reason {
-    /// As the API spells it.
+    /// Returns the name that the API uses.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -108,18 +111,27 @@ impl Reason {
     }
 }
 
+/// Returns true if `delivery` was superseded by a reported redelivery, so it must not settle.
+pub(crate) fn is_superseded(delivery: u32, reported_attempts: u32) -> bool {
+    if mutants::is(Mutant::LateAckSettles) {
+        return false;
+    }
+    delivery < reported_attempts
+}
+
 impl Progress {
-    /// What is known when this follows on `known`. Counts never go back, whoever reports.
+    /// Merges this report with the `previous` one. Counts never decrease, even if the report is
+    /// stale.
     #[must_use]
-    pub fn following(&self, known: Option<&Self>) -> Self {
-        let Some(known) = known else { return self.clone() };
-        let first_ms = if known.first_ms == 0 { self.first_ms } else { known.first_ms };
+    pub fn following(&self, previous: Option<&Self>) -> Self {
+        let Some(previous) = previous else { return self.clone() };
+        let first_ms = if previous.first_ms == 0 { self.first_ms } else { previous.first_ms };
         if mutants::is(Mutant::AttemptsGoBack) {
             return self.clone();
         }
         Self {
-            attempts: known.attempts.max(self.attempts),
-            failed: known.failed.max(self.failed),
+            attempts: previous.attempts.max(self.attempts),
+            failed: previous.failed.max(self.failed),
             first_ms,
             ..self.clone()
         }
@@ -128,78 +140,78 @@ impl Progress {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// In `ready`, at its priority.
+    /// Deliverable now. Indexed in `ready`.
     Ready,
-    /// In `timers` under this moment.
-    Waiting { due: Millis },
-    /// In `timers` under this moment, held by the consumer of the last attempt.
-    Held { until: Millis, epoch: Epoch, since: Millis },
-    /// Behind the first of its group.
-    Behind,
-    /// In `doomed`: waits for its removal to be replicated.
-    Doomed(Reason),
+    /// Deliverable at `due`. Indexed in `timers`.
+    Delayed { due: Millis },
+    /// In flight or reserved. Indexed in `timers`.
+    Leased { until: Millis, epoch: Epoch, since: Millis },
+    /// Blocked by an earlier message of its group.
+    Blocked,
+    /// Waiting for its removal to be replicated. Indexed in `doomed`.
+    DeadLettering(Reason),
 }
 
+/// The delivery state of one message.
 #[derive(Clone, Copy, Debug)]
-struct Work {
+struct Tracked {
     spec: Spec,
     attempts: u32,
     failed: u32,
     first_ms: Millis,
-    /// Whether this number of attempts has been reported: it may be replicated.
-    told: bool,
+    /// True if this value of `attempts` was reported and may have been replicated.
+    reported: bool,
     state: State,
 }
 
-impl Work {
-    /// A message that is not in `work`, but ready at this priority.
+impl Tracked {
+    /// Returns the implicit state of a plain message.
     fn plain(priority: u8) -> Self {
         let spec = Spec { priority, ..Spec::default() };
-        Self { spec, attempts: 0, failed: 0, first_ms: 0, told: false, state: State::Ready }
+        Self { spec, attempts: 0, failed: 0, first_ms: 0, reported: false, state: State::Ready }
     }
 
-    /// Whether all that is known of it is its priority. When it was due does not matter any more.
+    /// Returns true if the priority alone describes the message. A past due time is irrelevant.
     fn is_plain(&self) -> bool {
         let Self { spec, attempts, state, .. } = self;
         *state == State::Ready && *attempts == 0 && spec.group.is_none() && spec.expires == 0
     }
 }
 
-/// See the module.
+/// Tracks the delivery state of all messages of a queue or subscription.
 #[derive(Clone, Debug, Default)]
 pub struct Dispatcher {
-    work: BTreeMap<u64, Work>,
-    /// Of messages, those that are not in `work` included.
+    tracked: BTreeMap<u64, Tracked>,
+    /// The number of messages, including plain ones.
     len: usize,
     ready: ready::Ready,
     timers: BTreeSet<(Millis, u64)>,
     expiries: BTreeSet<(Millis, u64)>,
     groups: group::Groups,
     doomed: BTreeMap<u64, Reason>,
-    /// What was said of messages that failed.
+    /// The latest nack reason of each message.
     reasons: BTreeMap<u64, Box<str>>,
-    /// Whose progress later leaders do not know yet.
+    /// Messages with progress to report.
     unreported: BTreeSet<u64>,
-    /// Messages that may stand elsewhere than what is replicated says: in flight here, or not yet
-    /// settled after that.
-    own: BTreeSet<u64>,
+    /// Messages whose local state may differ from the replicated state.
+    diverged: BTreeSet<u64>,
     now: Millis,
 }
 
 impl Dispatcher {
-    /// A message that may be delivered from now on.
+    /// Adds a message that has never been delivered.
     pub fn add(&mut self, id: u64, spec: Spec) {
-        let work = Work { spec, ..Work::plain(spec.priority) };
-        if work.is_plain() && spec.due <= self.now {
+        let message = Tracked { spec, ..Tracked::plain(spec.priority) };
+        if message.is_plain() && spec.due <= self.now {
             self.len += 1;
             self.ready.insert(spec.priority, id);
-            self.ready.count(&work, 1);
+            self.ready.count(&message, 1);
         } else {
-            self.insert(id, Work { state: State::Behind, ..work });
+            self.insert(id, Tracked { state: State::Blocked, ..message });
         }
     }
 
-    /// A message some leader has delivered before: after a restart, or from another node's log.
+    /// Adds or replaces a message with its replicated progress.
     pub fn restore(&mut self, id: u64, spec: Spec, progress: &Progress) {
         self.forget(id);
         let due = if progress.held { 0 } else { progress.until };
@@ -207,24 +219,25 @@ impl Dispatcher {
         let Progress { attempts, failed, first_ms, until, epoch, .. } = *progress;
         self.insert(
             id,
-            Work { spec, attempts, failed, first_ms, told: true, state: State::Behind },
+            Tracked { spec, attempts, failed, first_ms, reported: true, state: State::Blocked },
         );
         if let Some(reason) = &progress.reason {
             self.reasons.insert(id, reason.clone());
         }
-        if progress.held && !mutants::is(Mutant::HoldersForgotten) {
-            self.enter(id, State::Held { until, epoch, since: progress.since_ms });
+        let forgets_leases = mutants::is(Mutant::HoldersForgotten);
+        if progress.held && !forgets_leases {
+            self.enter(id, State::Leased { until, epoch, since: progress.since_ms });
         }
     }
 
-    /// Leadership is lost: progress is not reported any more. Answers the messages that may stand
-    /// elsewhere than what is replicated says, to be put back one by one.
+    /// Stops reporting after a loss of leadership. Returns the messages whose local state may
+    /// differ from the replicated state; the caller must [`put`](Self::put) each of them.
     pub fn disown(&mut self) -> BTreeSet<u64> {
         self.unreported.clear();
-        std::mem::take(&mut self.own)
+        std::mem::take(&mut self.diverged)
     }
 
-    /// Puts a message where what is replicated says.
+    /// Resets a message to its replicated state.
     pub fn put(&mut self, id: u64, spec: Spec, progress: Option<&Progress>) {
         match progress {
             Some(progress) => self.restore(id, spec, progress),
@@ -235,28 +248,28 @@ impl Dispatcher {
         }
     }
 
-    /// A message that is settled or removed. What stood behind it moves up.
+    /// Removes a message and unblocks the next one of its group.
     pub fn forget(&mut self, id: u64) {
-        let Some(work) = self.look(id) else { return };
-        self.leave(id, &work);
-        self.work.remove(&id);
+        let Some(message) = self.lookup(id) else { return };
+        self.leave(id, &message);
+        self.tracked.remove(&id);
         self.len -= 1;
         self.unreported.remove(&id);
-        self.own.remove(&id);
+        self.diverged.remove(&id);
         self.reasons.remove(&id);
-        if work.spec.expires > 0 {
-            self.expiries.remove(&(work.spec.expires, id));
+        if message.spec.expires > 0 {
+            self.expiries.remove(&(message.spec.expires, id));
         }
-        if let Some(group) = work.spec.group
+        if let Some(group) = message.spec.group
             && let Some(next) = self.groups.remove(group, id)
         {
-            self.offer(next);
+            self.unblock(next);
         }
     }
 
-    /// Forgets every message below this one.
+    /// Removes every message below `id`.
     pub fn forget_below(&mut self, id: u64) {
-        while let Some((&first, _)) = self.work.range(..id).next() {
+        while let Some((&first, _)) = self.tracked.range(..id).next() {
             self.forget(first);
         }
         while let Some(first) = self.ready.below(id) {
@@ -264,25 +277,25 @@ impl Dispatcher {
         }
     }
 
-    /// Forgets everything.
+    /// Removes all messages.
     pub fn clear(&mut self) {
         let now = self.now;
         *self = Self { now, ..Self::default() };
     }
 
-    /// Lets time pass: what waited becomes ready, what was held too long fails if it was handed out
-    /// in this life, what expired is given up.
+    /// Advances the clock: delayed messages become ready, leases time out, and messages expire. A
+    /// timeout counts as a failure only for a lease of the epoch `own`.
     pub fn advance(&mut self, now: Millis, policy: &Policy, own: Epoch) {
         self.now = self.now.max(now);
         while let Some(&(at, id)) = self.timers.first()
             && at <= self.now
         {
-            match self.work[&id].state {
-                State::Held { epoch: lease::NOBODY, .. } => self.unreserve(id),
-                State::Held { epoch, .. } if epoch == own => self.fail(id, None, policy),
-                // What its holder said last may have been lost with the leader that heard it.
-                State::Held { .. } => {
-                    let failed = self.work[&id].failed.saturating_add(1);
+            match self.tracked[&id].state {
+                State::Leased { epoch: lease::RESERVATION, .. } => self.unreserve(id),
+                State::Leased { epoch, .. } if epoch == own => self.fail(id, None, policy),
+                // The consumer may have released the message to the previous leader.
+                State::Leased { .. } => {
+                    let failed = self.tracked[&id].failed.saturating_add(1);
                     self.put_back(id, policy.backoff.after(id, failed));
                 }
                 _ => self.enter(id, State::Ready),
@@ -292,15 +305,17 @@ impl Dispatcher {
             && at <= self.now
         {
             self.expiries.pop_first();
-            // A consumer that holds it may still finish; if it does not, `fail` looks again.
-            let waits = !matches!(self.work[&id].state, State::Held { .. } | State::Doomed(_));
-            if waits && !mutants::is(Mutant::ExpiredGoes) {
-                self.enter(id, State::Doomed(Reason::Expired));
+            // A leased message can still be acked. `put_back` checks the expiry again.
+            let is_queued =
+                !matches!(self.tracked[&id].state, State::Leased { .. } | State::DeadLettering(_));
+            let ignores_expiry = mutants::is(Mutant::ExpiredGoes);
+            if is_queued && !ignores_expiry {
+                self.enter(id, State::DeadLettering(Reason::Expired));
             }
         }
     }
 
-    /// When [`Self::advance`] has something to do next.
+    /// Returns the next time at which [`Self::advance`] has work to do.
     #[must_use]
     pub fn next_due(&self) -> Option<Millis> {
         let timer = self.timers.first().map(|(at, _)| *at);
@@ -308,70 +323,70 @@ impl Dispatcher {
         timer.into_iter().chain(expiry).min()
     }
 
-    /// When the first of those that wait, for nothing but time, may go.
+    /// Returns the time at which the first delayed message becomes ready.
     #[must_use]
     pub fn next_waiting(&self) -> Option<Millis> {
-        let waits = |id: &u64| matches!(self.work[id].state, State::Waiting { .. });
+        let waits = |id: &u64| matches!(self.tracked[id].state, State::Delayed { .. });
         self.timers.iter().find(|(_, id)| waits(id)).map(|(at, _)| *at)
     }
 
-    /// How many messages it knows.
+    /// Returns the number of messages.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it knows none.
+    /// Returns true if there are no messages.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Whether it knows this one.
+    /// Returns true if the dispatcher contains this message.
     #[must_use]
     pub fn knows(&self, id: u64) -> bool {
-        self.look(id).is_some()
+        self.lookup(id).is_some()
     }
 
-    /// How many messages it knows of a group.
+    /// Returns the number of messages in `group`.
     #[must_use]
     pub fn len_of(&self, group: u64) -> usize {
         self.groups.len(group)
     }
 
-    /// The highest id that it knows of a group.
+    /// Returns the highest id in `group`.
     pub(crate) fn last_of(&self, group: u64) -> Option<u64> {
         self.groups.last(group)
     }
 
-    /// How often a message it knows has been delivered.
+    /// Returns the delivery count of a message.
     #[must_use]
     pub fn attempts(&self, id: u64) -> u32 {
-        self.work.get(&id).map_or(0, |work| work.attempts)
+        self.tracked.get(&id).map_or(0, |message| message.attempts)
     }
 
-    /// When a message it knows was delivered first. 0: not yet.
+    /// Returns the time of a message's first delivery, or 0 if there was none.
     #[must_use]
     pub fn first_ms(&self, id: u64) -> Millis {
-        self.work.get(&id).map_or(0, |work| work.first_ms)
+        self.tracked.get(&id).map_or(0, |message| message.first_ms)
     }
 
-    /// Progress that later leaders do not know yet, of up to `max` messages. What was settled
-    /// meanwhile needs no report, so a consumer that is quick costs none.
+    /// Takes the unreported progress of up to `max` messages. Settled messages need no report, so a
+    /// fast consumer causes none.
     pub fn take_progress(&mut self, max: usize, epoch: Epoch) -> Vec<(u64, Progress)> {
         let mut batch = Vec::new();
         while batch.len() < max
             && let Some(id) = self.unreported.pop_first()
         {
             batch.push((id, self.progress(id, epoch)));
-            if let Some(work) = self.work.get_mut(&id) {
-                work.told = true;
+            if let Some(message) = self.tracked.get_mut(&id) {
+                message.reported = true;
             }
         }
         batch
     }
 
-    /// Reports progress again that did not reach the log.
+    /// Marks messages as unreported again after their report failed to reach the log.
     pub fn report_again(&mut self, ids: impl Iterator<Item = u64>) {
         for id in ids {
             if self.knows(id) {
@@ -380,23 +395,23 @@ impl Dispatcher {
         }
     }
 
-    /// Whether there is progress to report.
+    /// Returns true if there is progress to report.
     #[must_use]
     pub fn has_progress(&self) -> bool {
         !self.unreported.is_empty()
     }
 
-    /// Later leaders must be told of this message.
+    /// Marks a message for the next progress report.
     fn report(&mut self, id: u64) {
         self.unreported.insert(id);
-        self.own.insert(id);
+        self.diverged.insert(id);
     }
 
     fn progress(&self, id: u64, epoch: Epoch) -> Progress {
-        let work = self.look(id).expect("a reported message is tracked");
-        let Work { attempts, failed, first_ms, .. } = work;
+        let message = self.lookup(id).expect("a reported message is tracked");
+        let Tracked { attempts, failed, first_ms, .. } = message;
         let reason = self.reasons.get(&id).cloned();
-        let group = work.spec.group;
+        let group = message.spec.group;
         let free = Progress {
             attempts,
             failed,
@@ -408,86 +423,99 @@ impl Dispatcher {
             reason,
             group,
         };
-        match work.state {
-            State::Held { until, epoch, since } => {
+        match message.state {
+            State::Leased { until, epoch, since } => {
                 Progress { held: true, until, epoch, since_ms: since, ..free }
             }
-            State::Waiting { .. } | State::Behind => Progress { until: work.spec.due, ..free },
-            State::Ready | State::Doomed(_) => free,
+            State::Delayed { .. } | State::Blocked => Progress { until: message.spec.due, ..free },
+            State::Ready | State::DeadLettering(_) => free,
         }
     }
 
-    fn look(&self, id: u64) -> Option<Work> {
-        let plain = || self.ready.priority(id).map(Work::plain);
-        self.work.get(&id).copied().or_else(plain)
+    fn lookup(&self, id: u64) -> Option<Tracked> {
+        let plain = || self.ready.priority(id).map(Tracked::plain);
+        self.tracked.get(&id).copied().or_else(plain)
     }
 
-    fn insert(&mut self, id: u64, work: Work) {
+    fn insert(&mut self, id: u64, message: Tracked) {
         self.len += 1;
-        self.work.insert(id, work);
-        self.ready.count(&work, 1);
-        if work.spec.expires > 0 {
-            self.expiries.insert((work.spec.expires, id));
+        self.tracked.insert(id, message);
+        self.ready.count(&message, 1);
+        if message.spec.expires > 0 {
+            self.expiries.insert((message.spec.expires, id));
         }
-        let Some(group) = work.spec.group else { return self.offer(id) };
+        let Some(group) = message.spec.group else { return self.unblock(id) };
         let joined = self.groups.insert(group, id);
         if joined.first {
-            self.offer(id);
+            self.unblock(id);
         }
-        // Only a replay brings an earlier message after a later one.
+        // Only a replay inserts an earlier message after a later one.
         if let Some(overtaken) = joined.overtaken
-            && matches!(self.work[&overtaken].state, State::Ready | State::Waiting { .. })
+            && matches!(self.tracked[&overtaken].state, State::Ready | State::Delayed { .. })
         {
-            self.enter(overtaken, State::Behind);
+            self.enter(overtaken, State::Blocked);
         }
     }
 
-    /// The message may go as soon as it is due.
-    fn offer(&mut self, id: u64) {
-        let due = self.work[&id].spec.due;
-        if self.work[&id].state == State::Behind {
-            let ready = due <= self.now || mutants::is(Mutant::DelayIgnored);
-            self.enter(id, if ready { State::Ready } else { State::Waiting { due } });
+    /// Makes a blocked message ready, or delayed if it is not due.
+    fn unblock(&mut self, id: u64) {
+        let due = self.tracked[&id].spec.due;
+        if self.tracked[&id].state == State::Blocked {
+            let ignores_delay = mutants::is(Mutant::DelayIgnored);
+            let ready = due <= self.now || ignores_delay;
+            self.enter(id, if ready { State::Ready } else { State::Delayed { due } });
         }
     }
 
-    /// The only place where a state changes.
+    /// Moves a message to `state` and updates the indexes. All transitions go through here.
     fn enter(&mut self, id: u64, state: State) {
-        let work = self.look(id).expect("a message that changes state is tracked");
-        self.leave(id, &work);
-        let work = Work { state, ..work };
+        let message = self.lookup(id).expect("a message that changes state is tracked");
+        self.leave(id, &message);
+        let message = Tracked { state, ..message };
         match state {
-            State::Ready => self.ready.insert(work.spec.priority, id),
-            State::Waiting { due: at } | State::Held { until: at, .. } => {
+            State::Ready => self.ready.insert(message.spec.priority, id),
+            State::Delayed { due: at } | State::Leased { until: at, .. } => {
                 self.timers.insert((at, id));
             }
-            State::Doomed(reason) => {
+            State::DeadLettering(reason) => {
                 self.doomed.insert(id, reason);
             }
-            State::Behind => (),
+            State::Blocked => (),
         }
-        self.ready.count(&work, 1);
-        if work.is_plain() {
-            self.work.remove(&id);
+        self.ready.count(&message, 1);
+        if message.is_plain() {
+            self.tracked.remove(&id);
         } else {
-            self.work.insert(id, work);
+            self.tracked.insert(id, message);
         }
     }
 
-    fn leave(&mut self, id: u64, work: &Work) {
-        match work.state {
-            State::Ready => self.ready.remove(work.spec.priority, id),
-            State::Waiting { due: at } | State::Held { until: at, .. } => {
+    fn leave(&mut self, id: u64, message: &Tracked) {
+        match message.state {
+            State::Ready => self.ready.remove(message.spec.priority, id),
+            State::Delayed { due: at } | State::Leased { until: at, .. } => {
                 self.timers.remove(&(at, id));
             }
-            State::Doomed(_) => {
+            State::DeadLettering(_) => {
                 self.doomed.remove(&id);
             }
-            State::Behind => (),
+            State::Blocked => (),
         }
-        self.ready.count(work, -1);
+        self.ready.count(message, -1);
     }
 }
+
+/// Former name of [`PendingDeadLetter`].
+#[deprecated(note = "use `PendingDeadLetter`")]
+pub type Doomed = PendingDeadLetter;
+
+/// Former name of [`ActiveLease`].
+#[deprecated(note = "use `ActiveLease`")]
+pub type Held = ActiveLease;
+
+/// Former name of [`LeasedMessage`].
+#[deprecated(note = "use `LeasedMessage`")]
+pub type Taken = LeasedMessage;
 
 #[cfg(test)]
 mod tests;

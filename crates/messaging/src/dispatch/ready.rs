@@ -1,25 +1,25 @@
-//! Messages that may go now, strictly by priority, and how many stand where.
+//! The ready set, in strict priority order, and message counts by state.
 
 use serde::{Deserialize, Serialize};
 
-use super::{LEVELS, State, Work};
+use super::{LEVELS, State, Tracked};
 use crate::bits::Bits;
 
-/// How many messages of one priority stand where.
+/// Message counts by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Depth {
-    /// May go now, or stand behind another of their group.
+    /// Deliverable now, or blocked by an earlier message of their group.
     pub ready: u64,
-    /// Held by a consumer.
+    /// Leased or reserved.
     pub in_flight: u64,
     /// Not due yet.
     pub delayed: u64,
-    /// Given up, not yet removed.
+    /// Waiting to be dead-lettered or discarded.
     pub doomed: u64,
 }
 
-/// As many levels as messages have had priorities: most have one, and thousands of queues and
-/// subscriptions are empty.
+/// The ready messages by priority. Levels are allocated on demand, because most queues use one and
+/// thousands of queues and subscriptions may be empty.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ready {
     levels: Vec<Level>,
@@ -40,30 +40,30 @@ impl Ready {
         self.level(priority).ready.remove(id);
     }
 
-    /// The message that goes next.
+    /// Returns the next message to deliver.
     pub(super) fn first(&self) -> Option<u64> {
         self.levels.iter().rev().find_map(|level| level.ready.first())
     }
 
-    /// The priority at which this message is ready, if it is.
+    /// Returns the priority of a message, if it is ready.
     pub(super) fn priority(&self, id: u64) -> Option<u8> {
         let at = self.levels.iter().rposition(|level| level.ready.contains(id))?;
         u8::try_from(at).ok()
     }
 
-    /// A message below this one, if one is ready.
+    /// Returns the lowest ready message, if it is below `id`.
     pub(super) fn below(&self, id: u64) -> Option<u64> {
         let firsts = self.levels.iter().filter_map(|level| level.ready.first());
         firsts.min().filter(|first| *first < id)
     }
 
-    /// All of them, each with its priority, in the order they would go.
+    /// Iterates over `(priority, id)` in delivery order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, u64)> + '_ {
         let levels = self.levels.iter().enumerate().rev();
         levels.flat_map(|(priority, level)| level.ready.iter().map(move |id| (priority, id)))
     }
 
-    /// Of all [`LEVELS`], the lowest first.
+    /// Iterates over the counts of all [`LEVELS`], lowest first.
     pub(super) fn depths(&self) -> impl Iterator<Item = Depth> + '_ {
         (0..LEVELS).map(|at| self.levels.get(at).map_or_else(Depth::default, |level| level.depth))
     }
@@ -76,14 +76,14 @@ impl Ready {
         &mut self.levels[at]
     }
 
-    /// Counts a message in or out of its state.
-    pub(super) fn count(&mut self, work: &Work, change: i64) {
-        let depth = &mut self.level(work.spec.priority).depth;
-        let counter = match work.state {
-            State::Ready | State::Behind => &mut depth.ready,
-            State::Held { .. } => &mut depth.in_flight,
-            State::Waiting { .. } => &mut depth.delayed,
-            State::Doomed(_) => &mut depth.doomed,
+    /// Adds `change` to the counter of the message's state.
+    pub(super) fn count(&mut self, message: &Tracked, change: i64) {
+        let depth = &mut self.level(message.spec.priority).depth;
+        let counter = match message.state {
+            State::Ready | State::Blocked => &mut depth.ready,
+            State::Leased { .. } => &mut depth.in_flight,
+            State::Delayed { .. } => &mut depth.delayed,
+            State::DeadLettering(_) => &mut depth.doomed,
         };
         *counter =
             counter.checked_add_signed(change).expect("a depth counter never becomes negative");

@@ -1,7 +1,9 @@
+//! Unit tests of the dispatcher.
+
 use super::*;
 use crate::config::Backoff;
 
-const LIFE: Epoch = Epoch(7);
+const EPOCH: Epoch = Epoch(7);
 
 fn policy(max_deliveries: Option<u32>, initial_ms: u64) -> Policy {
     Policy {
@@ -18,11 +20,11 @@ fn held(attempts: u32, epoch: Epoch) -> Progress {
 }
 
 fn take(dispatcher: &mut Dispatcher, max: usize, until: Millis) -> Vec<u64> {
-    dispatcher.take(max, PerGroup::Many, until, LIFE).into_iter().map(|taken| taken.id).collect()
+    dispatcher.take(max, PerGroup::Many, until, EPOCH).into_iter().map(|taken| taken.id).collect()
 }
 
 #[test]
-fn higher_priorities_go_first_and_equal_ones_in_order() {
+fn delivery_is_by_priority_then_fifo() {
     let mut dispatcher = Dispatcher::default();
     for (id, priority) in [(1, 0), (2, 9), (3, 5), (4, 9)] {
         dispatcher.add(id, Spec { priority, ..Spec::default() });
@@ -30,7 +32,7 @@ fn higher_priorities_go_first_and_equal_ones_in_order() {
     assert_eq!(take(&mut dispatcher, 10, 100), [2, 4, 3, 1]);
 }
 
-/// Messages from 1 on, of these groups.
+/// Creates messages with ids from 1 in these groups.
 fn grouped(groups: &[Option<u64>]) -> Dispatcher {
     let mut dispatcher = Dispatcher::default();
     for (id, group) in (1..).zip(groups) {
@@ -41,16 +43,16 @@ fn grouped(groups: &[Option<u64>]) -> Dispatcher {
 
 proptest::proptest! {
     #[test]
-    fn what_is_upcoming_is_what_goes(
+    fn upcoming_matches_delivery_order(
         messages in proptest::collection::vec((0_u8..3, 0_u64..4, 0_u64..3), 1..40),
         held in 0_usize..5,
     ) {
         let mut dispatcher = Dispatcher::default();
         for (id, (priority, group, due)) in (1..).zip(messages) {
-            let group = (0 < group).then_some(group);
+            let group = (group > 0).then_some(group);
             dispatcher.add(id, Spec { priority, group, due, expires: 0 });
         }
-        dispatcher.advance(1, &policy(None, 0), LIFE);
+        dispatcher.advance(1, &policy(None, 0), EPOCH);
         take(&mut dispatcher, held, 100);
         let upcoming: Vec<_> = dispatcher.upcoming().collect();
         proptest::prop_assert_eq!(upcoming, take(&mut dispatcher, 40, 100));
@@ -58,9 +60,9 @@ proptest::proptest! {
 }
 
 #[test]
-fn a_group_goes_together_and_blocks_only_itself() {
+fn group_is_batched_and_blocks_only_itself() {
     let mut dispatcher = grouped(&[Some(1), Some(2), Some(1), None, Some(1)]);
-    assert_eq!(take(&mut dispatcher, 2, 100), [1, 3], "one group first, the others are left");
+    assert_eq!(take(&mut dispatcher, 2, 100), [1, 3], "a batch finishes one group first");
     assert_eq!(take(&mut dispatcher, 10, 100), [2, 4]);
     dispatcher.forget(3);
     assert_eq!(take(&mut dispatcher, 10, 100), [0; 0], "the first is still held");
@@ -69,15 +71,15 @@ fn a_group_goes_together_and_blocks_only_itself() {
 }
 
 #[test]
-fn who_works_on_several_at_once_gets_one_of_each_group() {
+fn per_group_one_delivers_one_message_per_group() {
     let mut dispatcher = grouped(&[Some(1), Some(1), Some(2), None, None]);
-    let taken = dispatcher.take(10, PerGroup::One, 100, LIFE);
+    let taken = dispatcher.take(10, PerGroup::One, 100, EPOCH);
     let ids: Vec<_> = taken.into_iter().map(|taken| taken.id).collect();
     assert_eq!(ids, [1, 3, 4, 5]);
 }
 
 #[test]
-fn the_rest_of_a_group_does_not_go_before_a_higher_priority() {
+fn group_successor_does_not_overtake_higher_priority() {
     let mut dispatcher = Dispatcher::default();
     for (id, priority, group) in [(1, 5, Some(1)), (2, 1, Some(1)), (3, 3, None), (4, 1, None)] {
         dispatcher.add(id, Spec { priority, group, ..Spec::default() });
@@ -85,20 +87,20 @@ fn the_rest_of_a_group_does_not_go_before_a_higher_priority() {
     assert_eq!(take(&mut dispatcher, 9, 100), [1, 3, 2, 4]);
 }
 
-/// As recorded of SQS: of A, B and C, taken together, one is held longer than the others.
+/// Matches recorded SQS behavior: of three messages in one batch, one has its lease extended.
 #[test]
-fn a_batch_comes_again_up_to_the_first_that_is_still_held() {
+fn batch_is_redelivered_up_to_first_leased_message() {
     for (extended, again) in [(1, &[][..]), (2, &[1]), (3, &[1, 2])] {
         let mut dispatcher = grouped(&[Some(1); 4]);
         assert_eq!(take(&mut dispatcher, 3, 100), [1, 2, 3]);
         dispatcher.extend(extended, 400);
-        dispatcher.advance(100, &policy(None, 0), LIFE);
+        dispatcher.advance(100, &policy(None, 0), EPOCH);
         assert_eq!(take(&mut dispatcher, 10, 200), again, "{extended} is extended");
     }
 }
 
 #[test]
-fn what_is_given_back_is_overtaken_by_nothing_of_its_group() {
+fn released_message_is_not_overtaken_within_group() {
     let policy = policy(None, 0);
     let failed = |delay_ms| Release::Failed { delay_ms: Some(delay_ms), reason: None };
     let mut dispatcher = grouped(&[Some(1); 5]);
@@ -108,25 +110,25 @@ fn what_is_given_back_is_overtaken_by_nothing_of_its_group() {
     dispatcher.release(4, failed(0), &policy);
     assert_eq!(take(&mut dispatcher, 9, 1_000), [0; 0]);
     dispatcher.release(1, failed(20), &policy);
-    dispatcher.advance(19, &policy, LIFE);
+    dispatcher.advance(19, &policy, EPOCH);
     assert_eq!(take(&mut dispatcher, 9, 1_000), [0; 0]);
-    dispatcher.advance(20, &policy, LIFE);
+    dispatcher.advance(20, &policy, EPOCH);
     assert_eq!(take(&mut dispatcher, 9, 1_000), [1], "the one behind it waits until 50");
     dispatcher.forget(1);
     assert_eq!(take(&mut dispatcher, 9, 1_000), [0; 0]);
     assert_eq!(dispatcher.next_due(), Some(50));
-    dispatcher.advance(50, &policy, LIFE);
+    dispatcher.advance(50, &policy, EPOCH);
     assert_eq!(take(&mut dispatcher, 9, 1_000), [3, 4, 5]);
 }
 
 #[test]
-fn what_stands_behind_another_waits_as_long_under_the_next_leader() {
+fn blocked_message_keeps_delay_after_failover() {
     let mut dispatcher = grouped(&[Some(1); 2]);
     take(&mut dispatcher, 2, 1_000);
     let later = Release::Free { delay_ms: 70 };
     dispatcher.release(2, later, &policy(None, 0));
     let mut next = Dispatcher::default();
-    for (id, progress) in dispatcher.take_progress(9, LIFE) {
+    for (id, progress) in dispatcher.take_progress(9, EPOCH) {
         next.restore(id, Spec { group: Some(1), ..Spec::default() }, &progress);
     }
     next.forget(1);
@@ -137,113 +139,116 @@ fn what_stands_behind_another_waits_as_long_under_the_next_leader() {
 }
 
 #[test]
-fn what_is_held_too_long_waits_and_goes_again_until_it_is_given_up() {
+fn timed_out_message_backs_off_until_max_deliveries() {
     let policy = policy(Some(2), 50);
     let mut dispatcher = Dispatcher::default();
     dispatcher.add(1, Spec::default());
     assert_eq!(take(&mut dispatcher, 1, 100), [1]);
-    dispatcher.advance(100, &policy, LIFE);
+    dispatcher.advance(100, &policy, EPOCH);
     assert_eq!(take(&mut dispatcher, 1, 300), [0; 0], "backs off");
-    dispatcher.advance(150, &policy, LIFE);
+    dispatcher.advance(150, &policy, EPOCH);
     assert_eq!(take(&mut dispatcher, 1, 300), [1]);
-    dispatcher.advance(300, &policy, LIFE);
+    dispatcher.advance(300, &policy, EPOCH);
     let (reason, failure) = (Reason::MaxDeliveries, None);
-    let doomed = Doomed { id: 1, reason, attempts: 2, failure };
+    let doomed = PendingDeadLetter { id: 1, reason, attempts: 2, failure };
     assert_eq!(dispatcher.doomed(9), [doomed]);
     assert_eq!(dispatcher.next_due(), None);
 }
 
 #[test]
-fn only_the_latest_delivery_in_time_is_the_consumers() {
+fn only_latest_unexpired_lease_is_valid() {
     let policy = policy(None, 0);
     let mut dispatcher = Dispatcher::default();
     dispatcher.add(1, Spec::default());
     take(&mut dispatcher, 1, 100);
-    assert_eq!(dispatcher.verdict(1, 1, LIFE), Verdict::Held);
-    assert_eq!(dispatcher.verdict(1, 1, Epoch(6)), Verdict::Late, "of an earlier life");
-    assert_eq!(dispatcher.verdict(2, 1, LIFE), Verdict::Unknown);
-    dispatcher.advance(100, &policy, LIFE);
-    assert_eq!(dispatcher.verdict(1, 1, LIFE), Verdict::Late, "its time was over");
+    assert_eq!(dispatcher.verdict(1, 1, EPOCH), Verdict::Held);
+    assert_eq!(dispatcher.verdict(1, 1, Epoch(6)), Verdict::Late, "from a previous epoch");
+    assert_eq!(dispatcher.verdict(2, 1, EPOCH), Verdict::Unknown);
+    dispatcher.advance(100, &policy, EPOCH);
+    assert_eq!(dispatcher.verdict(1, 1, EPOCH), Verdict::Late, "the lease timed out");
     take(&mut dispatcher, 1, 200);
-    assert_eq!(dispatcher.verdict(1, 1, LIFE), Verdict::Late, "delivered again");
-    assert_eq!(dispatcher.verdict(1, 2, LIFE), Verdict::Held);
+    assert_eq!(dispatcher.verdict(1, 1, EPOCH), Verdict::Late, "delivered again");
+    assert_eq!(dispatcher.verdict(1, 2, EPOCH), Verdict::Held);
 }
 
 #[test]
-fn an_expired_message_is_not_handed_out_but_one_in_flight_may_finish() {
+fn expired_message_is_not_delivered_but_lease_stays_valid() {
     let policy = policy(None, 0);
     let mut dispatcher = Dispatcher::default();
     dispatcher.add(1, Spec { expires: 100, ..Spec::default() });
     dispatcher.add(2, Spec { expires: 100, ..Spec::default() });
     assert_eq!(take(&mut dispatcher, 1, 150), [1]);
-    dispatcher.advance(120, &policy, LIFE);
+    dispatcher.advance(120, &policy, EPOCH);
     assert_eq!(take(&mut dispatcher, 9, 150), [0; 0]);
-    assert_eq!(dispatcher.verdict(1, 1, LIFE), Verdict::Held);
-    dispatcher.advance(150, &policy, LIFE);
+    assert_eq!(dispatcher.verdict(1, 1, EPOCH), Verdict::Held);
+    dispatcher.advance(150, &policy, EPOCH);
     let ids: Vec<_> = dispatcher.doomed(9).iter().map(|doomed| doomed.id).collect();
     assert_eq!(ids, [1, 2]);
 }
 
 #[test]
-fn a_delivery_that_was_settled_at_once_needs_no_report() {
+fn promptly_settled_delivery_is_not_reported() {
     let mut dispatcher = Dispatcher::default();
     dispatcher.add(1, Spec::default());
     dispatcher.add(2, Spec::default());
     take(&mut dispatcher, 2, 100);
     dispatcher.forget(1);
-    let progress = dispatcher.take_progress(9, LIFE);
-    let held = held(1, LIFE);
+    let progress = dispatcher.take_progress(9, EPOCH);
+    let held = held(1, EPOCH);
     assert_eq!(progress, [(2, held)]);
     assert!(!dispatcher.has_progress());
 }
 
 #[test]
-fn a_restart_keeps_what_was_reported() {
+fn restart_keeps_reported_leases() {
     let mut dispatcher = Dispatcher::default();
     let held = held(3, Epoch(6));
     dispatcher.restore(1, Spec::default(), &held);
     dispatcher.restore(2, Spec::default(), &Progress { held: false, ..held.clone() });
-    dispatcher.advance(99, &policy(None, 0), LIFE);
+    dispatcher.advance(99, &policy(None, 0), EPOCH);
     assert_eq!(take(&mut dispatcher, 9, 500), [0; 0]);
     assert_eq!(dispatcher.verdict(1, 3, Epoch(6)), Verdict::Held, "the old holder may still ack");
-    dispatcher.advance(100, &policy(None, 0), LIFE);
+    dispatcher.advance(100, &policy(None, 0), EPOCH);
     let deliveries: Vec<_> =
-        dispatcher.take(9, PerGroup::Many, 500, LIFE).iter().map(|taken| taken.delivery).collect();
+        dispatcher.take(9, PerGroup::Many, 500, EPOCH).iter().map(|taken| taken.delivery).collect();
     assert_eq!(deliveries, [4, 4]);
 }
 
 #[test]
-fn what_did_not_reach_its_consumer_does_not_count() {
+fn rolled_back_delivery_is_not_counted() {
     let mut dispatcher = Dispatcher::default();
     dispatcher.add(1, Spec::default());
-    let taken = dispatcher.take(1, PerGroup::Many, 100, LIFE);
+    let taken = dispatcher.take(1, PerGroup::Many, 100, EPOCH);
     dispatcher.untake(&taken);
     assert_eq!(dispatcher.attempts(1), 0);
-    assert_eq!(dispatcher.take(1, PerGroup::Many, 100, LIFE)[0].delivery, 1);
+    assert_eq!(dispatcher.take(1, PerGroup::Many, 100, EPOCH)[0].delivery, 1);
 }
 
 #[test]
-fn a_delivery_that_was_reported_keeps_its_number_though_it_did_not_reach_its_consumer() {
+fn rolled_back_delivery_keeps_reported_number() {
     let mut dispatcher = Dispatcher::default();
     dispatcher.add(1, Spec { expires: 50, ..Spec::default() });
-    let taken = dispatcher.take(1, PerGroup::Many, 100, LIFE);
-    let reported = dispatcher.take_progress(1, LIFE).remove(0).1;
+    let taken = dispatcher.take(1, PerGroup::Many, 100, EPOCH);
+    let reported = dispatcher.take_progress(1, EPOCH).remove(0).1;
     dispatcher.untake(&taken);
     assert_eq!(dispatcher.attempts(1), reported.attempts);
-    dispatcher.advance(50, &policy(None, 0), LIFE);
+    dispatcher.advance(50, &policy(None, 0), EPOCH);
     let doomed = dispatcher.doomed(1).remove(0);
-    assert_eq!(doomed.attempts, reported.attempts, "fewer are refused as late, for ever");
+    assert_eq!(
+        doomed.attempts, reported.attempts,
+        "a lower count would always be rejected as late"
+    );
 }
 
 #[test]
-fn what_expires_while_it_is_held_is_given_up_once_it_is_taken_back() {
+fn message_expired_in_flight_is_dead_lettered_on_rollback() {
     let mut dispatcher = Dispatcher::default();
     for id in [1, 2] {
         dispatcher.add(id, Spec { expires: 50, ..Spec::default() });
     }
-    let taken = dispatcher.take(1, PerGroup::Many, 100, LIFE);
+    let taken = dispatcher.take(1, PerGroup::Many, 100, EPOCH);
     assert!(dispatcher.reserve(2, 100));
-    dispatcher.advance(60, &policy(None, 0), LIFE);
+    dispatcher.advance(60, &policy(None, 0), EPOCH);
     dispatcher.untake(&taken);
     dispatcher.unreserve(2);
     let reasons: Vec<_> = dispatcher.doomed(9).iter().map(|doomed| doomed.reason).collect();
@@ -251,25 +256,25 @@ fn what_expires_while_it_is_held_is_given_up_once_it_is_taken_back() {
 }
 
 #[test]
-fn a_reservation_is_not_ended_by_a_delivery_before_it() {
+fn rollback_of_earlier_delivery_keeps_reservation() {
     let mut dispatcher = Dispatcher::default();
     dispatcher.add(1, Spec::default());
-    let taken = dispatcher.take(1, PerGroup::Many, 100, LIFE);
-    dispatcher.advance(100, &policy(None, 0), LIFE);
+    let taken = dispatcher.take(1, PerGroup::Many, 100, EPOCH);
+    dispatcher.advance(100, &policy(None, 0), EPOCH);
     assert!(dispatcher.reserve(1, 500));
     dispatcher.untake(&taken);
     assert_eq!(take(&mut dispatcher, 1, 500), [0; 0]);
 }
 
 #[test]
-fn what_is_given_back_untried_comes_as_often_as_it_takes() {
+fn free_release_does_not_count_toward_max_deliveries() {
     let policy = policy(Some(2), 0);
     let mut dispatcher = Dispatcher::default();
     dispatcher.add(1, Spec::default());
     for delivery in 1..10 {
-        dispatcher.advance(delivery, &policy, LIFE);
+        dispatcher.advance(delivery, &policy, EPOCH);
         assert_eq!(
-            dispatcher.take(1, PerGroup::Many, 100, LIFE)[0].delivery,
+            dispatcher.take(1, PerGroup::Many, 100, EPOCH)[0].delivery,
             u32::try_from(delivery).unwrap()
         );
         dispatcher.release(1, Release::Free { delay_ms: 1 }, &policy);
@@ -277,17 +282,17 @@ fn what_is_given_back_untried_comes_as_often_as_it_takes() {
     }
     for delivery in 10..12 {
         assert_eq!(dispatcher.doomed(1), []);
-        dispatcher.advance(delivery, &policy, LIFE);
+        dispatcher.advance(delivery, &policy, EPOCH);
         take(&mut dispatcher, 1, 100);
         dispatcher.release(1, Release::Failed { delay_ms: None, reason: None }, &policy);
     }
     assert_eq!(dispatcher.doomed(1)[0].reason, Reason::MaxDeliveries);
-    let progress = &dispatcher.take_progress(1, LIFE)[0].1;
+    let progress = &dispatcher.take_progress(1, EPOCH)[0].1;
     assert_eq!((progress.attempts, progress.failed, progress.first_ms), (11, 2, 1));
 }
 
 #[test]
-fn what_was_said_of_a_failure_is_kept_until_more_is_said_and_told_to_later_leaders() {
+fn nack_reason_persists_until_replaced_and_survives_failover() {
     let policy = policy(Some(3), 0);
     let mut dispatcher = Dispatcher::default();
     dispatcher.add(1, Spec::default());
@@ -295,7 +300,7 @@ fn what_was_said_of_a_failure_is_kept_until_more_is_said_and_told_to_later_leade
         take(&mut dispatcher, 1, 100);
         dispatcher.release(1, Release::Failed { delay_ms: None, reason }, &policy);
     }
-    let (id, progress) = dispatcher.take_progress(9, LIFE).remove(0);
+    let (id, progress) = dispatcher.take_progress(9, EPOCH).remove(0);
     assert_eq!(progress.reason.as_deref(), Some("no such account"));
 
     let mut next = Dispatcher::default();
@@ -310,19 +315,19 @@ fn what_was_said_of_a_failure_is_kept_until_more_is_said_and_told_to_later_leade
 }
 
 #[test]
-fn a_delivery_is_not_held_for_ever_however_often_it_is_extended() {
+fn lease_extension_is_capped() {
     let mut dispatcher = Dispatcher::default();
-    dispatcher.advance(1_000, &policy(None, 0), LIFE);
+    dispatcher.advance(1_000, &policy(None, 0), EPOCH);
     dispatcher.add(1, Spec::default());
     take(&mut dispatcher, 1, 2_000);
     for until in [3_000, MAX_HOLD_MS, MAX_HOLD_MS * 2] {
         dispatcher.extend(1, until);
     }
-    let held = Held { since: 1_000, until: 1_000 + MAX_HOLD_MS, delivery: 1 };
+    let held = ActiveLease { since: 1_000, until: 1_000 + MAX_HOLD_MS, delivery: 1 };
     assert_eq!(dispatcher.held(1), Some(held));
-    let progress = dispatcher.take_progress(1, LIFE).remove(0).1;
+    let progress = dispatcher.take_progress(1, EPOCH).remove(0).1;
     let mut next = Dispatcher::default();
     next.restore(1, Spec::default(), &progress);
     next.extend(1, MAX_HOLD_MS * 2);
-    assert_eq!(next.held(1), Some(held), "nor over a change of leaders");
+    assert_eq!(next.held(1), Some(held), "the cap survives a leader change");
 }

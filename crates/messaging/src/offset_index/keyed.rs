@@ -1,14 +1,15 @@
-//! The messages of a compacted partition: of every key, the newest one stays for good.
+//! Log compaction: the message index of a partition that keeps the latest message of each key.
 //!
-//! Every message has a place of its own here, so that any of them may go, and the offsets of the
-//! others stay what they are. One that has a newer one of its key goes [`SUPERSEDED_MS`] later:
-//! readers that are not further behind see every change. A tombstone, which is a message without a
-//! body, takes the place of all before it, stays for [`TOMBSTONE_MS`], and then its key is gone.
+//! Every message has its own index entry, so any of them can be removed without changing other
+//! offsets. A superseded message is removed after [`SUPERSEDED_MS`], so readers that lag less see
+//! every change. A tombstone (a message with an empty body) supersedes the key's earlier messages
+//! and is itself removed after [`TOMBSTONE_MS`].
 //!
-//! A message takes some 200 bytes of memory, however long its key: `tests/keys.rs` measures it.
+//! A message takes about 200 bytes of memory regardless of its key length, as `tests/keys.rs`
+//! measures.
 //!
-//! **Invariant:** what goes, and when, follows from the messages that are there and from the time of
-//! the log. So a copy that began with a snapshot drops the same messages as all others.
+//! **Invariant:** removals depend only on the retained messages and the log's time, so a replica
+//! that started from a snapshot removes the same messages as the others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -21,46 +22,46 @@ use crate::bits::Bits;
 use crate::config::Retention;
 use crate::frame::RecordSize;
 use crate::ids::{Millis, Offset};
-use crate::partition::Published;
 
-/// How long a message stays after a newer one of its key has come.
+/// The time for which a superseded message is retained.
 pub const SUPERSEDED_MS: u64 = 60_000;
-/// Most messages that stay although there are newer ones of their keys; then the oldest go early.
+/// Maximum number of superseded messages. Beyond it, the oldest are removed early.
 pub const MAX_SUPERSEDED: usize = 1 << 16;
-/// How long a tombstone stays: whoever reads a topic from its beginning has so long to get there.
+/// The time for which a tombstone is retained. A reader that starts at the earliest offset must
+/// reach it within this time.
 pub const TOMBSTONE_MS: u64 = 86_400_000;
-/// Most keys of one partition.
+/// Maximum number of keys per partition.
 pub const MAX_KEYS: usize = 1_000_000;
 
-/// Most messages that go with one log entry: others wait for it.
-const MAX_AT_ONCE: usize = 10_000;
-/// While nobody publishes, what is due goes so much later: then much of it goes at once.
-const SLACK_MS: u64 = 10_000;
+/// Maximum number of removals per log entry, which bounds the delay of later entries.
+const MAX_REMOVALS_PER_ENTRY: usize = 10_000;
+/// Extra delay of removals in an idle partition, so that one trim removes many messages.
+const IDLE_TRIM_DELAY_MS: u64 = 10_000;
 
-/// What stands for a message's key: 16 bytes of a cryptographic hash of it, the same ones on every
-/// broker for ever. Two keys that share them would be one.
+/// 16 bytes of a cryptographic hash of a message key. The hash function must never change. Keys
+/// with the same hash are treated as one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Key(pub [u8; 16]);
 
-/// A message on its way into a compacted partition.
+/// A message in a publish to a compacted partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyedRecord {
-    /// Of its key.
+    /// The hash of its key.
     pub key: Key,
-    /// Its record's lengths. One without a body is a tombstone.
+    /// The lengths of its record. An empty body marks a tombstone.
     pub size: RecordSize,
 }
 
-/// A message that is there, and where to read it.
+/// A retained message and its location in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct RetainedRecord {
     /// The log entry that holds it.
     pub index: Index,
-    /// When it was published.
+    /// The publish time.
     pub at_ms: Millis,
-    /// Of its key.
+    /// The hash of its key.
     pub key: Key,
-    /// Where in the entry its record begins, in bytes.
+    /// The byte offset of its record in the entry.
     pub at: u32,
     /// The record's lengths.
     pub size: RecordSize,
@@ -75,24 +76,24 @@ pub(crate) enum Removal {
     Retention,
 }
 
-/// What a snapshot holds.
+/// The part of the index that a snapshot stores.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Messages {
     next: u64,
     /// By offset.
-    there: OrdMap<u64, Kept>,
+    by_offset: OrdMap<u64, RetainedRecord>,
 }
 
-/// See the module.
+/// The message index of a compacted partition.
 #[derive(Clone, Debug, Default)]
 pub struct Keyed {
     messages: Messages,
-    // All of the following follows from the messages.
+    // The remaining fields are derived from `messages`.
     bytes: u64,
     newest: BTreeMap<Key, u64>,
-    /// Offsets of messages with a newer one of their key, and since when. Some are gone already.
+    /// The time of supersession and the offset of superseded messages. May include removed ones.
     superseded: VecDeque<(Millis, u64)>,
-    /// Since when, and where. Some are gone already.
+    /// The publish time and offset of tombstones. May include removed ones.
     tombstones: VecDeque<(Millis, u64)>,
     /// The log entries that hold a message.
     live: Bits,
@@ -101,23 +102,23 @@ pub struct Keyed {
 impl From<Messages> for Keyed {
     fn from(messages: Messages) -> Self {
         let mut keyed = Self { messages, ..Self::default() };
-        let there = keyed.messages.there.clone();
-        there.iter().for_each(|(offset, kept)| keyed.note(*offset, kept));
+        let by_offset = keyed.messages.by_offset.clone();
+        by_offset.iter().for_each(|(offset, record)| keyed.track(*offset, record));
         keyed
     }
 }
 
 impl Keyed {
-    /// How many messages there are.
+    /// Returns the number of retained messages.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.messages.there.len()
+        self.messages.by_offset.len()
     }
 
-    /// Whether there is no message.
+    /// Returns true if there are no messages.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.messages.there.is_empty()
+        self.messages.by_offset.is_empty()
     }
 
     /// Bytes of all messages.
@@ -139,14 +140,14 @@ impl Keyed {
     }
 
     /// The messages from this offset on.
-    pub fn from(&self, offset: Offset) -> impl Iterator<Item = (Offset, &Kept)> + '_ {
-        self.messages.there.range(offset.0..).map(|(offset, kept)| (Offset(*offset), kept))
+    pub fn from(&self, offset: Offset) -> impl Iterator<Item = (Offset, &RetainedRecord)> + '_ {
+        self.messages.by_offset.range(offset.0..).map(|(offset, record)| (Offset(*offset), record))
     }
 
     /// The message at this offset.
     #[must_use]
-    pub fn get(&self, offset: Offset) -> Option<&Kept> {
-        self.messages.there.get(&offset.0)
+    pub fn get(&self, offset: Offset) -> Option<&RetainedRecord> {
+        self.messages.by_offset.get(&offset.0)
     }
 
     /// Offset of the first message of this time or later.
@@ -155,22 +156,22 @@ impl Keyed {
         let (mut low, mut high) = (0, self.messages.next);
         while low < high {
             let middle = low + (high - low) / 2;
-            match self.messages.there.get_next(&middle) {
-                Some((offset, kept)) if kept.at_ms < time => low = offset + 1,
+            match self.messages.by_offset.get_next(&middle) {
+                Some((offset, record)) if record.at_ms < time => low = offset + 1,
                 _ => high = middle,
             }
         }
         Offset(self.at_or_after(low))
     }
 
-    /// The first message at this offset or behind it; the end, if there is none.
+    /// Returns the first retained offset at or after `offset`, or the end offset.
     pub(crate) fn at_or_after(&self, offset: u64) -> u64 {
-        self.messages.there.get_next(&offset).map_or(self.messages.next, |(offset, _)| *offset)
+        self.messages.by_offset.get_next(&offset).map_or(self.messages.next, |(offset, _)| *offset)
     }
 
     /// The last message before this offset.
     pub(crate) fn before(&self, offset: u64) -> Option<u64> {
-        self.messages.there.get_prev(&offset.checked_sub(1)?).map(|(offset, _)| *offset)
+        self.messages.by_offset.get_prev(&offset.checked_sub(1)?).map(|(offset, _)| *offset)
     }
 
     pub(crate) fn retained(&self) -> Vec<RangeInclusive<Index>> {
@@ -187,67 +188,68 @@ impl Keyed {
         self.messages.next = next.0;
     }
 
-    /// Whether these bring no more keys than there may be.
-    pub(crate) fn has_room(&self, records: &[KeyedRecord]) -> bool {
+    /// Returns true if appending `records` stays within [`MAX_KEYS`].
+    pub(crate) fn is_within_key_limit(&self, records: &[KeyedRecord]) -> bool {
         let is_new = |record: &&KeyedRecord| !self.newest.contains_key(&record.key);
         self.newest.len() + records.iter().filter(is_new).count() <= MAX_KEYS
     }
 
-    /// Takes in the messages of one log entry whose records begin `at` this byte of it.
+    /// Indexes the records that start at byte `at` of entry `index`. Returns the first offset.
     pub(crate) fn append(
         &mut self,
-        (index, mut at): (Index, usize),
+        index: Index,
+        mut at: usize,
         records: &[KeyedRecord],
         now: Millis,
-    ) -> Published {
+    ) -> Offset {
         let first = self.next();
         for KeyedRecord { key, size } in records {
-            let place = u32::try_from(at).expect("entries are far below 4 GiB");
-            let kept = Kept { index, at_ms: now, key: *key, at: place, size: *size };
-            self.note(self.messages.next, &kept);
-            self.messages.there.insert(self.messages.next, kept);
+            let position = u32::try_from(at).expect("entries are far below 4 GiB");
+            let record = RetainedRecord { index, at_ms: now, key: *key, at: position, size: *size };
+            self.track(self.messages.next, &record);
+            self.messages.by_offset.insert(self.messages.next, record);
             self.messages.next += 1;
             at += usize::try_from(size.total()).expect("a record fits into an entry");
         }
-        Published { first, count: records.len() as u64 }
+        first
     }
 
-    /// Lets messages go that are due, not too many at once. Returns their offsets and reasons.
+    /// Removes a bounded number of due messages. Returns their offsets and reasons.
     pub(crate) fn take_due(&mut self, now: Millis, retention: Retention) -> Vec<(u64, Removal)> {
-        std::iter::from_fn(|| self.take_one(now, retention)).take(MAX_AT_ONCE).collect()
+        std::iter::from_fn(|| self.take_one(now, retention)).take(MAX_REMOVALS_PER_ENTRY).collect()
     }
 
-    /// When something is to go although nobody publishes.
+    /// Returns the time at which an idle partition needs a trim.
     pub(crate) fn next_due(&self, retention: Retention) -> Option<Millis> {
         if retention.bytes.is_some_and(|max| self.bytes > max) {
             return Some(0);
         }
-        let is_there = |(_, offset): &&(Millis, u64)| self.get(Offset(*offset)).is_some();
-        let superseded = self.superseded.iter().find(is_there);
+        let is_retained = |(_, offset): &&(Millis, u64)| self.get(Offset(*offset)).is_some();
+        let superseded = self.superseded.iter().find(is_retained);
         let superseded = superseded.map(|(since, _)| since + SUPERSEDED_MS);
-        let tombstone = self.tombstones.iter().find(is_there);
+        let tombstone = self.tombstones.iter().find(is_retained);
         let tombstone = tombstone.map(|(since, _)| since + TOMBSTONE_MS);
-        let oldest = self.messages.there.get_min().map(|(_, kept)| kept.at_ms);
+        let oldest = self.messages.by_offset.get_min().map(|(_, record)| record.at_ms);
         let expires = oldest.zip(retention.age_ms).map(|(at, age)| at.saturating_add(age));
         let due = [superseded, tombstone, expires].into_iter().flatten().min()?;
-        Some(due.saturating_add(SLACK_MS))
+        Some(due.saturating_add(IDLE_TRIM_DELAY_MS))
     }
 
-    /// Keeps what follows from a message.
-    fn note(&mut self, offset: u64, kept: &Kept) {
-        if let Some(older) = self.newest.insert(kept.key, offset) {
-            self.superseded.push_back((kept.at_ms, older));
+    /// Adds a message to the derived fields.
+    fn track(&mut self, offset: u64, record: &RetainedRecord) {
+        if let Some(older) = self.newest.insert(record.key, offset) {
+            self.superseded.push_back((record.at_ms, older));
         }
-        if kept.size.body == 0 {
-            self.tombstones.push_back((kept.at_ms, offset));
+        if record.size.body == 0 {
+            self.tombstones.push_back((record.at_ms, offset));
         }
-        self.bytes += kept.size.total();
-        self.live.insert(kept.index.0);
+        self.bytes += record.size.total();
+        self.live.insert(record.index.0);
     }
 
     fn take_one(&mut self, now: Millis, retention: Retention) -> Option<(u64, Removal)> {
         while let Some(&(since, offset)) = self.superseded.front() {
-            // Each message is the newest of its key or waits here.
+            // Every message is either the latest of its key or in `superseded`.
             let is_full = self.len() - self.newest.len() > MAX_SUPERSEDED;
             if self.get(Offset(offset)).is_some() && !is_full && now < since + SUPERSEDED_MS {
                 break;
@@ -257,7 +259,7 @@ impl Keyed {
                 return Some((offset, Removal::Compaction));
             }
         }
-        // What it took the place of went long ago, so nothing comes back with its end.
+        // The messages that a tombstone superseded are already removed, so none reappears.
         while let Some(&(since, offset)) = self.tombstones.front() {
             if self.get(Offset(offset)).is_some() && now < since + TOMBSTONE_MS {
                 break;
@@ -267,37 +269,41 @@ impl Keyed {
                 return Some((offset, Removal::Compaction));
             }
         }
-        let &(oldest, kept) = self.messages.there.get_min()?;
-        let is_old = retention.age_ms.is_some_and(|age| kept.at_ms < now.saturating_sub(age));
-        let is_much = retention.bytes.is_some_and(|max| self.bytes > max);
-        let is_newest = self.newest.get(&kept.key) == Some(&oldest);
+        let &(oldest, record) = self.messages.by_offset.get_min()?;
+        let is_old = retention.age_ms.is_some_and(|age| record.at_ms < now.saturating_sub(age));
+        let is_over_limit = retention.bytes.is_some_and(|max| self.bytes > max);
+        let is_newest = self.newest.get(&record.key) == Some(&oldest);
         let reason = if is_newest { Removal::Retention } else { Removal::Compaction };
-        ((is_old || is_much) && self.remove(oldest)).then_some((oldest, reason))
+        ((is_old || is_over_limit) && self.remove(oldest)).then_some((oldest, reason))
     }
 
-    /// False if it was gone.
+    /// Removes a message. Returns false if it was already removed.
     fn remove(&mut self, offset: u64) -> bool {
-        let there = &mut self.messages.there;
-        let Some(kept) = there.remove(&offset) else { return false };
-        // An entry may hold several messages, and then they are neighbours.
-        let (before, after) = (there.get_prev(&offset), there.get_next(&offset));
-        if ![before, after].into_iter().flatten().any(|(_, other)| other.index == kept.index) {
-            self.live.remove(kept.index.0);
+        let by_offset = &mut self.messages.by_offset;
+        let Some(record) = by_offset.remove(&offset) else { return false };
+        // Messages of the same entry have neighboring offsets.
+        let (before, after) = (by_offset.get_prev(&offset), by_offset.get_next(&offset));
+        if ![before, after].into_iter().flatten().any(|(_, other)| other.index == record.index) {
+            self.live.remove(record.index.0);
         }
-        if self.newest.get(&kept.key) == Some(&offset) {
-            self.newest.remove(&kept.key);
+        if self.newest.get(&record.key) == Some(&offset) {
+            self.newest.remove(&record.key);
         }
-        self.bytes -= kept.size.total();
+        self.bytes -= record.size.total();
         true
     }
 }
+
+/// Former name of [`RetainedRecord`].
+#[deprecated(note = "use `RetainedRecord`")]
+pub type Kept = RetainedRecord;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_takes_no_more_keys_than_it_may_have_and_goes_on_with_those() {
+    fn key_limit_rejects_only_new_keys() {
         let key = |number: usize| Key((number as u128).to_be_bytes());
         let newest = (0..MAX_KEYS - 1).map(|number| (key(number), 0)).collect();
         let keyed = Keyed { newest, ..Keyed::default() };
@@ -305,19 +311,19 @@ mod tests {
             let record = |number: &usize| KeyedRecord { key: key(*number), ..BLANK };
             numbers.iter().map(record).collect()
         };
-        assert!(keyed.has_room(&records(&[1, MAX_KEYS, 2])));
-        assert!(!keyed.has_room(&records(&[MAX_KEYS, MAX_KEYS + 1])));
+        assert!(keyed.is_within_key_limit(&records(&[1, MAX_KEYS, 2])));
+        assert!(!keyed.is_within_key_limit(&records(&[MAX_KEYS, MAX_KEYS + 1])));
     }
 
     #[test]
-    fn a_time_leads_to_the_first_message_of_it_or_later() {
+    fn since_finds_first_message_at_or_after_time() {
         let mut keyed = Keyed::default();
         for number in 0..20_u8 {
             let record = KeyedRecord { key: Key([number % 10; 16]), ..BLANK };
-            keyed.append((Index(u64::from(number) + 1), 0), &[record], u64::from(number) * 10);
+            keyed.append(Index(u64::from(number) + 1), 0, &[record], u64::from(number) * 10);
         }
         keyed.take_due(SUPERSEDED_MS + 150, Retention::default());
-        // 0 to 5 are gone: their next ones came at 100 to 150.
+        // Offsets 0 to 5 are removed: they were superseded at times 100 to 150.
         for (time, offset) in [(0, 6), (60, 6), (61, 7), (190, 19), (191, 20)] {
             assert_eq!(keyed.since(time), Offset(offset), "{time}");
         }

@@ -1,4 +1,7 @@
-//! TODO
+//! The offset index of a partition: maps message offsets to the log entries that hold them.
+//!
+//! A regular partition uses the sparse index in [`spans`], a compacted one the per-message index in
+//! [`keyed`]. [`offsets`] gives subscriptions one view of both.
 
 pub mod keyed;
 pub(crate) mod offsets;

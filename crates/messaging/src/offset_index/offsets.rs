@@ -3,10 +3,11 @@
 
 use std::ops::Range;
 
+use super::keyed::Keyed;
+use super::spans::Spans;
 use crate::ids::Offset;
-use crate::partition::{Keyed, Spans};
 
-/// See the module.
+/// A view of a partition's offsets that is the same for compacted and regular partitions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offsets<'a> {
     pub(crate) earliest: u64,
@@ -25,12 +26,12 @@ impl<'a> Offsets<'a> {
         Self { earliest: earliest.0, next: next.0, keyed, skipped: spans.gaps() }
     }
 
-    /// Whether there is a message at this offset, which is not below the earliest.
+    /// Returns true if there is a message at `offset`, which must not be below `earliest`.
     pub(crate) fn has(self, offset: u64) -> bool {
         offset < self.next && self.at_or_after(offset) == offset
     }
 
-    /// This offset, or behind a gap the next message. The end, if there is none.
+    /// Returns `offset`, or the end of the gap that contains it.
     pub(crate) fn at_or_after(self, offset: u64) -> u64 {
         match self.keyed {
             Some(keyed) => keyed.at_or_after(offset),
@@ -40,8 +41,8 @@ impl<'a> Offsets<'a> {
         }
     }
 
-    /// The offset behind so many messages from this one on, or the end.
-    pub(crate) fn behind(self, offset: u64, count: u64) -> u64 {
+    /// Returns the offset that follows `count` messages from `offset`, or the end offset.
+    pub(crate) fn advance(self, offset: u64, count: u64) -> u64 {
         let Some(keyed) = self.keyed else {
             let mut end = offset.saturating_add(count);
             for gap in self.skipped {
@@ -57,19 +58,19 @@ impl<'a> Offsets<'a> {
         last.map_or(if count == 0 { offset } else { self.next }, |(last, _)| last.0 + 1)
     }
 
-    /// These offsets with the gaps that compaction has left on both sides, which count as settled.
+    /// Widens `first..=last` by the adjacent compaction gaps, which count as settled.
     pub(crate) fn with_gaps(self, first: u64, last: u64) -> (u64, u64) {
         let Some(keyed) = self.keyed else { return (first, last) };
         let before = keyed.before(first).map_or(0, |before| before + 1);
         (before, last.max(keyed.at_or_after(last + 1).saturating_sub(1)))
     }
 
-    /// Whether there may be offsets without a message.
+    /// Returns true if some offsets may have no message.
     pub(crate) fn has_gaps(self) -> bool {
         self.keyed.is_some() || !self.skipped.is_empty()
     }
 
-    /// How many messages there are from `from` on, up to but without `to`. Looks at each.
+    /// Counts the messages in `from..to`. O(messages) in a compacted partition.
     pub(crate) fn count(self, from: u64, to: u64) -> u64 {
         let Some(keyed) = self.keyed else {
             let overlap = |gap: &Range<u64>| gap.end.min(to).saturating_sub(gap.start.max(from));

@@ -1,9 +1,9 @@
-//! Where the messages of a partition are in its log.
+//! The sparse offset index of a regular partition.
 //!
-//! A span stands for neighbouring publishes: up to [`MAX_ENTRIES`] of them, so a million
-//! messages of one entry each need 16,000 spans. To find a message, go through the publishes
-//! of its span in the log and count. A publish that appended nothing (a repeat under its
-//! idempotency key) ends the span before it, so that within a span every publish counts.
+//! A span covers up to [`MAX_ENTRIES`] consecutive publishes, so a million single-message publishes
+//! need 16,000 spans. A reader finds a message by counting through its span's publishes in the log.
+//! A publish that appended nothing (a duplicate) closes the span, so every publish within a span
+//! counts.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,29 +13,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Millis, Offset};
 
-/// Most publishes in one span: how many entries are read at most to find one.
+/// Maximum number of publishes per span, which bounds the entries read to find a message.
 pub const MAX_ENTRIES: u32 = 64;
-/// A span that has this many bytes takes no further publish.
+/// Size at which a span is closed.
 pub const MAX_BYTES: u64 = 256 * 1024;
 
-/// Neighbouring publishes.
+/// A run of consecutive publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
     /// Offset of the first message.
     pub first: Offset,
-    /// How many messages.
+    /// The number of messages.
     pub count: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// How many publishes.
+    /// The number of publishes.
     pub entries: u32,
     /// Log index of the first publish.
     pub first_index: Index,
     /// Log index of the last one.
     pub last_index: Index,
-    /// When the first message was published.
+    /// The publish time of the first message.
     pub first_ms: Millis,
-    /// When the last message was published.
+    /// The publish time of the last message.
     pub last_ms: Millis,
 }
 
@@ -54,9 +54,9 @@ pub struct Spans {
     spans: VecDeque<Span>,
     next: Offset,
     bytes: u64,
-    /// The last span takes no further publish.
+    /// True if the next publish starts a new span.
     closed: bool,
-    /// The skipped offsets between `earliest` and `next`, ascending. Follows from the spans.
+    /// The skipped offsets between `earliest` and `next`, ascending. Derived from the spans.
     #[serde(skip)]
     gaps: Vec<Range<u64>>,
 }
@@ -70,9 +70,9 @@ pub(crate) struct Entry {
     pub(crate) now: Millis,
 }
 
-/// What a span may grow to: small ones let retention be exact.
+/// Limits on a span's size and age. Smaller spans make retention more precise.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Grain {
+pub(crate) struct SpanLimits {
     pub(crate) bytes: u64,
     pub(crate) age_ms: u64,
 }
@@ -96,19 +96,19 @@ impl Spans {
         self.bytes
     }
 
-    /// How many spans there are.
+    /// Returns the number of spans.
     #[must_use]
     pub fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// Whether there is no message.
+    /// Returns true if there are no messages.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
-    /// The span that holds this offset; for one that is gone already, the oldest span.
+    /// Returns the span that contains `offset`, or the next span if the offset has no message.
     #[must_use]
     pub fn at(&self, offset: Offset) -> Option<Span> {
         let after = self.spans.partition_point(|span| span.end() <= offset.0);
@@ -122,7 +122,7 @@ impl Spans {
         self.spans.range(first..).take(max).copied().collect()
     }
 
-    /// The spans that hold these offsets, each once. The offsets ascend.
+    /// Returns the distinct spans that contain `offsets`, which must ascend.
     #[must_use]
     pub fn holding(&self, offsets: impl IntoIterator<Item = u64>) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
@@ -154,20 +154,20 @@ impl Spans {
         Some(self.spans.back()?.last_index)
     }
 
-    /// When the oldest message was published.
+    /// Returns the publish time of the oldest message.
     #[must_use]
     pub fn oldest_ms(&self) -> Option<Millis> {
         self.spans.front().map(|span| span.first_ms)
     }
 
-    /// When the message at this offset was published at the latest.
+    /// Returns an upper bound on the publish time of the message at `offset`.
     #[must_use]
     pub fn published_by(&self, offset: Offset) -> Option<Millis> {
         self.at(offset).map(|span| span.last_ms)
     }
 
-    /// Appends one publish. Answers the offset of its first message.
-    pub(crate) fn append(&mut self, entry: Entry, grain: Grain) -> Offset {
+    /// Appends one publish. Returns the offset of its first message.
+    pub(crate) fn append(&mut self, entry: Entry, span_limits: SpanLimits) -> Offset {
         let first = self.next;
         self.next.0 += entry.count;
         self.bytes += entry.bytes;
@@ -176,8 +176,8 @@ impl Spans {
             Some(span)
                 if open
                     && span.entries < MAX_ENTRIES
-                    && span.bytes < grain.bytes.min(MAX_BYTES)
-                    && entry.now - span.first_ms <= grain.age_ms =>
+                    && span.bytes < span_limits.bytes.min(MAX_BYTES)
+                    && entry.now - span.first_ms <= span_limits.age_ms =>
             {
                 span.count += entry.count;
                 span.bytes += entry.bytes;
@@ -200,7 +200,7 @@ impl Spans {
         first
     }
 
-    /// The next publish begins a new span.
+    /// Makes the next publish start a new span.
     pub(crate) fn close(&mut self) {
         self.closed = true;
     }
@@ -229,7 +229,7 @@ impl Spans {
         self.gaps = between.filter(|gap| !gap.is_empty()).collect();
     }
 
-    /// Drops spans from the oldest on while `drop` says so.
+    /// Removes the oldest span while `drop` returns true for it and the total size in bytes.
     pub(crate) fn trim(&mut self, mut drop: impl FnMut(&Span, u64) -> bool) {
         while let Some(span) = self.spans.front()
             && drop(span, self.bytes)

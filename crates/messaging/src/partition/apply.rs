@@ -1,59 +1,58 @@
-//! What each command does to a partition.
+//! Applies commands to a partition.
 
 use bytes::Bytes;
 use consensus::Index;
 use serde::{Deserialize, Serialize};
 
-use super::producers::{Fenced, Judgement, Producer};
+use super::producers::{Fenced, Producer, SequenceCheck};
 use super::{
     IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition, PartitionCommand, State,
 };
 use crate::config::{Retention, SubscriptionConfig};
-use crate::dedup::Answered;
+use crate::dedup::IdempotentResult;
 use crate::frame::{self, Decoded, RecordSize};
 use crate::ids::{Name, Offset, SubscriptionId};
 use crate::mutants::{self, Mutant};
 use crate::offset_index::keyed::Removal;
-use crate::offset_index::spans::{self, Entry, Grain};
+use crate::offset_index::spans::{self, Entry, SpanLimits};
 use crate::subscription::{Position, SettleReply, Subscription};
 
-/// What a publish appended.
+/// The messages that a publish appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
     /// Offset of the first message.
     pub first: Offset,
-    /// How many there are.
+    /// The number of messages.
     pub count: u64,
 }
 
-/// What a command answers.
+/// The reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PartitionReply {
-    /// To a publish, or to its repeat.
+    /// The result of a publish, or the original result for a retry.
     Published(Published),
-    /// Done.
+    /// The command succeeded and has no result.
     Done,
     /// One outcome for each message of a [`PartitionCommand::Settle`].
     Settled(Vec<SettleReply>),
-    /// Where a seek went.
+    /// The position after a seek.
     Sought(Offset),
     /// There is no such subscription.
     NoSubscription,
     /// The entry is not a command of this version; nothing was done.
     NotUnderstood,
-    /// To a producer's publish that was appended before.
+    /// The publish of an idempotent producer is a duplicate.
     Repeated {
-        /// What it appended; not known any more if the producer has published much since.
+        /// The original result, if it is among the producer's most recent ones.
         result: Option<Published>,
-        /// The newest number that was taken of it.
+        /// The producer's highest accepted sequence number.
         highest: u64,
     },
-    /// To a producer's publish that may not be appended.
+    /// The publish of an idempotent producer was rejected.
     Fenced(Fenced),
-    /// Nothing was appended: a compacted partition would have more than
-    /// [`MAX_KEYS`](crate::offset_index::keyed::MAX_KEYS).
+    /// Nothing was appended: the partition would exceed [`MAX_KEYS`](super::keyed::MAX_KEYS).
     TooManyKeys,
-    /// Nothing was appended: the `Idempotency-Key` was that of other messages.
+    /// Nothing was appended: the `Idempotency-Key` was used with different messages.
     OtherMessages,
 }
 
@@ -61,12 +60,12 @@ pub enum PartitionReply {
 #[derive(Clone, Copy, Debug)]
 enum Batch<'a> {
     Plain(&'a [RecordSize]),
-    /// Of a compacted partition, with the byte at which their records begin.
+    /// Records for a compacted partition, and the byte offset at which they start.
     Keyed(&'a [KeyedRecord], usize),
 }
 
 impl Partition {
-    /// Applies one log entry. The same entries in the same order always make the same state.
+    /// Applies one log entry, deterministically.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> PartitionReply {
         let Ok(Decoded { stamp, command, records: at }) = frame::decode(payload) else {
             return self.apply_other(index, payload);
@@ -101,7 +100,7 @@ impl Partition {
                 PartitionReply::Done
             }
             PartitionCommand::PutSubscription { id, name, version, config, start } => {
-                self.put_subscription(id, (name, version), config, start)
+                self.put_subscription(id, name, version, config, start)
             }
             PartitionCommand::DeleteSubscription { id } => {
                 match self.state.subscriptions.remove(&id) {
@@ -138,7 +137,7 @@ impl Partition {
         })
     }
 
-    /// The key comes with a digest of the messages.
+    /// Appends a batch unless it is a retry. `key` is the idempotency key and the batch's digest.
     fn publish(
         &mut self,
         index: Index,
@@ -159,12 +158,12 @@ impl Partition {
         }
         let published = match self.append(index, batch) {
             Ok(published) => published,
-            Err(refused) => return refused,
+            Err(rejection) => return rejection,
         };
         let state = &mut self.state;
         if let Some((key, digest)) = key {
             let until = state.now.saturating_add(IDEMPOTENCY_WINDOW_MS);
-            state.results.insert(&key, Answered::new(published, digest), until);
+            state.results.insert(&key, IdempotentResult::new(published, digest), until);
         }
         self.trim();
         PartitionReply::Published(published)
@@ -177,30 +176,29 @@ impl Partition {
         batch: Batch<'_>,
     ) -> PartitionReply {
         let state = &mut self.state;
-        match state.producers.judge(producer, state.now) {
-            Judgement::Append => {}
-            // Its records are in the log and in no span.
-            Judgement::Repeat { result, highest } => {
+        match state.producers.check(producer, state.now) {
+            SequenceCheck::Append => {}
+            // The entry has records that were not appended, so no span may cover it.
+            SequenceCheck::Duplicate { result, highest } => {
                 state.spans.close();
                 return PartitionReply::Repeated { result, highest };
             }
-            Judgement::Fenced(fenced) => {
+            SequenceCheck::Fenced(fenced) => {
                 state.spans.close();
                 return PartitionReply::Fenced(fenced);
             }
         }
         let published = match self.append(index, batch) {
             Ok(published) => published,
-            Err(refused) => return refused,
+            Err(rejection) => return rejection,
         };
         let state = &mut self.state;
-        state.producers.note(producer, published, state.now);
+        state.producers.record(producer, published, state.now);
         self.trim();
         PartitionReply::Published(published)
     }
 
-    /// Whoever publishes knows what the topic is, and that never changes. What comes otherwise is
-    /// not for this partition.
+    /// Appends a batch. Compaction is fixed at creation, so a batch of the wrong kind is rejected.
     fn append(&mut self, index: Index, batch: Batch<'_>) -> Result<Published, PartitionReply> {
         let (records, at) = match batch {
             Batch::Plain(sizes) if self.keyed.is_none() => {
@@ -219,20 +217,21 @@ impl Partition {
             keyed.skip_to(first);
             keyed
         });
-        if !keyed.has_room(records) {
+        if !keyed.is_within_key_limit(records) {
             return Err(PartitionReply::TooManyKeys);
         }
-        Ok(keyed.append((index, at), records, self.state.now))
+        let first = keyed.append(index, at, records, self.state.now);
+        Ok(Published { first, count: records.len() as u64 })
     }
 
-    /// Whether the partition is compacted, or can still become so.
+    /// Returns true if the partition is compacted, or can still become so.
     fn accepts_keyed(&self) -> bool {
         let spans = &self.state.spans;
         spans.next() == Offset(0) || (self.has_skipped && spans.is_empty())
     }
 
     fn configure(&mut self, version: u64, retention: Retention) -> PartitionReply {
-        // A leader may be behind the one before it.
+        // Ignore stale settings from a leader whose catalog lags.
         if version < self.state.version {
             return PartitionReply::Done;
         }
@@ -248,7 +247,8 @@ impl Partition {
     fn put_subscription(
         &mut self,
         id: SubscriptionId,
-        (name, version): (Name, u64),
+        name: Name,
+        version: u64,
         config: SubscriptionConfig,
         start: Position,
     ) -> PartitionReply {
@@ -269,14 +269,14 @@ impl Partition {
         let counts_drops = self.is_upgraded();
         let State { retention, now, spans, subscriptions, .. } = &mut self.state;
         if let Some(keyed) = &mut self.keyed {
-            let gone = keyed.take_due(*now, *retention);
+            let removed = keyed.take_due(*now, *retention);
             let offsets = Offsets::new(spans, Some(keyed));
             for subscription in subscriptions.values_mut() {
                 // Counted first, because dropping one message also settles the gap around it.
                 if counts_drops {
-                    count_removals(subscription, &gone);
+                    count_removals(subscription, &removed);
                 }
-                gone.iter().for_each(|(offset, _)| subscription.drop_one(*offset, offsets));
+                removed.iter().for_each(|(offset, _)| subscription.drop_one(*offset, offsets));
             }
             return;
         }
@@ -318,7 +318,7 @@ impl State {
         let count = sizes.len() as u64;
         let bytes = sizes.iter().map(|size| size.total()).sum();
         let entry = Entry { index, count, bytes, now: self.now };
-        let first = self.spans.append(entry, grain(self.retention));
+        let first = self.spans.append(entry, span_limits(self.retention));
         Published { first, count }
     }
 }
@@ -336,14 +336,15 @@ fn count_removals(subscription: &mut Subscription, removed: &[(u64, Removal)]) {
     }
 }
 
-/// Where a subscription goes on: at a message, or at the end.
+/// Resolves a position to the offset of a retained message, or to the end offset.
 fn resolve(position: Position, offsets: Offsets<'_>) -> u64 {
     offsets.at_or_after(position.resolve(offsets.earliest, offsets.next))
 }
 
-/// An eighth of what is kept goes at a time; small limits are then kept nearly to the byte.
-fn grain(retention: Retention) -> Grain {
-    Grain {
+/// Limits a span to 1/8 of the retention limits, so that retention stays precise when they are
+/// small.
+fn span_limits(retention: Retention) -> SpanLimits {
+    SpanLimits {
         bytes: retention.bytes.map_or(spans::MAX_BYTES, |bytes| bytes / 8),
         age_ms: retention.age_ms.map_or(u64::MAX, |age| age / 8),
     }

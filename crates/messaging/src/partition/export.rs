@@ -68,7 +68,7 @@ mod tests {
     use crate::config::SubscriptionConfig;
     use crate::frame::{self, Envelope, Records};
     use crate::partition::PartitionCommand;
-    use crate::subscription::{Position, Settle, Why};
+    use crate::subscription::{Position, Settle, SettleReason};
 
     #[test]
     fn export_has_later_publishes_and_earlier_positions() {
@@ -84,7 +84,7 @@ mod tests {
             config: SubscriptionConfig::default(),
             start: Position::Earliest,
         };
-        let settle = Settle { generation: 0, why: Why::DeadLettered, items: vec![(0, 1)] };
+        let settle = Settle { generation: 0, why: SettleReason::DeadLettered, items: vec![(0, 1)] };
         let mut partition = Partition::new();
         partition.apply(Index(1), &frame::encode(1, &subscribe, &Records::default()));
         partition.apply(Index(2), &frame::encode(1, &publish, &records));

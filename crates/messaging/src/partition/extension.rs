@@ -28,7 +28,7 @@ pub(super) struct Extension {
 }
 
 impl Partition {
-    /// Whether the partition follows the rules of [entry version 7](crate::extension).
+    /// Returns true if the partition follows the rules of [entry version 7](crate::extension).
     #[must_use]
     pub fn is_upgraded(&self) -> bool {
         self.extension.is_some()

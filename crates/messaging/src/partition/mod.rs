@@ -1,8 +1,8 @@
-//! One partition of a topic: offsets over the group's log, retention, and its subscriptions.
+//! The state machine of a topic partition: offsets, retention and subscriptions.
 //!
-//! Messages stay in the log; the partition knows only where: see [`spans`], and [`keyed`] for one
-//! that is compacted by key. Its subscriptions live in the same group, so that a publish, an ack and
-//! a trim are one order of events.
+//! Messages stay in the Raft log, and the partition only indexes them: with [`spans`], or with
+//! [`keyed`] if it is compacted. Its subscriptions are in the same Raft group, so publishes, acks
+//! and trims are totally ordered.
 
 mod apply;
 mod export;
@@ -18,15 +18,17 @@ use consensus::Index;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Retention, SubscriptionConfig};
-use crate::dedup::{Answered, Window};
+use crate::dedup::{IdempotentResult, Window};
 use crate::frame::RecordSize;
 use crate::ids::{Epoch, Millis, Name, Offset, SubscriptionId};
 use crate::mutants::{self, Mutant};
 use crate::subscription::{Delivered, Position, Settle, Subscription};
 
-pub use crate::offset_index::keyed::{Kept, Key, Keyed, KeyedRecord};
-pub(crate) use crate::offset_index::offsets::Offsets;
+pub use crate::offset_index::keyed::{Key, Keyed, KeyedRecord, RetainedRecord};
+use crate::offset_index::offsets::Offsets;
 pub use crate::offset_index::spans::{Span, Spans};
+pub use crate::offset_index::{keyed, spans};
+pub use crate::subscription::leader::SubscriptionLeader;
 pub use apply::{PartitionReply, Published};
 pub use export::PartitionDraft;
 use extension::{Extension, with_redriven_entries};
@@ -34,82 +36,82 @@ use producers::Producers;
 pub use producers::{Fenced, MAX_PRODUCER_NUMBER, MAX_PRODUCERS, PRODUCER_WINDOW_MS, Producer};
 use snapshot::PartitionSnapshot;
 
-/// How long the result of a publish is remembered under its `Idempotency-Key`.
+/// The time for which the result of a publish is stored under its `Idempotency-Key`.
 pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
-/// Most results remembered at once, per partition; then the oldest go early. One takes some 130 bytes
-/// and its key. See [`Window`] before this is changed.
+/// Maximum number of stored results per partition; beyond it, the oldest are evicted. Each takes
+/// about 130 bytes plus its key. See [`Window`] before you change it.
 pub const MAX_IDEMPOTENCY_KEYS: usize = 100_000;
 
-/// What is logged in a partition's group. Variants are only ever added, at the end.
+/// A command in a partition's log. The order of the variants is part of the log format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PartitionCommand {
     /// Appends messages; their records follow the command.
     Publish {
-        /// A repeat under the same key answers the first result.
+        /// A retry with the same key returns the original result.
         idempotency_key: Option<String>,
         /// One for each message.
         sizes: Vec<RecordSize>,
     },
-    /// Sets what is kept.
+    /// Updates the topic's settings.
     Configure {
         /// The catalog's version of the topic.
         version: u64,
-        /// When old messages go.
+        /// The retention limits.
         retention: Retention,
     },
-    /// Drops what retention no longer keeps.
+    /// Applies retention and compaction.
     Trim,
     /// Creates a subscription or changes its settings.
     PutSubscription {
-        /// Its identity, from the catalog.
+        /// Its id, assigned by the catalog.
         id: SubscriptionId,
         /// Its name.
         name: Name,
         /// The catalog's version of it.
         version: u64,
-        /// How it delivers.
+        /// Its settings.
         config: SubscriptionConfig,
-        /// Where a new one begins.
+        /// The start position, if the subscription is new.
         start: Position,
     },
     /// Removes a subscription.
     DeleteSubscription {
-        /// Its identity.
+        /// The subscription.
         id: SubscriptionId,
     },
-    /// What later leaders must know of deliveries.
+    /// Replicates delivery progress for later leaders.
     Delivered {
-        /// Of which subscription.
+        /// The subscription.
         id: SubscriptionId,
-        /// What happened.
+        /// The progress.
         delivered: Delivered,
     },
     /// Settles messages.
     Settle {
-        /// Of which subscription.
+        /// The subscription.
         id: SubscriptionId,
-        /// Which, and why.
+        /// The messages and the reason.
         settle: Settle,
     },
-    /// Moves a subscription.
+    /// Changes the position of a subscription.
     Seek {
-        /// Which.
+        /// The subscription.
         id: SubscriptionId,
-        /// Where to.
+        /// The new position.
         to: Position,
     },
-    /// As [`Publish`](Self::Publish), by somebody who numbers its publishes.
+    /// Like [`Publish`](Self::Publish), from an idempotent producer.
     PublishAs {
-        /// Who, and which one it is.
+        /// The producer and its sequence number.
         producer: Producer,
         /// One for each message.
         sizes: Vec<RecordSize>,
     },
-    /// Appends messages to a partition that is compacted by key: the first one makes it so.
+    /// Appends messages to a compacted partition. The first such command makes it compacted.
     PublishKeyed {
         /// As in [`Publish`](Self::Publish).
         idempotency_key: Option<String>,
-        /// As in [`PublishAs`](Self::PublishAs), if somebody numbers it.
+        /// As in [`PublishAs`](Self::PublishAs), for an idempotent producer.
         producer: Option<Producer>,
         /// One for each message.
         records: Vec<KeyedRecord>,
@@ -133,30 +135,30 @@ impl crate::frame::Command for PartitionCommand {
     }
 }
 
-/// The replicated state; what a snapshot holds, with the messages of a compacted partition.
+/// The replicated state that every snapshot version stores.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct State {
     version: u64,
     retention: Retention,
     spans: Spans,
-    /// The highest time seen: what `published_at` never goes behind.
+    /// The highest stamp applied. It keeps publish times monotonic.
     now: Millis,
-    results: Window<Answered<Published>>,
+    results: Window<IdempotentResult<Published>>,
     subscriptions: BTreeMap<SubscriptionId, Subscription>,
     producers: Producers,
 }
 
-/// See the module.
+/// The state machine of one partition.
 #[derive(Clone, Debug)]
 pub struct Partition {
     state: State,
-    /// Its messages, if it is compacted; then it has no spans.
+    /// The index of a compacted partition, which has no spans.
     keyed: Option<Box<Keyed>>,
     /// Set once a restore or forced recovery has skipped offsets. It selects the snapshot version.
     has_skipped: bool,
     /// Present once the partition is upgraded. It selects snapshot version 7.
     extension: Option<Extension>,
-    /// The life in which this node leads, if it does.
+    /// The leader epoch, while this node leads.
     epoch: Option<Epoch>,
 }
 
@@ -167,7 +169,7 @@ impl Default for Partition {
 }
 
 impl Partition {
-    /// An empty one. Nobody leads it yet.
+    /// Creates an empty partition, as a follower.
     #[must_use]
     pub fn new() -> Self {
         let state = State {
@@ -182,14 +184,13 @@ impl Partition {
         Self { state, keyed: None, has_skipped: false, extension: None, epoch: None }
     }
 
-    /// From now on this node hands out messages, and `epoch` names this life of it. Call it once
-    /// the machine has caught up with the log.
+    /// Starts delivering messages as the leader of `epoch`. Call it after the state machine has
+    /// caught up with the log.
     pub fn lead(&mut self, epoch: Epoch) {
         self.epoch = Some(epoch);
     }
 
-    /// This node leads no more. What it knew alone of its subscriptions is forgotten. Costs as
-    /// much as is delivered and not settled.
+    /// Steps down and discards the subscriptions' unreplicated state. O(unsettled deliveries).
     pub fn follow(&mut self) {
         self.epoch = None;
         for subscription in self.state.subscriptions.values_mut() {
@@ -197,13 +198,13 @@ impl Partition {
         }
     }
 
-    /// The version of the topic's settings it has.
+    /// The version of the topic settings last applied.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.state.version
     }
 
-    /// Offset of the oldest message that is still there.
+    /// The offset of the oldest retained message.
     #[must_use]
     pub fn earliest(&self) -> Offset {
         Offset(self.offsets().earliest)
@@ -215,19 +216,19 @@ impl Partition {
         Offset(self.offsets().next)
     }
 
-    /// Where messages are in the log, unless it is compacted.
+    /// The index of a regular partition.
     #[must_use]
     pub fn spans(&self) -> &Spans {
         &self.state.spans
     }
 
-    /// The same, if it is compacted.
+    /// The index of a compacted partition.
     #[must_use]
     pub fn keyed(&self) -> Option<&Keyed> {
         self.keyed.as_deref()
     }
 
-    /// How many messages it holds.
+    /// Returns the number of retained messages.
     #[must_use]
     pub fn messages(&self) -> u64 {
         let offsets = self.offsets();
@@ -237,31 +238,31 @@ impl Partition {
         }
     }
 
-    /// Their bytes.
+    /// Returns the size of the retained messages.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.keyed.as_ref().map_or(self.state.spans.bytes(), |keyed| keyed.bytes())
     }
 
-    /// When the oldest message was published.
+    /// Returns the publish time of the oldest message.
     #[must_use]
     pub fn oldest_ms(&self) -> Option<Millis> {
         match &self.keyed {
-            Some(keyed) => keyed.from(Offset(0)).next().map(|(_, kept)| kept.at_ms),
+            Some(keyed) => keyed.from(Offset(0)).next().map(|(_, record)| record.at_ms),
             None => self.state.spans.oldest_ms(),
         }
     }
 
-    /// When the message at this offset, or the next one, was published at the latest.
+    /// Returns an upper bound on the publish time of the first message at or after `offset`.
     #[must_use]
     pub fn published_by(&self, offset: Offset) -> Option<Millis> {
         match &self.keyed {
-            Some(keyed) => keyed.from(offset).next().map(|(_, kept)| kept.at_ms),
+            Some(keyed) => keyed.from(offset).next().map(|(_, record)| record.at_ms),
             None => self.state.spans.published_by(offset),
         }
     }
 
-    /// When a [`PartitionCommand::Trim`] has something to do although nobody publishes.
+    /// Returns the time at which an idle partition needs a [`PartitionCommand::Trim`].
     #[must_use]
     pub fn next_trim(&self) -> Option<Millis> {
         let retention = self.state.retention;
@@ -270,7 +271,7 @@ impl Partition {
         }
         let age = retention.age_ms?;
         let oldest = self.state.spans.at(self.earliest())?;
-        // A message goes when it is older than the limit, not when it is as old.
+        // A message is removed only when its age exceeds the limit.
         Some(oldest.last_ms.saturating_add(age).saturating_add(1))
     }
 
@@ -278,7 +279,7 @@ impl Partition {
         Offsets::new(&self.state.spans, self.keyed.as_deref())
     }
 
-    /// When old messages go.
+    /// The retention limits.
     #[must_use]
     pub fn retention(&self) -> Retention {
         self.state.retention
@@ -295,25 +296,26 @@ impl Partition {
         self.state.subscriptions.get(&id)
     }
 
-    /// How many messages a subscription has not settled. In a compacted partition this looks at
-    /// all of them.
+    /// Returns the number of messages that a subscription has not settled. O(messages) in a
+    /// compacted partition.
     #[must_use]
     pub fn lag(&self, id: SubscriptionId) -> Option<u64> {
         self.subscription(id).map(|subscription| subscription.lag(self.offsets()))
     }
 
-    /// A subscription, for what only the leader keeps of it: hand out, give back, hold longer.
-    pub fn subscription_mut(&mut self, id: SubscriptionId) -> Option<Leading<'_>> {
+    /// Returns the handle through which the leader delivers a subscription's messages.
+    pub fn subscription_mut(&mut self, id: SubscriptionId) -> Option<SubscriptionLeader<'_>> {
         let Self { state: State { subscriptions, spans, .. }, keyed, epoch, .. } = self;
         let subscription = subscriptions.get_mut(&id)?;
         let offsets = Offsets::new(spans, keyed.as_deref());
-        Some(Leading { subscription, offsets, epoch: *epoch })
+        Some(SubscriptionLeader { subscription, offsets, epoch: *epoch })
     }
 
-    /// The entries that are read from the log: everything from the oldest message on, without an
-    /// end. A span may go on behind whatever comes next, and is read from its first entry to its
-    /// last one: an acknowledgement missing in between is not told from a message. The entries of
-    /// unsettled redriven messages are retained too.
+    /// Returns the log entries that compaction of the Raft log must keep.
+    ///
+    /// For a regular partition this is everything from the oldest message on. The last span can
+    /// still grow, and a reader scans every entry of a span, so it could not tell a missing ack
+    /// from a missing publish. The entries of unsettled redriven messages are retained too.
     #[must_use]
     pub fn retained(&self) -> Vec<RangeInclusive<Index>> {
         let published = match &self.keyed {
@@ -325,13 +327,14 @@ impl Partition {
         with_redriven_entries(published, &self.state.subscriptions)
     }
 
-    /// A copy of the replicated state, to be encoded later and elsewhere.
+    /// Captures the replicated state and returns a closure that encodes it, for use on another
+    /// thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let snapshot = self.snapshot_with(self.state.clone());
         move || postcard::to_stdvec(&snapshot).expect("encoding state into a Vec cannot fail")
     }
 
-    /// Takes the place of everything so far. What later leaders are not told starts anew.
+    /// Replaces the state with a snapshot and discards the unreplicated state.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
         let PartitionSnapshot { state, keyed, has_skipped, extension } =
             PartitionSnapshot::decode(snapshot)?;
@@ -339,8 +342,7 @@ impl Partition {
         self.extension = extension;
         self.state.spans.find_gaps();
         self.has_skipped = has_skipped;
-        self.keyed =
-            keyed.map(|messages: crate::offset_index::keyed::Messages| Box::new(messages.into()));
+        self.keyed = keyed.map(|messages| Box::new(messages.into()));
         if mutants::is(Mutant::ResultsForgotten) {
             self.state.results = Window::new(MAX_IDEMPOTENCY_KEYS);
         }
@@ -354,13 +356,12 @@ impl Partition {
     }
 }
 
-/// A subscription together with what its leader needs to hand out messages.
-#[derive(Debug)]
-pub struct Leading<'a> {
-    pub(crate) subscription: &'a mut Subscription,
-    pub(crate) offsets: Offsets<'a>,
-    pub(crate) epoch: Option<Epoch>,
-}
+/// Former name of [`SubscriptionLeader`].
+#[deprecated(note = "use `SubscriptionLeader`")]
+pub type Leading<'a> = SubscriptionLeader<'a>;
+
+#[allow(deprecated, reason = "keeps the former name available")]
+pub use keyed::Kept;
 
 #[cfg(test)]
 mod tests {
@@ -376,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_behind_the_last_message_is_retained_as_the_span_may_go_on_behind_it() {
+    fn entries_after_last_message_are_retained_for_open_span() {
         let mut partition = Partition::new();
         assert!(partition.retained().is_empty());
         publish(&mut partition, 3);
@@ -385,7 +386,7 @@ mod tests {
         let is_retained =
             |partition: &Partition, at| partition.retained().iter().any(|it| it.contains(&at));
         assert!(!is_retained(&partition, Index(2)));
-        // A snapshot as of here, and then a message.
+        // A snapshot taken here must keep entry 4, because the next publish extends the span.
         assert!(is_retained(&partition, Index(4)));
         publish(&mut partition, 5);
         assert_eq!(partition.spans().len(), 1);

@@ -1,10 +1,9 @@
-//! Idempotent producers: who numbers its publishes can repeat them for as long as it likes, and an
-//! older instance of it is kept out by its epoch.
+//! Idempotent producers: sequence numbers deduplicate retries, and epochs fence old instances.
 //!
 //! The rules are those of Durable Streams, <https://github.com/durable-streams/durable-streams>
-//! (`PROTOCOL.md`, idempotent producers): numbers count requests, from 0 in each epoch; a new epoch
-//! begins at 0; a number that was taken is a repeat, whatever it carries; one may not be left out.
-//! State and messages are one log entry, so neither is there without the other.
+//! (`PROTOCOL.md`, idempotent producers). Sequence numbers count requests from 0 in each epoch and
+//! must have no gaps. A number that was already accepted marks a duplicate, whatever its content.
+//! One log entry updates both the producer state and the messages, so they cannot diverge.
 
 use std::sync::Arc;
 
@@ -14,27 +13,28 @@ use serde::{Deserialize, Serialize};
 use super::Published;
 use crate::ids::Millis;
 
-/// Most producers of one partition that are remembered.
+/// Maximum number of producers tracked per partition.
 pub const MAX_PRODUCERS: usize = 10_000;
-/// A producer is remembered for so long after its last publish; later only while there is room.
+/// Minimum time for which a producer is tracked after its last publish. After that, it can be
+/// evicted.
 pub const PRODUCER_WINDOW_MS: u64 = 3_600_000;
-/// Largest epoch and number: what a JSON number holds exactly.
+/// Maximum epoch and sequence number: the largest integer that a JSON number holds exactly.
 pub const MAX_PRODUCER_NUMBER: u64 = (1 << 53) - 1;
-/// Results of one producer that are remembered: so many requests may be under way at once.
+/// Number of results stored per producer, and thus of requests that it can safely have in flight.
 const RESULTS: usize = 5;
 
-/// Who publishes, and which of its publishes it is.
+/// The producer and sequence number of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Producer {
-    /// Its name, chosen by itself.
+    /// The id that the producer chose.
     pub id: String,
-    /// Which instance of it: a newer one has a higher epoch and keeps older ones out.
+    /// The producer's epoch. A higher epoch fences lower ones.
     pub epoch: u64,
-    /// Which request of this epoch, from 0.
+    /// The sequence number within the epoch, starting at 0.
     pub seq: u64,
 }
 
-/// Why a publish of a producer was not taken. Nothing was appended.
+/// The reason why an idempotent producer's publish was rejected. Nothing was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Fenced {
     /// A newer instance has published.
@@ -44,10 +44,10 @@ pub enum Fenced {
         known + 1
     )]
     Stale {
-        /// Its epoch.
+        /// The current epoch.
         known: u64,
     },
-    /// Something is missing in between, or an epoch does not begin at 0.
+    /// A sequence number was skipped, or an epoch does not start at 0.
     #[error(
         "expected producer sequence {expected}; {}",
         if *expected == 0 {
@@ -57,75 +57,75 @@ pub enum Fenced {
         }
     )]
     Gap {
-        /// The next one that is taken.
+        /// The expected sequence number.
         expected: u64,
     },
-    /// Too many have published within [`PRODUCER_WINDOW_MS`].
+    /// Too many producers have published within [`PRODUCER_WINDOW_MS`].
     #[error("the limit of {MAX_PRODUCERS} producers per hour is reached; use fewer producer ids")]
     TooMany,
 }
 
-/// What may be done with a publish.
+/// The result of checking a publish against the producer's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Judgement {
-    /// It is the next one.
+pub(super) enum SequenceCheck {
+    /// It has the expected sequence number.
     Append,
-    /// It was appended before. Its result, unless that was long ago, and the newest number taken.
-    Repeat { result: Option<Published>, highest: u64 },
-    /// It may not be appended.
+    /// It is a duplicate. Contains its result, if still stored, and the highest accepted number.
+    Duplicate { result: Option<Published>, highest: u64 },
+    /// It is rejected.
     Fenced(Fenced),
 }
 
-/// What is known of one producer.
+/// The state of one producer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Known {
+struct ProducerState {
     epoch: u64,
-    /// The newest number taken.
+    /// The highest accepted sequence number.
     seq: u64,
-    /// Of the newest ones, oldest first.
+    /// The most recent results, oldest first.
     results: Vec<Published>,
     used: Millis,
 }
 
-/// The producers of a partition. A clone costs the same however many there are.
+/// The producers of a partition. Cloning is O(1).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Producers {
-    known: OrdMap<Arc<str>, Known>,
+    by_id: OrdMap<Arc<str>, ProducerState>,
     /// By the time of their last publish.
     used: OrdSet<(Millis, Arc<str>)>,
 }
 
 impl Producers {
-    /// What is to be done with a publish at this time.
-    pub(super) fn judge(&self, producer: &Producer, now: Millis) -> Judgement {
+    /// Checks the epoch and sequence number of a publish.
+    pub(super) fn check(&self, producer: &Producer, now: Millis) -> SequenceCheck {
         let Producer { id, epoch, seq } = producer;
-        let Some(known) = self.known.get(id.as_str()) else {
+        let Some(state) = self.by_id.get(id.as_str()) else {
             return match (self.has_room(now), seq) {
-                (false, _) => Judgement::Fenced(Fenced::TooMany),
-                (true, 0) => Judgement::Append,
-                (true, _) => Judgement::Fenced(Fenced::Gap { expected: 0 }),
+                (false, _) => SequenceCheck::Fenced(Fenced::TooMany),
+                (true, 0) => SequenceCheck::Append,
+                (true, _) => SequenceCheck::Fenced(Fenced::Gap { expected: 0 }),
             };
         };
-        if *epoch < known.epoch {
-            return Judgement::Fenced(Fenced::Stale { known: known.epoch });
+        if *epoch < state.epoch {
+            return SequenceCheck::Fenced(Fenced::Stale { known: state.epoch });
         }
-        let expected = if *epoch == known.epoch { known.seq + 1 } else { 0 };
+        let expected = if *epoch == state.epoch { state.seq + 1 } else { 0 };
         match seq.cmp(&expected) {
-            std::cmp::Ordering::Equal => Judgement::Append,
-            std::cmp::Ordering::Greater => Judgement::Fenced(Fenced::Gap { expected }),
+            std::cmp::Ordering::Equal => SequenceCheck::Append,
+            std::cmp::Ordering::Greater => SequenceCheck::Fenced(Fenced::Gap { expected }),
             std::cmp::Ordering::Less => {
-                let age = usize::try_from(known.seq - seq).unwrap_or(usize::MAX);
-                let at = known.results.len().checked_sub(1).and_then(|last| last.checked_sub(age));
-                let result = at.map(|at| known.results[at]);
-                Judgement::Repeat { result, highest: known.seq }
+                let age = usize::try_from(state.seq - seq).unwrap_or(usize::MAX);
+                let at = state.results.len().checked_sub(1).and_then(|last| last.checked_sub(age));
+                let result = at.map(|at| state.results[at]);
+                SequenceCheck::Duplicate { result, highest: state.seq }
             }
         }
     }
 
-    /// A publish that was judged to be appended is.
-    pub(super) fn note(&mut self, producer: &Producer, published: Published, now: Millis) {
+    /// Records an appended publish, and evicts the least recently used producers above the limit.
+    pub(super) fn record(&mut self, producer: &Producer, published: Published, now: Millis) {
         let id: Arc<str> = producer.id.as_str().into();
-        let before = self.known.get(&id).cloned();
+        let before = self.by_id.get(&id).cloned();
         let mut results = Vec::with_capacity(RESULTS);
         if let Some(before) = before {
             self.used.remove(&(before.used, Arc::clone(&id)));
@@ -135,21 +135,21 @@ impl Producers {
             }
         }
         results.push(published);
-        let known = Known { epoch: producer.epoch, seq: producer.seq, results, used: now };
+        let state = ProducerState { epoch: producer.epoch, seq: producer.seq, results, used: now };
         self.used.insert((now, Arc::clone(&id)));
-        self.known.insert(id, known);
-        while self.known.len() > MAX_PRODUCERS
+        self.by_id.insert(id, state);
+        while self.by_id.len() > MAX_PRODUCERS
             && let Some((_, oldest)) = self.used.remove_min()
         {
-            self.known.remove(&oldest);
+            self.by_id.remove(&oldest);
         }
     }
 
-    /// Whether one more finds its place.
+    /// Returns true if a new producer can be tracked.
     fn has_room(&self, now: Millis) -> bool {
-        let is_over =
+        let is_evictable =
             |(used, _): &(Millis, Arc<str>)| used.saturating_add(PRODUCER_WINDOW_MS) <= now;
-        self.known.len() < MAX_PRODUCERS || self.used.get_min().is_some_and(is_over)
+        self.by_id.len() < MAX_PRODUCERS || self.used.get_min().is_some_and(is_evictable)
     }
 }
 
@@ -164,68 +164,73 @@ mod tests {
         Producer { id: id.to_owned(), epoch, seq }
     }
 
-    /// Publishes as a partition does, one message each.
-    fn publish(producers: &mut Producers, by: &Producer, next: &mut u64, now: Millis) -> Judgement {
-        let judgement = producers.judge(by, now);
-        if judgement == Judgement::Append {
-            producers.note(by, Published { first: Offset(*next), count: 1 }, now);
+    /// Publishes one message, as a partition does.
+    fn publish(
+        producers: &mut Producers,
+        by: &Producer,
+        next: &mut u64,
+        now: Millis,
+    ) -> SequenceCheck {
+        let check = producers.check(by, now);
+        if check == SequenceCheck::Append {
+            producers.record(by, Published { first: Offset(*next), count: 1 }, now);
             *next += 1;
         }
-        judgement
+        check
     }
 
     proptest! {
         /// The naive model keeps every accepted (epoch, seq) of a producer with its offset.
         #[test]
-        fn every_number_is_taken_once_and_in_order(
+        fn sequence_numbers_are_accepted_once_and_in_order(
             steps in proptest::collection::vec((0_u64..3, 0_u64..4, 0_u64..9), 1..200)
         ) {
             let (mut producers, mut next) = (Producers::default(), 0);
-            let mut taken: Vec<(u64, u64, u64, u64)> = Vec::new();
+            let mut accepted: Vec<(u64, u64, u64, u64)> = Vec::new();
             for (id, epoch, seq) in steps {
                 let of = |epoch| {
-                    let own = taken.iter().filter(|(of, at, ..)| (*of, *at) == (id, epoch));
+                    let own = accepted.iter().filter(|(of, at, ..)| (*of, *at) == (id, epoch));
                     own.map(|(_, _, seq, offset)| (*seq, *offset)).collect::<Vec<_>>()
                 };
-                let newest = taken.iter().filter(|(of, ..)| *of == id).map(|(_, at, ..)| *at).max();
+                let newest = accepted.iter().filter(|(of, ..)| *of == id).map(|(_, at, ..)| *at).max();
                 let (mine, offset) = (of(epoch), next);
-                let judged = publish(&mut producers, &producer(&id.to_string(), epoch, seq), &mut next, 0);
+                let check = publish(&mut producers, &producer(&id.to_string(), epoch, seq), &mut next, 0);
                 let expected = match newest {
-                    Some(known) if epoch < known => Judgement::Fenced(Fenced::Stale { known }),
-                    _ if seq == mine.len() as u64 => Judgement::Append,
+                    Some(state) if epoch < state => SequenceCheck::Fenced(Fenced::Stale { known: state }),
+                    _ if seq == mine.len() as u64 => SequenceCheck::Append,
                     _ if (mine.len() as u64) < seq => {
-                        Judgement::Fenced(Fenced::Gap { expected: mine.len() as u64 })
+                        SequenceCheck::Fenced(Fenced::Gap { expected: mine.len() as u64 })
                     }
                     _ => {
                         let kept = mine.iter().rev().take(RESULTS).find(|(at, _)| *at == seq);
                         let result = kept.map(|(_, at)| Published { first: Offset(*at), count: 1 });
-                        Judgement::Repeat { result, highest: mine.len() as u64 - 1 }
+                        SequenceCheck::Duplicate { result, highest: mine.len() as u64 - 1 }
                     }
                 };
-                prop_assert_eq!(judged, expected);
-                if judged == Judgement::Append {
-                    taken.push((id, epoch, seq, offset));
+                prop_assert_eq!(check, expected);
+                if check == SequenceCheck::Append {
+                    accepted.push((id, epoch, seq, offset));
                 }
             }
         }
     }
 
     #[test]
-    fn whoever_published_last_is_forgotten_last_and_nobody_within_the_hour() {
+    fn eviction_is_lru_and_spares_producers_within_window() {
         let (mut producers, mut next) = (Producers::default(), 0);
         for n in 0..MAX_PRODUCERS {
             let by = producer(&n.to_string(), 0, 0);
-            assert_eq!(publish(&mut producers, &by, &mut next, n as u64), Judgement::Append);
+            assert_eq!(publish(&mut producers, &by, &mut next, n as u64), SequenceCheck::Append);
         }
         let late = producer("late", 0, 0);
-        let refused = publish(&mut producers, &late, &mut next, PRODUCER_WINDOW_MS - 1);
-        assert_eq!(refused, Judgement::Fenced(Fenced::TooMany));
-        // The first comes back, so that the second is the oldest.
+        let rejected = publish(&mut producers, &late, &mut next, PRODUCER_WINDOW_MS - 1);
+        assert_eq!(rejected, SequenceCheck::Fenced(Fenced::TooMany));
+        // Producer 0 publishes again, which makes producer 1 the oldest.
         let back = publish(&mut producers, &producer("0", 0, 1), &mut next, PRODUCER_WINDOW_MS);
-        assert_eq!(back, Judgement::Append);
+        assert_eq!(back, SequenceCheck::Append);
         let now = PRODUCER_WINDOW_MS + 1;
-        assert_eq!(publish(&mut producers, &late, &mut next, now), Judgement::Append);
-        assert_eq!(producers.known.len(), MAX_PRODUCERS);
-        assert!(producers.known.get("1").is_none() && producers.known.get("0").is_some());
+        assert_eq!(publish(&mut producers, &late, &mut next, now), SequenceCheck::Append);
+        assert_eq!(producers.by_id.len(), MAX_PRODUCERS);
+        assert!(producers.by_id.get("1").is_none() && producers.by_id.get("0").is_some());
     }
 }

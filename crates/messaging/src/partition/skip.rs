@@ -37,7 +37,7 @@ mod tests {
     use crate::ids::{Epoch, SubscriptionId};
     use crate::partition::{Key, KeyedRecord, PartitionCommand};
     use crate::skip::SkipIds;
-    use crate::subscription::{Fed, Position, Settle, SettleReply, Why};
+    use crate::subscription::{Position, ScannedMessage, Settle, SettleReason, SettleReply};
 
     const ID: SubscriptionId = SubscriptionId(1);
     /// The first offsets after the first and the second skip.
@@ -114,7 +114,8 @@ mod tests {
         }
 
         fn ack(&mut self, offset: u64) -> PartitionReply {
-            let settle = Settle { generation: 0, why: Why::Acked, items: vec![(offset, 1)] };
+            let settle =
+                Settle { generation: 0, why: SettleReason::Acked, items: vec![(offset, 1)] };
             self.run(&PartitionCommand::Settle { id: ID, settle })
         }
 
@@ -152,7 +153,10 @@ mod tests {
         let mut leading = group.partition.subscription_mut(ID).unwrap();
         assert_eq!(leading.pull(1, 9, PerGroup::One, None).unwrap().feed, Some(0..SECOND));
         let offsets = [0, 1, FIRST, FIRST + 1];
-        leading.feed(0..SECOND, &offsets.map(|offset| Fed { offset, wanted: true, group: None }));
+        leading.feed(
+            0..SECOND,
+            &offsets.map(|offset| ScannedMessage { offset, wanted: true, group: None }),
+        );
         assert_eq!(group.pull(), offsets);
         assert_eq!(group.partition.subscription_mut(ID).unwrap().next_turn(), None);
     }

@@ -53,14 +53,14 @@ impl Serialize for PartitionSnapshot {
 impl PartitionSnapshot {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let extended: Option<(State, _, _, _, SubscriptionExtensions)> =
-            snapshot::decode_extended(bytes)?;
+            snapshot::decode_version(EXTENDED, bytes)?;
         if let Some((mut state, keyed, has_skipped, extension, mut subscriptions)) = extended {
             for (id, subscription) in &mut state.subscriptions {
                 subscription.extension = subscriptions.remove(id).unwrap_or_default();
             }
             return Ok(Self { state, keyed, has_skipped, extension: Some(extension) });
         }
-        let with_gaps = snapshot::decode_with_gaps(bytes)?;
+        let with_gaps = snapshot::decode_version(WITH_GAPS, bytes)?;
         let has_skipped = with_gaps.is_some();
         let (state, keyed) = with_gaps.map_or_else(|| snapshot::decode_with(bytes), Ok)?;
         Ok(Self { state, keyed, has_skipped, extension: None })

@@ -1,8 +1,8 @@
-//! Spreading the lead.
+//! Balances preferred leaders, using augmenting paths.
 //!
-//! Only a broker with a copy can lead, so between the one that should lead less and the one that
-//! could lead more there may be others: each passes one group on to the next. If no such chain
-//! is left, no other choice is more even.
+//! Only a broker with a replica can lead a group, so shifting leadership from a busy broker to an
+//! idle one may take a chain of brokers, each of which transfers one group to the next. The
+//! assignment is optimal when no such chain remains.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,19 +11,20 @@ use consensus::{GroupId, NodeId};
 use super::plan::Plan;
 use crate::catalog::{CatalogCommand, Placement};
 
-/// Says who should lead instead. While brokers come and go, only for those that must not lead.
-pub(super) fn lead(plan: &mut Plan<'_>, is_calm: bool) {
-    if !Chains::is_needed(plan, is_calm) {
+/// Plans new preferred leaders. Until the cluster is stable, it only moves leadership off brokers
+/// that are draining or lost.
+pub(super) fn balance(plan: &mut Plan<'_>, is_stable: bool) {
+    if !TransferGraph::is_needed(plan, is_stable) {
         return;
     }
-    let mut chains = Chains::new(plan);
+    let mut chains = TransferGraph::new(plan);
     while chains.changed.len() < plan.limits.preferred {
-        let Some(path) = chains.sources(plan, is_calm).find_map(|from| chains.path(plan, from))
+        let Some(path) = chains.sources(plan, is_stable).find_map(|from| chains.path(plan, from))
         else {
             break;
         };
         for hop in path.windows(2) {
-            chains.pass_on(plan, (hop[0], hop[1]));
+            chains.transfer(plan, hop[0], hop[1]);
         }
     }
     if !chains.changed.is_empty() {
@@ -32,62 +33,71 @@ pub(super) fn lead(plan: &mut Plan<'_>, is_calm: bool) {
     }
 }
 
-/// Which groups each broker could pass on to which other.
-struct Chains<'a> {
+/// The transfer graph: for each pair of brokers, the groups that the first can transfer to the
+/// second.
+struct TransferGraph<'a> {
     groups: BTreeMap<(NodeId, NodeId), Vec<(GroupId, &'a Placement)>>,
     changed: BTreeMap<GroupId, NodeId>,
 }
 
-impl<'a> Chains<'a> {
-    fn is_needed(plan: &Plan<'_>, is_calm: bool) -> bool {
+impl<'a> TransferGraph<'a> {
+    fn is_needed(plan: &Plan<'_>, is_stable: bool) -> bool {
         let leads = |node: &NodeId| plan.load.of(*node).preferred;
-        let (able, unable): (Vec<_>, Vec<_>) =
+        let (eligible, ineligible): (Vec<_>, Vec<_>) =
             plan.brokers().keys().copied().partition(|node| plan.may_lead(*node));
-        let uneven = able.iter().map(leads).max() >= able.iter().map(|node| leads(node) + 2).min();
-        (is_calm && uneven && !able.is_empty())
-            || unable.iter().any(|node| !plan.stays(*node) && leads(node) > 0)
+        let uneven =
+            eligible.iter().map(leads).max() >= eligible.iter().map(|node| leads(node) + 2).min();
+        (is_stable && uneven && !eligible.is_empty())
+            || ineligible.iter().any(|node| !plan.is_in_service(*node) && leads(node) > 0)
     }
 
-    /// Each list is only as long as one plan can use.
+    /// Builds the graph. Each edge lists at most as many groups as one plan can change.
     fn new(plan: &Plan<'a>) -> Self {
         let mut chains = Self { groups: BTreeMap::new(), changed: BTreeMap::new() };
-        for (group, placement) in plan.resting().filter(|(group, _)| !plan.is_planned(*group)) {
-            chains.offer(plan, (group, placement), placement.preferred);
+        for (group, placement) in plan.idle_groups().filter(|(group, _)| !plan.is_planned(*group)) {
+            chains.add_edges(plan, group, placement, placement.preferred);
         }
         chains
     }
 
-    fn offer(&mut self, plan: &Plan<'a>, group: (GroupId, &'a Placement), from: NodeId) {
-        for replica in &group.1.replicas {
+    fn add_edges(
+        &mut self,
+        plan: &Plan<'a>,
+        group: GroupId,
+        placement: &'a Placement,
+        from: NodeId,
+    ) {
+        for replica in &placement.replicas {
             if replica.node != from && !replica.damaged && plan.may_lead(replica.node) {
                 let groups = self.groups.entry((from, replica.node)).or_default();
                 if groups.len() < plan.limits.preferred {
-                    groups.push(group);
+                    groups.push((group, placement));
                 }
             }
         }
     }
 
-    /// Who should lead less: those that must not lead, then the others, the busiest first.
-    fn sources(&self, plan: &Plan<'a>, is_calm: bool) -> impl Iterator<Item = NodeId> + use<> {
+    /// Returns the brokers that should lead less: first those that must not lead, then the busiest.
+    fn sources(&self, plan: &Plan<'a>, is_stable: bool) -> impl Iterator<Item = NodeId> + use<> {
         let leading = plan.brokers().keys().copied();
         let leading = leading.filter(|node| plan.load.of(*node).preferred > 0);
-        let (able, mut unable): (Vec<_>, Vec<_>) = leading.partition(|node| plan.may_lead(*node));
-        unable.retain(|node| !plan.stays(*node));
-        let mut able = if is_calm { able } else { Vec::new() };
-        able.sort_by_key(|node| (std::cmp::Reverse(plan.load.of(*node).preferred), *node));
-        unable.into_iter().chain(able)
+        let (eligible, mut ineligible): (Vec<_>, Vec<_>) =
+            leading.partition(|node| plan.may_lead(*node));
+        ineligible.retain(|node| !plan.is_in_service(*node));
+        let mut eligible = if is_stable { eligible } else { Vec::new() };
+        eligible.sort_by_key(|node| (std::cmp::Reverse(plan.load.of(*node).preferred), *node));
+        ineligible.into_iter().chain(eligible)
     }
 
-    /// The shortest chain from this broker to the one that should lead more.
+    /// Returns the shortest chain from `from` to the reachable broker that leads the least.
     fn path(&mut self, plan: &Plan<'a>, from: NodeId) -> Option<Vec<NodeId>> {
         let mut before: BTreeMap<NodeId, NodeId> = BTreeMap::new();
-        let mut seen = BTreeSet::from([from]);
+        let mut visited = BTreeSet::from([from]);
         let mut queue = VecDeque::from([from]);
         while let Some(node) = queue.pop_front() {
             for next in plan.brokers().keys().copied() {
-                if !seen.contains(&next) && self.has(plan, (node, next)) {
-                    seen.insert(next);
+                if !visited.contains(&next) && self.has_edge(plan, node, next) {
+                    visited.insert(next);
                     before.insert(next, node);
                     queue.push_back(next);
                 }
@@ -104,12 +114,13 @@ impl<'a> Chains<'a> {
         Some(path)
     }
 
-    /// Whether there is a group to pass on. Those that were passed on already are dropped.
-    fn has(&mut self, plan: &Plan<'a>, hop: (NodeId, NodeId)) -> bool {
-        let Some(groups) = self.groups.get_mut(&hop) else { return false };
+    /// Returns true if the edge has a group to transfer. Discards groups that were already
+    /// transferred.
+    fn has_edge(&mut self, plan: &Plan<'a>, from: NodeId, to: NodeId) -> bool {
+        let Some(groups) = self.groups.get_mut(&(from, to)) else { return false };
         while let Some((group, placement)) = groups.last() {
             let leader = self.changed.get(group).copied().unwrap_or(placement.preferred);
-            if leader == hop.0 && !plan.is_planned(*group) {
+            if leader == from && !plan.is_planned(*group) {
                 return true;
             }
             groups.pop();
@@ -117,10 +128,12 @@ impl<'a> Chains<'a> {
         false
     }
 
-    fn pass_on(&mut self, plan: &mut Plan<'a>, (from, to): (NodeId, NodeId)) {
-        let Some(group) = self.groups.get_mut(&(from, to)).and_then(Vec::pop) else { return };
-        self.changed.insert(group.0, to);
-        plan.load.move_lead(from, to);
-        self.offer(plan, group, to);
+    fn transfer(&mut self, plan: &mut Plan<'a>, from: NodeId, to: NodeId) {
+        let Some((group, placement)) = self.groups.get_mut(&(from, to)).and_then(Vec::pop) else {
+            return;
+        };
+        self.changed.insert(group, to);
+        plan.load.move_leader(from, to);
+        self.add_edges(plan, group, placement, to);
     }
 }

@@ -1,25 +1,25 @@
-//! Which broker has which group: decided here, carried out elsewhere.
+//! Replica placement and rebalancing decisions, which the broker executes.
 //!
-//! | | run by | decides |
+//! | Function | Caller | Decides |
 //! | --- | --- | --- |
-//! | [`place`] | `apply` of the catalog | the founders of a new group |
-//! | [`plan`] | the catalog's leader, every few seconds | which moves begin or are given up, who should lead |
-//! | [`step`] | each group's leader | the next change of its members |
+//! | [`place`] | the catalog's `apply` | the initial members of a new group |
+//! | [`plan()`] | the catalog's leader, every few seconds | reassignments to start or cancel, and preferred leaders |
+//! | [`step()`] | each group's leader | the next membership change |
 //!
-//! All are functions of what they are given. A plan is only a proposal: every command in it names
-//! the state it was made for, and does nothing in another.
+//! All three are pure functions. A plan is only a proposal: each reassignment names the generation
+//! that it was planned for and does nothing in another.
 //!
-//! Rules, the first that applies:
+//! The planner's rules, by priority:
 //!
-//! 1. copies leave brokers that are being emptied, that were silent for too long, or whose copy
-//!    is damaged. Only while enough of the others are up that the group can decide it;
-//! 2. groups with too few copies get more, those with too many get fewer;
-//! 3. copies are kept in different zones;
-//! 4. copies are spread evenly, where that costs no zone;
-//! 5. so is leading.
+//! 1. Move replicas that are corrupt, or on brokers that are draining or down for too long.
+//! 2. Add or remove replicas to match the replication factor.
+//! 3. Spread each group's replicas over zones.
+//! 4. Balance replica counts without reducing zone diversity.
+//! 5. Balance leadership.
 //!
-//! **Invariant:** no move of a plan leaves a group without a majority of brokers that are up.
-//! **Invariant:** a plan that is carried out leads to another with less to do: see `even`.
+//! **Invariant:** a group has a live majority before and after every planned move.
+//!
+//! **Invariant:** executing plans converges; see `replica_balance`.
 
 mod leader_balance;
 mod plan;
@@ -28,6 +28,10 @@ mod step;
 mod view;
 
 pub use crate::catalog::assignment::{place, target};
-pub use plan::{PlanLimits, Seen, plan};
+pub use plan::{PlanLimits, PlannerClock, plan};
 pub use step::{Step, step};
 pub use view::GroupView;
+
+/// Former name of [`PlannerClock`].
+#[deprecated(note = "use `PlannerClock`")]
+pub type Seen = PlannerClock;

@@ -1,4 +1,4 @@
-//! Which moves begin, which are given up, and who should lead.
+//! The rebalance planner: starts and cancels reassignments and sets preferred leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,21 +9,21 @@ use crate::catalog::assignment::{choose, shares_zone, target, zones};
 use crate::catalog::{BrokerEntry, Brokers, Catalog, CatalogCommand, Load, Placement};
 use crate::ids::Millis;
 
-/// How much a plan may do at once, and how patient it is.
+/// The concurrency limits and timeouts of the planner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlanLimits {
-    /// Most moves under way.
+    /// Maximum number of concurrent moves.
     pub moves: usize,
-    /// Most moves under way into or out of one broker.
+    /// Maximum number of concurrent moves to or from one broker.
     pub moves_per_broker: usize,
-    /// Most groups of one plan that get another leader. At most
+    /// Maximum number of preferred-leader changes per plan, up to
     /// [`MAX_PREFERRED`](crate::catalog::MAX_PREFERRED).
     pub preferred: usize,
-    /// A broker that was silent for this long is given up.
+    /// Downtime after which a broker's replicas are replaced.
     pub replace_after_ms: u64,
-    /// A move onto a broker that was silent for this long is given up.
+    /// Downtime of the target broker after which a move is cancelled.
     pub cancel_after_ms: u64,
-    /// Nothing is spread evenly while a broker has come so lately.
+    /// Delay before rebalancing after a broker comes up.
     pub settle_ms: u64,
 }
 
@@ -40,40 +40,40 @@ impl Default for PlanLimits {
     }
 }
 
-/// What the planner has seen itself.
+/// The times that the planner works with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
-    /// Now.
+pub struct PlannerClock {
+    /// The current time.
     pub now_ms: Millis,
-    /// When it began to lead the catalog. Of silence before that it has only been told, and
-    /// after all brokers were off nobody has spoken yet.
+    /// The time at which this node became the catalog's leader. Earlier downtime is not counted,
+    /// because after a full cluster restart every broker appears to have been down.
     pub leading_since_ms: Millis,
 }
 
-/// What is to be done about where groups live. Empty when all is well.
+/// Returns the commands that improve the placement, or none if it is balanced and healthy.
 ///
-/// Costs O(groups), and the answer is bounded: by the limits, and by the moves under way.
+/// Costs O(groups). The result is bounded by `limits` and by the moves in progress.
 #[must_use]
-pub fn plan(catalog: &Catalog, seen: &Seen, limits: PlanLimits) -> Vec<CatalogCommand> {
-    let mut plan = Plan::new(catalog, seen, limits);
-    plan.give_up();
-    plan.must();
-    let is_calm = plan.is_calm();
-    if is_calm {
+pub fn plan(catalog: &Catalog, clock: &PlannerClock, limits: PlanLimits) -> Vec<CatalogCommand> {
+    let mut plan = Plan::new(catalog, clock, limits);
+    plan.cancel_stuck_moves();
+    plan.evacuate();
+    let is_stable = plan.is_stable();
+    if is_stable {
         plan.resize();
-        plan.spread();
-        replica_balance::even(&mut plan);
+        plan.spread_over_zones();
+        replica_balance::balance(&mut plan);
     }
-    leader_balance::lead(&mut plan, is_calm);
+    leader_balance::balance(&mut plan, is_stable);
     plan.commands
 }
 
-/// A plan in the making.
+/// A plan under construction.
 pub(super) struct Plan<'a> {
     pub(super) catalog: &'a Catalog,
     pub(super) limits: PlanLimits,
-    seen: Seen,
-    /// What brokers carry when all that is planned is done.
+    clock: PlannerClock,
+    /// The load after all planned changes.
     pub(super) load: Load,
     /// Moves into and out of each broker.
     busy: BTreeMap<NodeId, usize>,
@@ -84,11 +84,11 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    fn new(catalog: &'a Catalog, seen: &Seen, limits: PlanLimits) -> Self {
+    fn new(catalog: &'a Catalog, clock: &PlannerClock, limits: PlanLimits) -> Self {
         let mut plan = Self {
             catalog,
             limits,
-            seen: *seen,
+            clock: *clock,
             load: catalog.load().clone(),
             busy: BTreeMap::new(),
             moves: catalog.moving().len(),
@@ -112,8 +112,8 @@ impl<'a> Plan<'a> {
         moving.filter_map(|group| Some((*group, &**catalog.groups().get(group)?)))
     }
 
-    /// The groups that nothing is done about yet.
-    pub(super) fn resting(&self) -> impl Iterator<Item = (GroupId, &'a Placement)> + use<'a> {
+    /// Iterates over the groups without a move in progress.
+    pub(super) fn idle_groups(&self) -> impl Iterator<Item = (GroupId, &'a Placement)> + use<'a> {
         let groups = self.catalog.groups().iter();
         let groups = groups.map(|(group, placement)| (*group, &**placement));
         groups.filter(|(_, placement)| placement.move_.is_none())
@@ -124,35 +124,35 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.limits.moves <= self.moves
+        self.moves >= self.limits.moves
     }
 
-    /// No broker has come lately, so that what is missing is not just about to come.
-    fn is_calm(&self) -> bool {
+    /// Returns true if no broker came up recently, so missing brokers are unlikely to be starting.
+    fn is_stable(&self) -> bool {
         let latest = self.brokers().values().filter(|broker| broker.up).map(|b| b.since_ms).max();
-        let latest = latest.unwrap_or(0).max(self.seen.leading_since_ms);
-        latest.saturating_add(self.limits.settle_ms) <= self.seen.now_ms
+        let latest = latest.unwrap_or(0).max(self.clock.leading_since_ms);
+        latest.saturating_add(self.limits.settle_ms) <= self.clock.now_ms
     }
 
-    /// How long it was silent, as far as this planner can tell.
-    fn silent_for(&self, broker: &BrokerEntry) -> Option<u64> {
-        let led_for = self.seen.now_ms.saturating_sub(self.seen.leading_since_ms);
-        broker.down_for(self.seen.now_ms).map(|silent| silent.min(led_for))
+    /// Returns the broker's downtime, limited to this planner's time as leader.
+    fn downtime(&self, broker: &BrokerEntry) -> Option<u64> {
+        let led_for = self.clock.now_ms.saturating_sub(self.clock.leading_since_ms);
+        broker.down_for(self.clock.now_ms).map(|down_ms| down_ms.min(led_for))
     }
 
-    /// It will not come back, as far as anybody can tell.
+    /// Returns true if the broker has been down long enough to be replaced.
     pub(super) fn is_lost(&self, broker: &BrokerEntry) -> bool {
-        let silent = self.silent_for(broker);
-        silent.is_some_and(|silent| self.limits.replace_after_ms <= silent)
+        let down_ms = self.downtime(broker);
+        down_ms.is_some_and(|down_ms| down_ms >= self.limits.replace_after_ms)
     }
 
-    /// It keeps what it has, and may get more.
-    pub(super) fn stays(&self, node: NodeId) -> bool {
+    /// Returns true if the broker is neither draining nor lost.
+    pub(super) fn is_in_service(&self, node: NodeId) -> bool {
         let broker = self.brokers().get(&node);
         broker.is_some_and(|broker| !broker.draining && !self.is_lost(broker))
     }
 
-    /// It may be given the lead.
+    /// Returns true if the broker is eligible as a preferred leader.
     pub(super) fn may_lead(&self, node: NodeId) -> bool {
         self.brokers().get(&node).is_some_and(|broker| broker.up && !broker.draining)
     }
@@ -167,153 +167,157 @@ impl<'a> Plan<'a> {
         nodes.len() < 2 * up
     }
 
-    /// Whether the broker may get a copy of the group now.
-    pub(super) fn takes(&self, (group, placement): (GroupId, &Placement), node: NodeId) -> bool {
+    /// Returns true if the broker can be given a replica of the group now.
+    pub(super) fn can_host(&self, group: GroupId, placement: &Placement, node: NodeId) -> bool {
         let up = self.brokers().get(&node).is_some_and(|broker| broker.up && !broker.draining);
         let leaving = self.catalog.leaving().get(&group);
-        up && self.has_room(node)
+        up && self.has_move_capacity(node)
             && placement.replica(node).is_none()
             && leaving.is_none_or(|nodes| !nodes.contains_key(&node))
-            && !placement.has_just_left(node, self.seen.now_ms)
+            && !placement.has_just_left(node, self.clock.now_ms)
     }
 
-    pub(super) fn has_room(&self, node: NodeId) -> bool {
+    pub(super) fn has_move_capacity(&self, node: NodeId) -> bool {
         self.busy.get(&node).is_none_or(|busy| *busy < self.limits.moves_per_broker)
     }
 
-    /// Plans a move if there is room for it, and if the group can decide it before and after.
-    pub(super) fn begin(
+    /// Plans a move if the limits allow it and the group has a live majority before and after.
+    pub(super) fn start_move(
         &mut self,
-        (group, placement): (GroupId, &Placement),
+        group: GroupId,
+        placement: &Placement,
         add: Option<NodeId>,
         remove: Option<NodeId>,
     ) {
         let before: Vec<_> = placement.nodes().collect();
-        let stay = before.iter().copied().filter(|node| Some(*node) != remove);
-        let after: Vec<_> = stay.chain(add).collect();
+        let remaining = before.iter().copied().filter(|node| Some(*node) != remove);
+        let after: Vec<_> = remaining.chain(add).collect();
         let nodes = [add, remove].into_iter().flatten();
-        let has_room = !self.is_full() && nodes.clone().all(|node| self.has_room(node));
-        let can_decide =
+        let has_move_capacity =
+            !self.is_full() && nodes.clone().all(|node| self.has_move_capacity(node));
+        let keeps_quorum =
             self.has_majority(placement, &before) && self.has_majority(placement, &after);
-        if !has_room || !can_decide || self.is_planned(group) {
+        if !has_move_capacity || !keeps_quorum || self.is_planned(group) {
             return;
         }
         nodes.for_each(|node| *self.busy.entry(node).or_default() += 1);
         self.moves += 1;
         self.planned.insert(group);
-        self.load.move_copy(add, remove);
+        self.load.move_replica(add, remove);
         let expect = placement.generation;
         self.commands.push(CatalogCommand::BeginMove { group, expect, add, remove });
     }
 
-    /// Moves onto brokers that do not come back stand in the way of others.
-    fn give_up(&mut self) {
+    /// Cancels moves to brokers that are down or draining, which would block other moves.
+    fn cancel_stuck_moves(&mut self) {
         let commands = self.moving().filter_map(|(group, placement)| {
             let moving = placement.move_.filter(|moving| !moving.cancelled)?;
             let broker = self.brokers().get(&moving.add?);
-            let hopeless = broker.is_none_or(|broker| {
-                let silent = self.silent_for(broker);
+            let is_stuck = broker.is_none_or(|broker| {
+                let down_ms = self.downtime(broker);
                 broker.draining
-                    || silent.is_some_and(|silent| self.limits.cancel_after_ms <= silent)
+                    || down_ms.is_some_and(|down_ms| down_ms >= self.limits.cancel_after_ms)
             });
             let generation = placement.generation;
-            hopeless.then_some(CatalogCommand::CancelMove { group, generation })
+            is_stuck.then_some(CatalogCommand::CancelMove { group, generation })
         });
         let commands: Vec<_> = commands.collect();
         self.commands.extend(commands);
     }
 
-    /// Copies that must not stay where they are.
-    fn must(&mut self) {
-        for (group, placement) in self.resting() {
+    /// Moves replicas that are corrupt or on a draining or lost broker.
+    fn evacuate(&mut self) {
+        for (group, placement) in self.idle_groups() {
             if self.is_full() {
                 return;
             }
             let bad = placement.replicas.iter();
-            let bad = bad.filter(|replica| replica.damaged || !self.stays(replica.node));
-            // First those that take part least.
+            let bad = bad.filter(|replica| replica.damaged || !self.is_in_service(replica.node));
+            // Unavailable replicas go first.
             let bad = bad.min_by_key(|replica| {
                 let up = self.is_up(placement, replica.node);
                 (up, replica.node)
             });
             let Some(bad) = bad else { continue };
-            let add = self.spare((group, placement), Some(bad.node));
+            let add = self.spare(group, placement, Some(bad.node));
             let draining = self.brokers().get(&bad.node).is_some_and(|broker| broker.draining);
-            // A damaged copy is made anew on the same broker, if need be. A silent one may yet
-            // come back, and is no worse there than gone.
+            // Without a spare broker, a corrupt replica is removed and later rebuilt in place. A
+            // replica on a lost broker is kept, because the broker may still return.
             if add.is_some() || ((draining || bad.damaged) && placement.replicas.len() > 1) {
-                self.begin((group, placement), add, Some(bad.node));
+                self.start_move(group, placement, add, Some(bad.node));
             }
         }
     }
 
-    /// The best broker for another copy.
+    /// Chooses the broker for another replica of the group.
     fn spare(
         &self,
-        (group, placement): (GroupId, &Placement),
+        group: GroupId,
+        placement: &Placement,
         instead_of: Option<NodeId>,
     ) -> Option<NodeId> {
-        let stay = placement.nodes().filter(|node| Some(*node) != instead_of);
-        let beside: Vec<_> = stay.collect();
-        let takes = |node, _: &BrokerEntry| self.takes((group, placement), node);
-        choose(self.brokers(), &self.load, &beside, takes)
+        let remaining = placement.nodes().filter(|node| Some(*node) != instead_of);
+        let beside: Vec<_> = remaining.collect();
+        let can_host = |node, _: &BrokerEntry| self.can_host(group, placement, node);
+        choose(self.brokers(), &self.load, &beside, can_host)
     }
 
-    /// More copies where some are missing, fewer where there are too many.
+    /// Adds or removes replicas to match the replication factor.
     fn resize(&mut self) {
-        let brokers = self.brokers().keys().filter(|node| self.stays(**node)).count();
-        for (group, placement) in self.resting() {
+        let brokers = self.brokers().keys().filter(|node| self.is_in_service(**node)).count();
+        for (group, placement) in self.idle_groups() {
             if self.is_full() {
                 return;
             }
             let (has, wanted) = (placement.replicas.len(), usize::from(placement.wanted));
             if has < target(placement.wanted, brokers) {
-                let add = self.spare((group, placement), None);
+                let add = self.spare(group, placement, None);
                 if add.is_some() {
-                    self.begin((group, placement), add, None);
+                    self.start_move(group, placement, add, None);
                 }
             } else if wanted < has {
-                self.begin((group, placement), None, self.dispensable(placement));
+                self.start_move(group, placement, None, self.least_useful_replica(placement));
             }
         }
     }
 
-    /// The copy that is missed least.
-    fn dispensable(&self, placement: &Placement) -> Option<NodeId> {
+    /// Chooses the replica whose removal costs the least.
+    fn least_useful_replica(&self, placement: &Placement) -> Option<NodeId> {
         let nodes: Vec<_> = placement.nodes().collect();
         nodes.iter().copied().max_by_key(|node| {
-            let bad = !self.is_up(placement, *node) || !self.stays(*node);
-            let crowded = shares_zone(self.brokers(), &nodes, *node);
+            let bad = !self.is_up(placement, *node) || !self.is_in_service(*node);
+            let same_zone = shares_zone(self.brokers(), &nodes, *node);
             let share = self.load.of(*node);
-            (bad, crowded, share.replicas, *node != placement.preferred, *node)
+            (bad, same_zone, share.replicas, *node != placement.preferred, *node)
         })
     }
 
-    /// Copies that share a zone go to one that has none.
-    fn spread(&mut self) {
+    /// Moves replicas that share a zone to an unused zone.
+    fn spread_over_zones(&mut self) {
         let first = self.brokers().values().next().map(|broker| &broker.announced.zone);
         if self.brokers().values().all(|broker| Some(&broker.announced.zone) == first) {
             return;
         }
-        for (group, placement) in self.resting() {
+        for (group, placement) in self.idle_groups() {
             if self.is_full() {
                 return;
             }
             let nodes: Vec<_> = placement.nodes().collect();
-            let crowded = nodes.iter().copied();
-            let crowded = crowded.filter(|node| shares_zone(self.brokers(), &nodes, *node));
-            let crowded = crowded.max_by_key(|node| (self.load.of(*node).replicas, *node));
-            let Some(remove) = crowded else { continue };
-            let stay: Vec<_> = nodes.iter().copied().filter(|node| *node != remove).collect();
+            let same_zone = nodes.iter().copied();
+            let same_zone = same_zone.filter(|node| shares_zone(self.brokers(), &nodes, *node));
+            let same_zone = same_zone.max_by_key(|node| (self.load.of(*node).replicas, *node));
+            let Some(remove) = same_zone else { continue };
+            let remaining: Vec<_> = nodes.iter().copied().filter(|node| *node != remove).collect();
             let free = |node, _: &BrokerEntry| {
-                self.takes((group, placement), node) && !shares_zone(self.brokers(), &stay, node)
+                self.can_host(group, placement, node)
+                    && !shares_zone(self.brokers(), &remaining, node)
             };
-            let add = choose(self.brokers(), &self.load, &stay, free);
+            let add = choose(self.brokers(), &self.load, &remaining, free);
             let better = add.is_some()
                 && zones(self.brokers(), &nodes)
-                    < zones(self.brokers(), &[&stay[..], &[add.unwrap_or(remove)]].concat());
+                    < zones(self.brokers(), &[&remaining[..], &[add.unwrap_or(remove)]].concat());
             if better {
-                self.begin((group, placement), add, Some(remove));
+                self.start_move(group, placement, add, Some(remove));
             }
         }
     }

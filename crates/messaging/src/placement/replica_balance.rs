@@ -1,9 +1,8 @@
-//! Spreading copies evenly.
+//! Balances the number of replicas per broker.
 //!
-//! A move from a broker to one with at least two copies fewer makes the sum of the squares of
-//! their counts smaller, so there is an end to it. Where zones do not forbid it, there is such a
-//! move as long as two brokers differ by two: of the groups on the fuller one, some is not on the
-//! other.
+//! A move to a broker with at least two fewer replicas lowers the sum of the squared counts, so
+//! balancing terminates. Unless zones forbid it, such a move exists whenever two brokers differ by
+//! two, because the fuller one hosts a group that the other does not.
 
 use consensus::{GroupId, NodeId};
 
@@ -12,65 +11,77 @@ use crate::catalog::Placement;
 use crate::catalog::assignment::zones;
 
 /// Plans moves from fuller brokers to emptier ones.
-pub(super) fn even(plan: &mut Plan<'_>) {
-    let stay = plan.brokers().keys().copied().filter(|node| plan.stays(*node));
-    let stay: Vec<_> = stay.collect();
-    let copies: u32 = stay.iter().map(|node| plan.load.of(*node).replicas).sum();
-    let brokers = u32::try_from(stay.len()).unwrap_or(u32::MAX).max(1);
-    // First only from brokers that have too much to those that have too little, which takes the
-    // fewest moves. Then whatever helps.
-    let (low, high) = (copies / brokers, copies.div_ceil(brokers));
+pub(super) fn balance(plan: &mut Plan<'_>) {
+    let brokers_in_service =
+        plan.brokers().keys().copied().filter(|node| plan.is_in_service(*node));
+    let brokers_in_service: Vec<_> = brokers_in_service.collect();
+    let replicas: u32 = brokers_in_service.iter().map(|node| plan.load.of(*node).replicas).sum();
+    let brokers = u32::try_from(brokers_in_service.len()).unwrap_or(u32::MAX).max(1);
+    // Moving from above the average to below it needs the fewest moves, so try that first.
+    let (low, high) = (replicas / brokers, replicas.div_ceil(brokers));
     let moves = plan.commands.len();
-    pass(plan, &stay, |from, to| (high < from && to <= low) || (high <= from && to < low));
+    pass(plan, &brokers_in_service, |from, to| {
+        (from > high && to <= low) || (from >= high && to < low)
+    });
     if plan.commands.len() == moves {
-        pass(plan, &stay, |from, to| to + 2 <= from);
+        pass(plan, &brokers_in_service, |from, to| to + 2 <= from);
     }
 }
 
-fn pass(plan: &mut Plan<'_>, stay: &[NodeId], helps: impl Fn(u32, u32) -> bool) {
-    let mut possible = can_help(plan, stay, &helps);
-    for (group, placement) in plan.resting() {
+fn pass(plan: &mut Plan<'_>, brokers_in_service: &[NodeId], helps: impl Fn(u32, u32) -> bool) {
+    let mut possible = can_help(plan, brokers_in_service, &helps);
+    for (group, placement) in plan.idle_groups() {
         if plan.is_full() || !possible {
             return;
         }
         if plan.is_planned(group) {
             continue;
         }
-        let Some((from, to)) = pair(plan, stay, (group, placement), &helps) else { continue };
-        plan.begin((group, placement), Some(to), Some(from));
-        possible = can_help(plan, stay, &helps);
+        let Some((from, to)) = choose_move(plan, brokers_in_service, group, placement, &helps)
+        else {
+            continue;
+        };
+        plan.start_move(group, placement, Some(to), Some(from));
+        possible = can_help(plan, brokers_in_service, &helps);
     }
 }
 
-/// Whether any move could help, as far as counts and room go. Spares looking at all groups.
-fn can_help(plan: &Plan<'_>, stay: &[NodeId], helps: &impl Fn(u32, u32) -> bool) -> bool {
-    let with_room = stay.iter().filter(|node| plan.has_room(**node));
-    let counts = with_room.map(|node| plan.load.of(*node).replicas);
+/// Returns true if the counts and move limits allow a useful move. Avoids scanning all groups.
+fn can_help(
+    plan: &Plan<'_>,
+    brokers_in_service: &[NodeId],
+    helps: &impl Fn(u32, u32) -> bool,
+) -> bool {
+    let available = brokers_in_service.iter().filter(|node| plan.has_move_capacity(**node));
+    let counts = available.map(|node| plan.load.of(*node).replicas);
     let (least, most) = (counts.clone().min(), counts.max());
     matches!((least, most), (Some(least), Some(most)) if least + 2 <= most && helps(most, least))
 }
 
-/// From where to where a copy of this group may go.
-fn pair(
+/// Chooses the source and target broker for moving a replica of `group`.
+fn choose_move(
     plan: &Plan<'_>,
-    stay: &[NodeId],
-    group: (GroupId, &Placement),
+    brokers_in_service: &[NodeId],
+    group: GroupId,
+    placement: &Placement,
     helps: &impl Fn(u32, u32) -> bool,
 ) -> Option<(NodeId, NodeId)> {
-    let carries = |node: &NodeId| (plan.load.of(*node).replicas, *node);
-    let nodes: Vec<_> = group.1.nodes().collect();
-    let with_room = nodes.iter().filter(|node| stay.contains(node) && plan.has_room(**node));
-    let from = with_room.copied().max_by_key(carries)?;
+    let load = |node: &NodeId| (plan.load.of(*node).replicas, *node);
+    let nodes: Vec<_> = placement.nodes().collect();
+    let available = nodes
+        .iter()
+        .filter(|node| brokers_in_service.contains(node) && plan.has_move_capacity(**node));
+    let from = available.copied().max_by_key(load)?;
     let fuller = plan.load.of(from).replicas;
-    let emptier = stay.iter().copied().filter(|node| {
+    let emptier = brokers_in_service.iter().copied().filter(|node| {
         let emptier = plan.load.of(*node).replicas;
-        emptier + 2 <= fuller && helps(fuller, emptier) && plan.takes(group, *node)
+        emptier + 2 <= fuller && helps(fuller, emptier) && plan.can_host(group, placement, *node)
     });
     let zones_now = zones(plan.brokers(), &nodes);
     let keeps_zones = |to: &NodeId| {
         let after = nodes.iter().map(|node| if *node == from { *to } else { *node });
         zones_now <= zones(plan.brokers(), &after.collect::<Vec<_>>())
     };
-    let to = emptier.filter(keeps_zones).min_by_key(carries)?;
+    let to = emptier.filter(keeps_zones).min_by_key(load)?;
     Some((from, to))
 }

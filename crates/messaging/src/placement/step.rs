@@ -1,53 +1,52 @@
-//! The next change of a group's members.
+//! Reconciles a group's Raft membership with its placement, one step at a time.
 
 use consensus::NodeId;
 
 use super::GroupView;
 use crate::catalog::{Move, Placement};
 
-/// A leader that is newer than this does not hand over to the preferred one: leading has just
-/// moved, mostly because something failed.
-const CALM_MS: u64 = 30_000;
+/// Minimum tenure before a leader transfers leadership to the preferred one. A recent election
+/// usually means that something has just failed.
+const MIN_TENURE_MS: u64 = 30_000;
 
-/// What a group's leader does next.
+/// The next action of a group's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Lets this node have the log.
+    /// Add this node as a learner.
     AddLearner(NodeId),
-    /// Changes who votes, both at once.
+    /// Promote and remove in one membership change.
     Finish {
-        /// A learner that has everything.
+        /// A learner that has caught up.
         promote: Option<NodeId>,
         /// A voter or learner.
         remove: Option<NodeId>,
     },
-    /// Proposes that the move is over: `EndMove` with the placement's generation.
+    /// Propose `EndMove` with the placement's generation.
     End {
-        /// Whether the members have changed.
+        /// True if the membership has changed.
         done: bool,
     },
-    /// Lets another lead.
+    /// Transfer leadership to this node.
     Transfer(NodeId),
-    /// Looks again later.
+    /// Check again later.
     Wait,
 }
 
-/// What the leader `here` of a group does next for its placement.
+/// Returns the next action of the group's leader `here`.
 ///
-/// # Who calls
+/// # Caller contract
 ///
-/// The leader of the group, with what it knows of it, in this order and in one term:
+/// Within one term, and in this order, the leader must:
 ///
-/// 1. it leads, and has applied an entry of its term;
-/// 2. it looks at the group, and then asks the catalog behind a read barrier;
-/// 3. a change of members is proposed in that term only, and one at a time;
-/// 4. before [`Step::End`] is proposed to the catalog, a barrier of the group confirms that this
-///    node still leads it.
+/// 1. have applied an entry of its term;
+/// 2. capture `view`, and then read the placement from the catalog behind a read barrier;
+/// 3. propose membership changes only in that term, one at a time;
+/// 4. confirm its leadership with a barrier of the group before it proposes [`Step::End`].
 ///
-/// So what a deposed leader believes comes to nothing: its changes are in no majority's log, and
-/// a placement that it read is older than its successor's. A cancelled move in particular is
-/// declared undone by a leader of which every later one knows the cancellation. Without 2 or 4
-/// a successor could promote a node while the catalog tells it to remove its copy.
+/// A deposed leader is then harmless: its changes reach no majority, and the placement that it read
+/// is no newer than its successor's. In particular, once a leader declares a cancelled move rolled
+/// back, every later leader sees the cancellation. Without 2 or 4, a successor could promote a node
+/// while the catalog orders that node to remove its replica.
 #[must_use]
 pub fn step(placement: &Placement, here: NodeId, view: &GroupView) -> Step {
     if !view.settled {
@@ -55,23 +54,25 @@ pub fn step(placement: &Placement, here: NodeId, view: &GroupView) -> Step {
     }
     match placement.move_ {
         Some(moving) if moving.cancelled => undo(moving, here, view),
-        Some(moving) => go_on(moving, here, view),
-        None => rest(placement, here, view),
+        Some(moving) => advance(moving, here, view),
+        None => maintain(placement, here, view),
     }
 }
 
-fn go_on(Move { add, remove, .. }: Move, here: NodeId, view: &GroupView) -> Step {
+fn advance(Move { add, remove, .. }: Move, here: NodeId, view: &GroupView) -> Step {
     let remove = remove.filter(|node| view.voters.contains(node));
     match add.filter(|node| !view.voters.contains(node)) {
         None if remove.is_none() => Step::End { done: true },
         None => finish(None, remove, here, view),
         Some(node) if !view.learners.contains(&node) => Step::AddLearner(node),
-        Some(node) if view.has(node, view.asked) => finish(Some(node), remove, here, view),
+        Some(node) if view.has_replicated(node, view.asked) => {
+            finish(Some(node), remove, here, view)
+        }
         Some(_) => Step::Wait,
     }
 }
 
-/// Only as far as it can still be undone: whoever votes may have been needed for a commit.
+/// Rolls back a move unless the new replica is already a voter, which a commit may have relied on.
 fn undo(Move { add, remove, .. }: Move, here: NodeId, view: &GroupView) -> Step {
     let arrived = add.is_some_and(|node| view.voters.contains(&node));
     let departed = remove.is_some_and(|node| !view.voters.contains(&node));
@@ -84,23 +85,24 @@ fn undo(Move { add, remove, .. }: Move, here: NodeId, view: &GroupView) -> Step 
     }
 }
 
-/// Changes voters only if a majority of those that remain is heard: the change itself would
-/// otherwise be the end of the group.
+/// Changes the voters only if a majority of the new voters is reachable. Otherwise the change would
+/// make the group unavailable.
 fn finish(promote: Option<NodeId>, remove: Option<NodeId>, here: NodeId, view: &GroupView) -> Step {
-    let stay = view.voters.iter().copied().filter(|node| Some(*node) != remove);
-    let after: Vec<_> = stay.chain(promote).collect();
-    let heard = after.iter().filter(|node| view.hears(here, **node)).count();
-    if after.len() < 2 * heard { Step::Finish { promote, remove } } else { Step::Wait }
+    let remaining = view.voters.iter().copied().filter(|node| Some(*node) != remove);
+    let after: Vec<_> = remaining.chain(promote).collect();
+    let reachable = after.iter().filter(|node| view.is_reachable(here, **node)).count();
+    if after.len() < 2 * reachable { Step::Finish { promote, remove } } else { Step::Wait }
 }
 
-fn rest(placement: &Placement, here: NodeId, view: &GroupView) -> Step {
+fn maintain(placement: &Placement, here: NodeId, view: &GroupView) -> Step {
     let stray = view.learners.iter().find(|node| placement.replica(**node).is_none());
     if let Some(node) = stray {
         return Step::Finish { promote: None, remove: Some(*node) };
     }
     let preferred = placement.preferred;
     let may_lead = preferred != here && view.voters.contains(&preferred);
-    if may_lead && view.term_age_ms >= CALM_MS && view.has(preferred, view.commit) {
+    if may_lead && view.term_age_ms >= MIN_TENURE_MS && view.has_replicated(preferred, view.commit)
+    {
         return Step::Transfer(preferred);
     }
     Step::Wait
@@ -130,7 +132,7 @@ mod tests {
         }
     }
 
-    fn view(voters: &[u64], learners: &[u64], heard: &[(u64, u64)]) -> GroupView {
+    fn view(voters: &[u64], learners: &[u64], reachable: &[(u64, u64)]) -> GroupView {
         let nodes = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect();
         GroupView {
             voters: nodes(voters),
@@ -138,8 +140,11 @@ mod tests {
             settled: true,
             commit: Index(10),
             asked: Index(9),
-            matched: heard.iter().map(|(node, has)| (NodeId(*node), (Index(*has), true))).collect(),
-            term_age_ms: CALM_MS,
+            matched: reachable
+                .iter()
+                .map(|(node, has)| (NodeId(*node), (Index(*has), true)))
+                .collect(),
+            term_age_ms: MIN_TENURE_MS,
         }
     }
 
@@ -148,48 +153,48 @@ mod tests {
     }
 
     #[test]
-    fn a_move_goes_from_learner_to_voter_to_end() {
+    fn move_adds_learner_then_promotes_then_ends() {
         let placement = placement(&[1, 2, 3], moving(false));
-        let look = |view: &GroupView| step(&placement, NodeId(2), view);
-        assert_eq!(look(&view(&[1, 2, 3], &[], &[(1, 10), (3, 10)])), Step::AddLearner(D));
-        assert_eq!(look(&view(&[1, 2, 3], &[4], &[(3, 10), (4, 8)])), Step::Wait);
+        let next_step = |view: &GroupView| step(&placement, NodeId(2), view);
+        assert_eq!(next_step(&view(&[1, 2, 3], &[], &[(1, 10), (3, 10)])), Step::AddLearner(D));
+        assert_eq!(next_step(&view(&[1, 2, 3], &[4], &[(3, 10), (4, 8)])), Step::Wait);
         let finish = Step::Finish { promote: Some(D), remove: Some(A) };
-        assert_eq!(look(&view(&[1, 2, 3], &[4], &[(3, 10), (4, 9)])), finish);
-        assert_eq!(look(&view(&[2, 3, 4], &[], &[])), Step::End { done: true });
+        assert_eq!(next_step(&view(&[1, 2, 3], &[4], &[(3, 10), (4, 9)])), finish);
+        assert_eq!(next_step(&view(&[2, 3, 4], &[], &[])), Step::End { done: true });
         let unsettled = GroupView { settled: false, ..view(&[2, 3, 4], &[], &[]) };
-        assert_eq!(look(&unsettled), Step::Wait);
+        assert_eq!(next_step(&unsettled), Step::Wait);
     }
 
     #[test]
-    fn a_change_that_would_silence_the_group_waits() {
+    fn change_without_reachable_majority_waits() {
         let shrink = Some(Move { add: None, remove: Some(A), since_ms: 0, cancelled: false });
         let placement = placement(&[1, 2, 3], shrink);
         assert_eq!(step(&placement, NodeId(2), &view(&[1, 2, 3], &[], &[(1, 10)])), Step::Wait);
-        let heard = view(&[1, 2, 3], &[], &[(3, 10)]);
+        let reachable = view(&[1, 2, 3], &[], &[(3, 10)]);
         let finish = Step::Finish { promote: None, remove: Some(A) };
-        assert_eq!(step(&placement, NodeId(2), &heard), finish);
+        assert_eq!(step(&placement, NodeId(2), &reachable), finish);
     }
 
     #[test]
-    fn a_cancelled_move_is_undone_while_nothing_depends_on_it() {
+    fn cancelled_move_rolls_back_until_promotion() {
         let placement = placement(&[1, 2, 3], moving(true));
-        let look = |view: &GroupView| step(&placement, NodeId(2), view);
+        let next_step = |view: &GroupView| step(&placement, NodeId(2), view);
         let undo = Step::Finish { promote: None, remove: Some(D) };
-        assert_eq!(look(&view(&[1, 2, 3], &[4], &[])), undo);
-        assert_eq!(look(&view(&[1, 2, 3], &[], &[])), Step::End { done: false });
-        assert_eq!(look(&view(&[2, 3, 4], &[], &[])), Step::End { done: true });
+        assert_eq!(next_step(&view(&[1, 2, 3], &[4], &[])), undo);
+        assert_eq!(next_step(&view(&[1, 2, 3], &[], &[])), Step::End { done: false });
+        assert_eq!(next_step(&view(&[2, 3, 4], &[], &[])), Step::End { done: true });
     }
 
     #[test]
-    fn the_preferred_one_leads_when_it_has_everything_and_all_is_calm() {
+    fn leadership_transfers_to_caught_up_preferred_leader_after_min_tenure() {
         let placement = placement(&[1, 2, 3], None);
-        let look = |view: &GroupView| step(&placement, NodeId(2), view);
-        assert_eq!(look(&view(&[1, 2, 3], &[], &[(1, 10)])), Step::Transfer(A));
-        assert_eq!(look(&view(&[1, 2, 3], &[], &[(1, 9)])), Step::Wait);
+        let next_step = |view: &GroupView| step(&placement, NodeId(2), view);
+        assert_eq!(next_step(&view(&[1, 2, 3], &[], &[(1, 10)])), Step::Transfer(A));
+        assert_eq!(next_step(&view(&[1, 2, 3], &[], &[(1, 9)])), Step::Wait);
         let young = GroupView { term_age_ms: 5, ..view(&[1, 2, 3], &[], &[(1, 10)]) };
-        assert_eq!(look(&young), Step::Wait);
+        assert_eq!(next_step(&young), Step::Wait);
         assert_eq!(step(&placement, A, &view(&[1, 2, 3], &[], &[])), Step::Wait);
         let stray = Step::Finish { promote: None, remove: Some(D) };
-        assert_eq!(look(&view(&[1, 2, 3], &[4], &[])), stray);
+        assert_eq!(next_step(&view(&[1, 2, 3], &[4], &[])), stray);
     }
 }

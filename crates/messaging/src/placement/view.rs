@@ -1,39 +1,39 @@
-//! A group, as its leader sees it.
+//! The leader's view of a Raft group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{Index, NodeId};
 
-/// What [`step`](super::step) has to know of a group.
+/// The input of [`step`](super::step()).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupView {
-    /// Who votes.
+    /// The voters.
     pub voters: BTreeSet<NodeId>,
-    /// Who only gets the log.
+    /// The learners.
     pub learners: BTreeSet<NodeId>,
     /// The membership is not joint, and it and an entry of this leader's term are committed.
     pub settled: bool,
-    /// What is committed.
+    /// The commit index.
     pub commit: Index,
-    /// What was committed when this leader first saw the learner of the move under way. While
-    /// writes go on nobody but the leader has what is committed now, so this is what a learner
-    /// must have to be promoted.
+    /// The commit index when this leader first saw the current move's learner, which must reach it
+    /// to be promoted. Under continuous writes, a learner might never reach the current commit
+    /// index.
     pub asked: Index,
-    /// What each other member has durable, and whether it is heard.
+    /// The match index and reachability of each other member.
     pub matched: BTreeMap<NodeId, (Index, bool)>,
-    /// How long this leader has led, in milliseconds. A node that is being emptied says
-    /// `u64::MAX`: it hands over at once.
+    /// This leader's tenure in milliseconds. A draining node passes `u64::MAX` to transfer
+    /// leadership immediately.
     pub term_age_ms: u64,
 }
 
 impl GroupView {
-    /// Whether this member is heard. The leader hears itself.
-    pub(super) fn hears(&self, here: NodeId, node: NodeId) -> bool {
+    /// Returns true if `node` is reachable or is the leader `here`.
+    pub(super) fn is_reachable(&self, here: NodeId, node: NodeId) -> bool {
         node == here || self.matched.get(&node).is_some_and(|(_, reachable)| *reachable)
     }
 
-    /// Whether this member is heard and has all up to here.
-    pub(super) fn has(&self, node: NodeId, index: Index) -> bool {
+    /// Returns true if `node` is reachable and has replicated `index`.
+    pub(super) fn has_replicated(&self, node: NodeId, index: Index) -> bool {
         self.matched.get(&node).is_some_and(|(matched, reachable)| *reachable && index <= *matched)
     }
 }

@@ -1,4 +1,4 @@
-//! What each command does to a queue.
+//! Applies commands to a queue.
 
 use std::collections::BTreeMap;
 
@@ -6,18 +6,18 @@ use bytes::Bytes;
 use consensus::Index;
 use serde::{Deserialize, Serialize};
 
-use super::capacity::ByAge;
-use super::correlation_index::Replies;
+use super::capacity::EvictionIndex;
+use super::correlation_index::CorrelationIndex;
 use super::retention::{earlier, expiry};
 use super::table::{Removed, Table};
 use super::{
     IDEMPOTENCY_WINDOW_MS, MoveTask, Outgoing, Queue, QueueCommand, SOURCE_WINDOW_MS, Source,
 };
-use super::{Stored, Why};
+use super::{QueuedMessage, SettleReason};
 use crate::bits::Bits;
 use crate::config::QueueConfig;
-use crate::dedup::Answered;
-use crate::dispatch::{Progress, Spec};
+use crate::dedup::IdempotentResult;
+use crate::dispatch::{Progress, Spec, is_superseded};
 use crate::extension::ExtensionCommand;
 use crate::frame::{self, Decoded};
 use crate::ids::{MessageId, Millis};
@@ -25,86 +25,86 @@ use crate::mutants::{self, Mutant};
 use crate::skip::Skip;
 use crate::subscription::SettleReply;
 
-/// What became of one message of a send.
+/// The result for one message of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendReply {
     /// Its id, or that of the message with the same dedup id.
     pub id: MessageId,
-    /// It was known already and not stored again.
+    /// True if it was deduplicated instead of stored.
     pub duplicate: bool,
 }
 
-/// Why a send was refused, whole.
+/// The reason why a send was rejected. None of its messages was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub enum Refused {
-    /// More messages than the queue may hold.
+pub enum SendRejection {
+    /// The queue would exceed its capacity in messages.
     #[error("it holds {len} of at most {max} messages")]
     TooMany {
-        /// How many it holds.
+        /// The current number of messages.
         len: u64,
-        /// How many it may hold.
+        /// The capacity.
         max: u64,
     },
-    /// More bytes than the queue may hold.
+    /// The queue would exceed its capacity in bytes.
     #[error("it holds {bytes} of at most {max} bytes")]
     TooBig {
-        /// How many it holds.
+        /// The current size.
         bytes: u64,
-        /// How many it may hold.
+        /// The capacity.
         max: u64,
     },
-    /// A priority that the queue does not have.
+    /// A priority exceeds the queue's maximum.
     #[error("priority {priority} exceeds the queue's max_priority of {max}")]
     Priority {
-        /// As sent.
+        /// The requested priority.
         priority: u8,
-        /// The highest it has.
+        /// The queue's maximum.
         max: u8,
     },
-    /// It does not know yet what it may hold: its leader is about to tell it.
+    /// The queue has not applied its settings yet. Its leader is about to propose them.
     #[error("the queue is still being created")]
     Unconfigured,
 }
 
-/// What a command answers.
+/// The reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueueReply {
     /// One for each message of a send.
     Sent(Vec<SendReply>),
     /// Nothing of a send was stored.
-    Refused(Refused),
+    Refused(SendRejection),
     /// One outcome for each message of a [`QueueCommand::Settle`].
     Settled(Vec<SettleReply>),
-    /// How many messages a purge removed.
+    /// The number of messages that a purge removed.
     Purged(u64),
-    /// A task as it is now.
+    /// The current state of a redrive task.
     Move(MoveTask),
-    /// No task was begun: this one runs.
+    /// No task was started, because this one is running.
     Moving(MoveTask),
     /// There is no such task.
     NoMove,
-    /// Done.
+    /// The command succeeded and has no result.
     Done,
     /// The entry is not a command of this version; nothing was done.
     NotUnderstood,
-    /// Nothing of a send was stored: its `Idempotency-Key` was that of other messages.
+    /// Nothing was stored: the `Idempotency-Key` was used with different messages.
     OtherMessages,
 }
 
 impl Queue {
-    /// Applies one log entry. The same entries in the same order always make the same state.
+    /// Applies one log entry, deterministically.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> QueueReply {
         let Ok(Decoded { stamp, command, records }) = frame::decode(payload) else {
             return self.apply_other(payload);
         };
         self.state.now = self.state.now.max(stamp);
-        self.answered.clear();
+        self.new_replies.clear();
         match command {
             QueueCommand::Send { idempotency_key, messages } => {
-                let place = Place { index, at: records };
+                let location = RecordLocation { index, at: records };
                 let sizes = messages.iter().map(|message| message.size);
                 let key = idempotency_key.map(|key| (key, frame::digest(payload, records, sizes)));
-                self.send(place, key, &messages)
+                self.send(location, key, &messages)
             }
             QueueCommand::Configure { version, config } => self.configure(version, config),
             QueueCommand::Delivered { progress } => self.delivered(&progress),
@@ -135,10 +135,10 @@ impl Queue {
         QueueReply::Done
     }
 
-    /// The key comes with a digest of the messages.
+    /// Stores a send unless it is a retry. `key` is the idempotency key and the messages' digest.
     fn send(
         &mut self,
-        place: Place,
+        location: RecordLocation,
         key: Option<(String, u64)>,
         messages: &[Outgoing],
     ) -> QueueReply {
@@ -153,60 +153,66 @@ impl Queue {
                 None => QueueReply::OtherMessages,
             };
         }
-        let known = self.known(messages);
-        if let Err(refused) = self.admit(messages, &known) {
+        let dedup = self.find_duplicates(messages);
+        if let Err(error) = self.admit(messages, &dedup) {
             self.state.counters.refused += 1;
-            return QueueReply::Refused(refused);
+            return QueueReply::Refused(error);
         }
-        let replies = self.store(place, messages, &known);
+        let replies = self.store(location, messages, &dedup);
         if let Some((key, digest)) = key {
             let until = now.saturating_add(IDEMPOTENCY_WINDOW_MS);
-            self.state.results.insert(&key, Answered::new(runs(&replies), digest), until);
+            self.state.results.insert(&key, IdempotentResult::new(runs(&replies), digest), until);
         }
         QueueReply::Sent(replies)
     }
 
-    /// Which messages are known already: by an earlier send, or earlier in this one.
-    fn known(&self, messages: &[Outgoing]) -> Vec<Known> {
-        let mut here = BTreeMap::new();
-        let known = messages.iter().enumerate().map(|(at, message)| {
-            let Some(key) = dedup_key(message) else { return Known::New };
+    /// Finds the messages that duplicate one of an earlier send or an earlier one of this send.
+    fn find_duplicates(&self, messages: &[Outgoing]) -> Vec<DedupStatus> {
+        let mut in_batch = BTreeMap::new();
+        let dedup = messages.iter().enumerate().map(|(at, message)| {
+            let Some(key) = dedup_key(message) else { return DedupStatus::New };
             if let Some(id) = self.state.dedup.get(&key) {
-                return Known::Before(*id);
+                return DedupStatus::InWindow(*id);
             }
-            match here.get(&key) {
-                Some(first) => Known::Here(*first),
+            match in_batch.get(&key) {
+                Some(first) => DedupStatus::InBatch(*first),
                 None => {
-                    here.insert(key, at);
-                    Known::New
+                    in_batch.insert(key, at);
+                    DedupStatus::New
                 }
             }
         });
-        known.collect()
+        dedup.collect()
     }
 
-    fn admit(&mut self, messages: &[Outgoing], known: &[Known]) -> Result<(), Refused> {
-        // Whatever is taken before its limits are known may be beyond them.
-        if self.state.version == 0 && !mutants::is(Mutant::TakenUnconfigured) {
-            return Err(Refused::Unconfigured);
+    fn admit(&mut self, messages: &[Outgoing], dedup: &[DedupStatus]) -> Result<(), SendRejection> {
+        // A send accepted before the limits are known could exceed them.
+        let skips_check = mutants::is(Mutant::TakenUnconfigured);
+        if self.state.version == 0 && !skips_check {
+            return Err(SendRejection::Unconfigured);
         }
         let max = self.state.config.max_priority;
         if let Some(Outgoing { priority, .. }) = messages.iter().find(|it| it.priority > max) {
-            return Err(Refused::Priority { priority: *priority, max });
+            return Err(SendRejection::Priority { priority: *priority, max });
         }
-        let new = messages.iter().zip(known).filter(|(_, known)| matches!(known, Known::New));
-        self.make_room(new.map(|(message, _)| message))
+        let new = messages.iter().zip(dedup).filter(|(_, dedup)| matches!(dedup, DedupStatus::New));
+        self.ensure_capacity(new.map(|(message, _)| message))
     }
 
-    fn store(&mut self, place: Place, messages: &[Outgoing], known: &[Known]) -> Vec<SendReply> {
+    fn store(
+        &mut self,
+        location: RecordLocation,
+        messages: &[Outgoing],
+        dedup: &[DedupStatus],
+    ) -> Vec<SendReply> {
         let mut replies: Vec<SendReply> = Vec::with_capacity(messages.len());
-        let mut at = place.at;
-        for (message, known) in messages.iter().zip(known) {
-            let reply = match known {
-                Known::Before(id) => SendReply { id: *id, duplicate: true },
-                Known::Here(first) => SendReply { duplicate: true, ..replies[*first] },
-                Known::New => {
-                    let id = self.store_one(Place { at, ..place }, message);
+        let mut at = location.at;
+        for (message, dedup) in messages.iter().zip(dedup) {
+            let reply = match dedup {
+                DedupStatus::InWindow(id) => SendReply { id: *id, duplicate: true },
+                DedupStatus::InBatch(first) => SendReply { duplicate: true, ..replies[*first] },
+                DedupStatus::New => {
+                    let id = self.store_one(RecordLocation { at, ..location }, message);
                     SendReply { id, duplicate: false }
                 }
             };
@@ -216,19 +222,19 @@ impl Queue {
         replies
     }
 
-    pub(super) fn store_one(&mut self, place: Place, message: &Outgoing) -> MessageId {
-        let Self { state, dispatcher, ages, live, answered, .. } = self;
+    pub(super) fn store_one(&mut self, location: RecordLocation, message: &Outgoing) -> MessageId {
+        let Self { state, dispatcher, eviction, live, new_replies, .. } = self;
         let (id, now) = (state.next, state.now);
-        // What is moved here has been waited for already.
+        // The queue's delay does not apply to dead-lettered or redriven messages.
         let delay = if message.source.is_some() { 0 } else { state.config.delay_ms };
         let delay = message.delay_ms.unwrap_or(delay);
         let (own, of_queue) = (expiry(now, message.ttl_ms), expiry(now, state.config.ttl_ms));
         if let Some(masked) = &mut state.masked_expiries {
             masked.insert(id.0, own, of_queue);
         }
-        let stored = Stored {
-            index: place.index,
-            at: u32::try_from(place.at).expect("an entry is far below 4 GiB"),
+        let stored = QueuedMessage {
+            index: location.index,
+            at: u32::try_from(location.at).expect("an entry is far below 4 GiB"),
             size: message.size,
             priority: message.priority,
             sent_ms: now,
@@ -237,12 +243,12 @@ impl Queue {
             group: message.group.or(state.config.fifo.then_some(0)),
             source: message.source.filter(|_| message.dead_lettered),
         };
-        if let Some(ages) = ages {
-            ages.insert(id.0, stored.priority, stored.size);
+        if let Some(eviction) = eviction {
+            eviction.insert(id.0, stored.priority, stored.size);
         }
         state.table.push(id.0, &stored);
         live.insert(stored.index.0);
-        let Stored { priority, group, due_ms: due, expires_ms: expires, .. } = stored;
+        let QueuedMessage { priority, group, due_ms: due, expires_ms: expires, .. } = stored;
         dispatcher.add(id.0, Spec { priority, group, due, expires });
         state.next = MessageId(id.0 + 1);
         state.bytes += message.size.total();
@@ -250,7 +256,7 @@ impl Queue {
         if let Some(correlation) = message.correlation
             && state.replies.insert(correlation, id.0)
         {
-            answered.push(correlation);
+            new_replies.push(correlation);
         }
         if let Some(key) = dedup_key(message) {
             let window = match message.source {
@@ -263,12 +269,13 @@ impl Queue {
     }
 
     fn configure(&mut self, version: u64, config: QueueConfig) -> QueueReply {
-        // A leader may be behind the one before it.
-        if self.state.version <= version || mutants::is(Mutant::OldSettings) {
+        // Ignore stale settings from a leader whose catalog lags.
+        let accepts_stale = mutants::is(Mutant::OldSettings);
+        if version >= self.state.version || accepts_stale {
             self.state.version = version;
             let previous = std::mem::replace(&mut self.state.config, config);
             self.apply_ttl_to_backlog(previous.ttl_ms);
-            self.ages = ByAge::of(&self.state.config, &self.state.table);
+            self.eviction = EvictionIndex::of(&self.state.config, &self.state.table);
         }
         QueueReply::Done
     }
@@ -276,7 +283,7 @@ impl Queue {
     fn delivered(&mut self, progress: &[(u64, Progress)]) -> QueueReply {
         for (id, progress) in progress {
             let Some(slot) = self.state.table.get_mut(*id) else { continue };
-            self.state.counters.redelivered += again(slot.attempts(), progress.attempts);
+            self.state.counters.redelivered += redeliveries(slot.attempts(), progress.attempts);
             let progress = progress.following(slot.progress());
             if Some(progress.epoch) != self.epoch {
                 self.dispatcher.restore(*id, slot.spec(), &progress);
@@ -286,21 +293,21 @@ impl Queue {
         QueueReply::Done
     }
 
-    pub(super) fn settle(&mut self, why: Why, items: &[(u64, u32)]) -> Vec<SettleReply> {
+    pub(super) fn settle(&mut self, why: SettleReason, items: &[(u64, u32)]) -> Vec<SettleReply> {
         let replies = items.iter().map(|(id, delivery)| {
             let Some(slot) = self.state.table.get(*id) else { return SettleReply::Unknown };
-            let known = slot.attempts();
-            if *delivery < known && !mutants::is(Mutant::LateAckSettles) {
+            let attempts = slot.attempts();
+            if is_superseded(*delivery, attempts) {
                 return SettleReply::Late;
             }
             let counters = &mut self.state.counters;
-            counters.redelivered += again(known, *delivery);
+            counters.redelivered += redeliveries(attempts, *delivery);
             match why {
-                Why::Acked => counters.acked += 1,
-                Why::DeadLettered => counters.dead_lettered += 1,
-                Why::Expired => counters.expired += 1,
-                Why::Discarded => counters.discarded += 1,
-                Why::Redriven => counters.redriven += 1,
+                SettleReason::Acked => counters.acked += 1,
+                SettleReason::DeadLettered => counters.dead_lettered += 1,
+                SettleReason::Expired => counters.expired += 1,
+                SettleReason::Discarded => counters.discarded += 1,
+                SettleReason::Redriven => counters.redriven += 1,
             }
             self.remove(MessageId(*id));
             SettleReply::Settled
@@ -308,7 +315,7 @@ impl Queue {
         replies.collect()
     }
 
-    /// A message is here no more.
+    /// Removes a message from the table and all indexes.
     pub(super) fn remove(&mut self, id: MessageId) {
         let Some(Removed { slot, alone }) = self.state.table.remove(id.0) else { return };
         self.state.bytes -= slot.size().total();
@@ -317,24 +324,25 @@ impl Queue {
             masked.remove(id.0);
         }
         self.dispatcher.forget(id.0);
-        if alone || mutants::is(Mutant::NeighbourDropped) {
+        let ignores_neighbors = mutants::is(Mutant::NeighbourDropped);
+        if alone || ignores_neighbors {
             self.live.remove(slot.index().0);
         }
-        if let Some(ages) = &mut self.ages {
-            ages.remove(id.0, slot.priority(), slot.size());
+        if let Some(eviction) = &mut self.eviction {
+            eviction.remove(id.0, slot.priority(), slot.size());
         }
     }
 
     fn purge(&mut self) -> QueueReply {
         let removed = self.len();
         self.state.table = Table::default();
-        self.state.replies = Replies::default();
+        self.state.replies = CorrelationIndex::default();
         if let Some(masked) = &mut self.state.masked_expiries {
             masked.clear();
         }
         self.live = Bits::default();
         self.state.bytes = 0;
-        self.ages = ByAge::of(&self.state.config, &self.state.table);
+        self.eviction = EvictionIndex::of(&self.state.config, &self.state.table);
         self.state.counters.purged += removed;
         self.dispatcher.clear();
         QueueReply::Purged(removed)
@@ -347,7 +355,7 @@ impl Queue {
     }
 }
 
-/// Neighbours among the replies of one send: what is remembered of a batch is small.
+/// Run-length encoding of a send's replies, which keeps the idempotency window small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Run {
     first: MessageId,
@@ -378,27 +386,28 @@ fn runs(replies: &[SendReply]) -> Vec<Run> {
     runs
 }
 
-/// Where the next record is.
+/// The location of a record in the log.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct RecordLocation {
     pub(super) index: Index,
     pub(super) at: usize,
 }
 
-enum Known {
+/// The deduplication status of one message of a send.
+enum DedupStatus {
     New,
-    Before(MessageId),
-    /// As this earlier message of the same send.
-    Here(usize),
+    InWindow(MessageId),
+    /// Duplicates the message at this position of the same send.
+    InBatch(usize),
 }
 
-/// How many redeliveries lie between what was known and this delivery.
-fn again(known: u32, delivery: u32) -> u64 {
+/// Counts the redeliveries after delivery number `previous`, up to `delivery`.
+fn redeliveries(previous: u32, delivery: u32) -> u64 {
     let first = u32::from(!mutants::is(Mutant::FirstCountsAsAgain));
-    u64::from(delivery.saturating_sub(known.max(first)))
+    u64::from(delivery.saturating_sub(previous.max(first)))
 }
 
-/// Users' ids and sources must not meet: one begins with `u`, the other with `s`.
+/// Returns the deduplication key. The prefixes `s` and `u` keep sources and user ids apart.
 fn dedup_key(message: &Outgoing) -> Option<String> {
     match (&message.source, &message.dedup_id) {
         (Some(_), _) if mutants::is(Mutant::SourceForgotten) => None,

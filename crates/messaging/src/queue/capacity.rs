@@ -1,7 +1,7 @@
-//! Whether a send fits, and what it takes the place of.
+//! Capacity checks, and eviction under [`Overflow::DropOldest`].
 
 use super::table::Table;
-use super::{Outgoing, Queue, Refused};
+use super::{Outgoing, Queue, SendRejection};
 use crate::bits::Bits;
 use crate::config::{Overflow, QueueConfig};
 use crate::dispatch::LEVELS;
@@ -9,10 +9,9 @@ use crate::frame::RecordSize;
 use crate::ids::MessageId;
 use crate::mutants::{self, Mutant};
 
-/// All messages of a queue, by priority and age: what a queue that drops its oldest asks. It
-/// follows from the table and is not part of a snapshot.
+/// All messages in eviction order: by priority, then by age. Derived from the table.
 #[derive(Clone, Debug)]
-pub(super) struct ByAge {
+pub(super) struct EvictionIndex {
     levels: Vec<Level>,
 }
 
@@ -23,17 +22,17 @@ struct Level {
     bytes: u64,
 }
 
-impl ByAge {
-    /// `None` for a queue that drops nothing: then it costs nothing.
+impl EvictionIndex {
+    /// Builds the index, or returns `None` if the queue does not evict.
     pub(super) fn of(config: &QueueConfig, table: &Table) -> Option<Self> {
         if config.overflow == Overflow::Reject {
             return None;
         }
-        let mut ages = Self { levels: vec![Level::default(); LEVELS] };
+        let mut eviction = Self { levels: vec![Level::default(); LEVELS] };
         for (id, slot) in table.iter() {
-            ages.insert(id, slot.priority(), slot.size());
+            eviction.insert(id, slot.priority(), slot.size());
         }
-        Some(ages)
+        Some(eviction)
     }
 
     pub(super) fn insert(&mut self, id: u64, priority: u8, size: RecordSize) {
@@ -50,12 +49,12 @@ impl ByAge {
         level.bytes -= size.total();
     }
 
-    /// What goes first, of priorities up to this one.
+    /// Returns the next message to evict among those with at most this priority.
     fn oldest(&self, priority: u8) -> Option<u64> {
         self.levels[..=usize::from(priority)].iter().find_map(|level| level.ids.first())
     }
 
-    /// How many messages and bytes there are of priorities up to this one.
+    /// Returns the count and size of the messages with at most this priority.
     fn up_to(&self, priority: u8) -> (u64, u64) {
         let levels = self.levels[..=usize::from(priority)].iter();
         levels.fold((0, 0), |(len, bytes), level| (len + level.len, bytes + level.bytes))
@@ -63,12 +62,12 @@ impl ByAge {
 }
 
 impl Queue {
-    /// Makes sure that these messages fit, all of them or none. Drops older ones for them if the
-    /// settings say so; a refused send drops nothing.
-    pub(super) fn make_room<'a>(
+    /// Ensures that all `new` messages fit, evicting older ones if the queue is configured to. A
+    /// rejected send evicts nothing.
+    pub(super) fn ensure_capacity<'a>(
         &mut self,
         new: impl Iterator<Item = &'a Outgoing>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), SendRejection> {
         let max = self.state.config.max_priority;
         let (mut len, mut bytes, mut lowest) = (0, 0_u64, u8::MAX);
         for message in new {
@@ -82,16 +81,17 @@ impl Queue {
         if len == 0 || self.fits(len, bytes).is_ok() {
             return Ok(());
         }
-        // A queue that once had more levels still has what was sent to them.
+        // The queue can still hold messages above a `max_priority` that was lowered.
         let lowest = lowest.min(max);
-        let (less, smaller) = self.ages.as_ref().map_or((0, 0), |ages| ages.up_to(lowest));
-        let (held, held_bytes) = (self.len() - less, self.state.bytes - smaller);
-        self.fits_beside((held, held_bytes), len, bytes).map_err(|refused| {
-            // What is told is what it holds, not what it would hold.
-            self.fits(len, bytes).err().unwrap_or(refused)
+        let (evictable, evictable_bytes) =
+            self.eviction.as_ref().map_or((0, 0), |eviction| eviction.up_to(lowest));
+        let (used, used_bytes) = (self.len() - evictable, self.state.bytes - evictable_bytes);
+        self.fits_beside(used, used_bytes, len, bytes).map_err(|error| {
+            // Report the actual usage, not the usage after eviction.
+            self.fits(len, bytes).err().unwrap_or(error)
         })?;
         while self.fits(len, bytes).is_err() {
-            let oldest = self.ages.as_ref().and_then(|ages| ages.oldest(lowest));
+            let oldest = self.eviction.as_ref().and_then(|eviction| eviction.oldest(lowest));
             let oldest = oldest.expect("dropping these messages frees enough capacity");
             self.remove(MessageId(oldest));
             self.state.counters.dropped += 1;
@@ -99,18 +99,24 @@ impl Queue {
         Ok(())
     }
 
-    fn fits(&self, len: u64, bytes: u64) -> Result<(), Refused> {
-        self.fits_beside((self.len(), self.state.bytes), len, bytes)
+    fn fits(&self, len: u64, bytes: u64) -> Result<(), SendRejection> {
+        self.fits_beside(self.len(), self.state.bytes, len, bytes)
     }
 
-    fn fits_beside(&self, held: (u64, u64), len: u64, bytes: u64) -> Result<(), Refused> {
+    fn fits_beside(
+        &self,
+        used: u64,
+        used_bytes: u64,
+        len: u64,
+        bytes: u64,
+    ) -> Result<(), SendRejection> {
         let config = &self.state.config;
-        let (held, held_bytes) = held;
-        if held.saturating_add(len) > config.max_messages {
-            return Err(Refused::TooMany { len: held, max: config.max_messages });
+
+        if used.saturating_add(len) > config.max_messages {
+            return Err(SendRejection::TooMany { len: used, max: config.max_messages });
         }
-        if held_bytes.saturating_add(bytes) > config.max_bytes {
-            return Err(Refused::TooBig { bytes: held_bytes, max: config.max_bytes });
+        if used_bytes.saturating_add(bytes) > config.max_bytes {
+            return Err(SendRejection::TooBig { bytes: used_bytes, max: config.max_bytes });
         }
         Ok(())
     }

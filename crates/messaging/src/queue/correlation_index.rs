@@ -1,6 +1,6 @@
-//! Messages by what they answer: how one that waits for a reply finds it among many.
+//! The index from correlation id to message, for request-reply.
 //!
-//! Only messages that name a correlation are here, so a queue without replies pays nothing.
+//! Only messages with a correlation id are indexed, so other queues pay nothing.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -9,13 +9,13 @@ use super::{MessageId, Queue};
 
 /// The first message of each correlation that is still stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Replies {
+pub(super) struct CorrelationIndex {
     by_correlation: OrdMap<u64, u64>,
     by_id: OrdMap<u64, u64>,
 }
 
-impl Replies {
-    /// A message answers this. Whether nothing did so before.
+impl CorrelationIndex {
+    /// Indexes a reply. Returns false if the correlation already has one.
     pub(super) fn insert(&mut self, correlation: u64, id: u64) -> bool {
         if self.by_correlation.contains_key(&correlation) {
             return false;
@@ -33,22 +33,22 @@ impl Replies {
 }
 
 impl Queue {
-    /// The first message that answers this, by the hash of its correlation: another text may have
-    /// the same, so look at what it is.
+    /// Returns the first reply whose correlation id has this hash. Hashes can collide, so the
+    /// caller must compare the id itself.
     #[must_use]
     pub fn by_correlation(&self, hash: u64) -> Option<MessageId> {
         self.state.replies.by_correlation.get(&hash).copied().map(MessageId)
     }
 
-    /// How often the message was delivered.
+    /// Returns the delivery count of a message.
     #[must_use]
     pub fn deliveries(&self, id: MessageId) -> u32 {
         self.dispatcher.attempts(id.0)
     }
 
-    /// The correlations that were answered since this was last called. For who keeps those that
-    /// wait; nobody else has to call it, as it holds those of one command at most.
+    /// Takes the correlation hashes of the replies that the last command stored, so that the caller
+    /// can wake waiting requests. Calling it is optional.
     pub fn take_answered(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.answered)
+        std::mem::take(&mut self.new_replies)
     }
 }

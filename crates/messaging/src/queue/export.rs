@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use consensus::Index;
 
-use super::apply::Place;
+use super::apply::RecordLocation;
 use super::{Queue, QueueCommand, QueueReply, State};
 use crate::export::{Export, StatePart};
 use crate::frame::{self, Decoded};
@@ -44,7 +44,7 @@ impl QueueDraft {
             // The reply to a duplicate names an earlier message. A forced recovery skips ids.
             if reply.id >= queue.state.next {
                 queue.state.next = reply.id;
-                queue.store_one(Place { index, at }, message);
+                queue.store_one(RecordLocation { index, at }, message);
             }
             at += usize::try_from(message.size.total()).expect("a record fits into an entry");
         }
@@ -97,7 +97,7 @@ mod tests {
     use crate::config::QueueConfig;
     use crate::frame::{Envelope, Records};
     use crate::ids::MessageId;
-    use crate::queue::{MoveOrder, Outgoing, SendReply, Why};
+    use crate::queue::{MoveOrder, Outgoing, SendReply, SettleReason};
     use crate::skip::SkipIds;
 
     const RESTORED_MS: u64 = 1_800_000_000_000;
@@ -133,7 +133,8 @@ mod tests {
         let mut queue = configured();
         queue.apply(Index(2), &send("a"));
         let mut draft = queue.draft();
-        let settle = QueueCommand::Settle { why: Why::Redriven, items: vec![(1, 0), (2, 0)] };
+        let settle =
+            QueueCommand::Settle { why: SettleReason::Redriven, items: vec![(1, 0), (2, 0)] };
         for (index, payload) in (3..).zip([send("a"), send("b"), send("b"), command(&settle)]) {
             let reply = queue.apply(Index(index), &payload);
             draft.observe(Index(index), &payload, &reply);

@@ -1,44 +1,46 @@
-//! What the leader of a queue does between two log entries.
+//! The leader's operations on a queue that need no log entry: receive, extend, release and peek.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Queue, RESERVED_MS, Stored};
+use super::{Queue, QueuedMessage, RESERVATION_TIMEOUT_MS};
 use crate::ack::AckId;
 use crate::config::Policy;
-use crate::dispatch::{Doomed, NotLeading, PerGroup, Progress, Release, Taken, Verdict};
+use crate::dispatch::{
+    LeasedMessage, NotLeading, PendingDeadLetter, PerGroup, Progress, Release, Verdict,
+};
 use crate::ids::{Epoch, MessageId, Millis};
 
-/// A message handed out, and where its body is.
+/// A delivered message and the location of its body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
-    /// Which delivery of which message.
-    pub taken: Taken,
-    /// What the queue keeps of it.
-    pub stored: Stored,
-    /// When it was delivered first.
+    /// The lease.
+    pub taken: LeasedMessage,
+    /// The message's metadata.
+    pub stored: QueuedMessage,
+    /// The time of its first delivery.
     pub first_ms: Millis,
 }
 
-/// What a receive hands out.
+/// The result of a receive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Received {
-    /// The life in which it was handed out: what ack ids name.
+    /// The leader epoch, for the ack ids.
     pub epoch: Epoch,
-    /// To the consumer.
+    /// The delivered messages.
     pub receipts: Vec<Receipt>,
-    /// When something that waits now may go.
+    /// The next time at which a message may become deliverable.
     pub next_due: Option<Millis>,
-    /// Consumers hold as many as they may: more may be there.
+    /// True if `max_in_flight` limited the result.
     pub capped: bool,
 }
 
 impl Queue {
-    /// Hands out up to `max` messages until `now + ack_timeout_ms`, or as the policy says: of a
-    /// group as many as there are, in order.
+    /// Leases up to `max` messages for `ack_timeout_ms`, or for the policy's timeout. A batch can
+    /// contain several messages of one group, in order.
     ///
     /// # Errors
     ///
-    /// While this node does not lead.
+    /// Fails if this node is not the leader.
     pub fn receive(
         &mut self,
         now: Millis,
@@ -48,12 +50,12 @@ impl Queue {
         let epoch = self.epoch.ok_or(NotLeading)?;
         let policy = self.advance(now);
         let until = now.saturating_add(ack_timeout_ms.unwrap_or(policy.ack_timeout_ms));
-        let room = self
+        let free_slots = self
             .state
             .config
             .max_in_flight
-            .map_or(u64::MAX, |most| most.saturating_sub(self.dispatcher.depth().in_flight));
-        let allowed = usize::try_from(room).unwrap_or(usize::MAX);
+            .map_or(u64::MAX, |limit| limit.saturating_sub(self.dispatcher.depth().in_flight));
+        let allowed = usize::try_from(free_slots).unwrap_or(usize::MAX);
         let taken = self.dispatcher.take(max.min(allowed), PerGroup::Many, until, epoch);
         let capped = allowed < max && taken.len() == allowed;
         let receipts = taken.into_iter().map(|taken| {
@@ -66,7 +68,7 @@ impl Queue {
         Ok(Received { epoch, receipts, next_due, capped })
     }
 
-    /// Lets time pass, which only a leader decides. Answers the policy it did so under.
+    /// Advances the dispatcher's clock, if this node leads. Returns the delivery policy.
     pub fn advance(&mut self, now: Millis) -> Policy {
         let policy = self.state.config.policy;
         if let Some(epoch) = self.epoch {
@@ -75,11 +77,11 @@ impl Queue {
         policy
     }
 
-    /// Whether a delivery is still its consumer's. Call [`Self::advance`] first.
+    /// Returns the status of a lease. Call [`Self::advance`] first.
     ///
     /// # Errors
     ///
-    /// While this node does not lead.
+    /// Fails if this node is not the leader.
     pub fn verdict(
         &self,
         id: MessageId,
@@ -90,52 +92,53 @@ impl Queue {
         Ok(self.dispatcher.verdict(id.0, delivery, epoch))
     }
 
-    /// Whether this was the last delivery of its message, and nobody holds it any more.
+    /// Returns true if `id` is the message's latest delivery and its lease has ended.
     #[must_use]
     pub fn was_last(&self, id: &AckId) -> bool {
         let is_last = self.dispatcher.attempts(id.message) == id.delivery;
         is_last && self.dispatcher.held(id.message).is_none()
     }
 
-    /// Keeps a message while its ack is on its way to the disk.
+    /// Extends a lease to `at_least` while its ack is being committed.
     pub fn hold_for_ack(&mut self, id: MessageId, at_least: Millis) {
         self.dispatcher.hold_for_ack(id.0, at_least);
     }
 
-    /// Holds a message until then.
+    /// Sets the deadline of a lease.
     pub fn extend(&mut self, id: MessageId, until: Millis) {
         self.dispatcher.extend(id.0, until);
     }
 
-    /// Gives a message back.
+    /// Returns a leased message for redelivery.
     pub fn release(&mut self, id: MessageId, how: Release) {
         let policy = self.state.config.policy;
         self.dispatcher.release(id.0, how, &policy);
     }
 
-    /// Takes back what did not reach its consumer.
-    pub fn untake(&mut self, taken: &[Taken]) {
+    /// Rolls back deliveries that did not reach their consumer.
+    pub fn untake(&mut self, taken: &[LeasedMessage]) {
         if self.epoch.is_some() {
             self.dispatcher.untake(taken);
         }
     }
 
-    /// Messages that this leader gives up, with what is kept of them.
+    /// Returns up to `max` messages that the leader must dead-letter or discard.
     #[must_use]
-    pub fn doomed(&self, max: usize) -> Vec<(Doomed, Stored)> {
+    pub fn doomed(&self, max: usize) -> Vec<(PendingDeadLetter, QueuedMessage)> {
         if self.epoch.is_none() {
             return Vec::new();
         }
-        let stored = |doomed: Doomed| {
+        let stored = |doomed: PendingDeadLetter| {
             let stored = self.state.table.get(doomed.id)?.stored();
             Some((doomed, stored))
         };
         self.dispatcher.doomed(max).into_iter().filter_map(stored).collect()
     }
 
-    /// The next messages in the order they would go, without taking them.
+    /// Returns the next `max` messages in delivery order, with their delivery counts, without
+    /// leasing them.
     #[must_use]
-    pub fn peek(&self, max: usize) -> Vec<(MessageId, u32, Stored)> {
+    pub fn peek(&self, max: usize) -> Vec<(MessageId, u32, QueuedMessage)> {
         let upcoming = self.dispatcher.upcoming().take(max);
         upcoming
             .filter_map(|id| {
@@ -145,26 +148,26 @@ impl Queue {
             .collect()
     }
 
-    /// Reserves up to `max` messages that are to be moved elsewhere: of those that were
-    /// dead-lettered from `group`, as in [`MoveOrder::only`](super::MoveOrder::only), or else of all.
+    /// Reserves up to `max` messages for a redrive. `group` selects dead letters by source, like
+    /// [`MoveOrder::only`](super::MoveOrder::only).
     ///
     /// # Errors
     ///
-    /// While this node does not lead.
+    /// Fails if this node is not the leader.
     pub fn reserve(
         &mut self,
         now: Millis,
         max: usize,
         group: Option<u64>,
-    ) -> Result<Vec<(MessageId, u32, Stored)>, NotLeading> {
+    ) -> Result<Vec<(MessageId, u32, QueuedMessage)>, NotLeading> {
         self.epoch.ok_or(NotLeading)?;
         self.advance(now);
         let Self { state, dispatcher, .. } = self;
         let mut reserved = Vec::new();
         for (id, slot) in state.table.iter() {
-            let wanted =
+            let is_selected =
                 group.is_none_or(|group| slot.source().is_some_and(|it| it.matches(group)));
-            if wanted && dispatcher.reserve(id, now.saturating_add(RESERVED_MS)) {
+            if is_selected && dispatcher.reserve(id, now.saturating_add(RESERVATION_TIMEOUT_MS)) {
                 reserved.push((MessageId(id), dispatcher.attempts(id), slot.stored()));
                 if reserved.len() >= max {
                     break;
@@ -174,14 +177,14 @@ impl Queue {
         Ok(reserved)
     }
 
-    /// Gives up reservations.
+    /// Releases reservations.
     pub fn unreserve(&mut self, ids: &[MessageId]) {
         for id in ids {
             self.dispatcher.unreserve(id.0);
         }
     }
 
-    /// What later leaders must be told, of up to `max` messages.
+    /// Takes the unreported delivery progress of up to `max` messages.
     pub fn take_progress(&mut self, max: usize) -> Vec<(u64, Progress)> {
         match self.epoch {
             Some(epoch) => self.dispatcher.take_progress(max, epoch),
@@ -189,7 +192,7 @@ impl Queue {
         }
     }
 
-    /// Takes back what [`Self::take_progress`] gave and the log did not take.
+    /// Requeues progress from [`Self::take_progress`] that failed to reach the log.
     pub fn report_again(&mut self, progress: &[(u64, Progress)]) {
         if self.epoch.is_some() {
             self.dispatcher.report_again(progress.iter().map(|(id, _)| *id));

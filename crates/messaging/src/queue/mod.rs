@@ -1,12 +1,12 @@
-//! A queue: messages until they are settled, by priority, with delays, groups and a capacity.
+//! The state machine of a queue, with priorities, delays, message groups and a capacity.
 //!
-//! Bodies stay in the log. Beside them a message takes some 50 bytes, as long as it is a plain one
-//! that waits its turn; a group, a delay, a time to live or a delivery costs about 150 more.
-//! What is replicated: the messages, the progress of those delivered, the dedup window, counters.
-//! What is the leader's own: the [`Dispatcher`].
+//! Bodies stay in the Raft log. A plain message takes about 50 bytes of memory; a group, delay, TTL
+//! or delivery adds about 150. The messages, their delivery progress, the deduplication window and
+//! the counters are replicated. The [`Dispatcher`] is local to the leader.
 //!
-//! **Invariant:** the capacity is never exceeded: it is checked where a send is applied.
-//! **Invariant:** a send is stored whole or refused whole.
+//! **Invariant:** the capacity is never exceeded, because it is checked when a send is applied.
+//!
+//! **Invariant:** a send is stored or rejected as a whole.
 
 mod apply;
 mod capacity;
@@ -24,38 +24,38 @@ use serde::{Deserialize, Serialize};
 
 use crate::bits::Bits;
 use crate::config::QueueConfig;
-use crate::dedup::{Answered, Window};
+use crate::dedup::{IdempotentResult, Window};
 use crate::dispatch::{Dispatcher, LEVELS, Progress};
 use crate::frame::RecordSize;
 use crate::ids::{Epoch, MessageId, Millis, SubscriptionId};
 use crate::mutants::{self, Mutant};
+use crate::snapshot;
 use table::Table;
 
-pub use apply::{QueueReply, Refused, SendReply};
+pub use crate::redrive_task::{MAX_TASKS, MoveOrder, MoveState, MoveTask};
+pub use apply::{QueueReply, SendRejection, SendReply};
 pub use export::QueueDraft;
 pub use leader::{Receipt, Received};
-pub use redrive::{
-    MAX_RATE, MAX_TASKS, MoveBatch, MoveOrder, MoveState, MoveStep, MoveTask, NextMove,
-};
+pub use redrive::{MAX_RATE, MoveBatch, MoveStep, NextMove};
 
-/// Most dedup ids remembered at once, per queue; then the oldest go early.
+/// Maximum number of dedup ids per queue; beyond it, the oldest are evicted.
 pub const MAX_DEDUP_IDS: usize = 1_000_000;
-/// Most results remembered under an `Idempotency-Key` at once, per queue.
+/// Maximum number of stored `Idempotency-Key` results per queue.
 pub const MAX_IDEMPOTENCY_KEYS: usize = 100_000;
-/// How long the result of a send is remembered under its `Idempotency-Key`.
+/// The time for which the result of a send is stored under its `Idempotency-Key`.
 pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
-/// How long a queue remembers what was dead-lettered or redriven into it.
+/// The deduplication window for messages that are dead-lettered or redriven into a queue.
 pub const SOURCE_WINDOW_MS: u64 = 3_600_000;
 
-/// How long messages stay reserved that are being moved: longer than any request takes.
-const RESERVED_MS: Millis = 120_000;
+/// Duration of a redrive's reservation. It exceeds every request timeout.
+const RESERVATION_TIMEOUT_MS: Millis = 120_000;
 
-/// What is logged in a queue's group. Variants are only ever added, at the end.
+/// A command in a queue's log. The order of the variants is part of the log format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueueCommand {
     /// Stores messages; their records follow the command.
     Send {
-        /// A repeat under the same key answers the first result.
+        /// A retry with the same key returns the original result.
         idempotency_key: Option<String>,
         /// One for each message.
         messages: Vec<Outgoing>,
@@ -67,25 +67,25 @@ pub enum QueueCommand {
         /// The settings.
         config: QueueConfig,
     },
-    /// What later leaders must know of deliveries.
+    /// Replicates delivery progress for later leaders.
     Delivered {
         /// Messages delivered and not settled.
         progress: Vec<(u64, Progress)>,
     },
     /// Removes messages.
     Settle {
-        /// Why.
-        why: Why,
-        /// Messages, each with the delivery that is settled.
+        /// The reason.
+        why: SettleReason,
+        /// The id and delivery number of each message.
         items: Vec<(u64, u32)>,
     },
     /// Removes every message.
     Purge,
-    /// Begins to move messages to other queues.
+    /// Starts a redrive task.
     BeginMove(MoveOrder),
-    /// Ends a task of this identity.
+    /// Cancels the redrive task with this id.
     CancelMove(u64),
-    /// Messages of a task are moved.
+    /// Records a batch that a redrive task has moved.
     AdvanceMove(MoveStep),
 }
 
@@ -109,21 +109,21 @@ impl crate::frame::Command for QueueCommand {
 pub struct Outgoing {
     /// Its record's lengths.
     pub size: RecordSize,
-    /// Higher goes first.
+    /// The priority. Higher is delivered first.
     pub priority: u8,
-    /// Not before this much later; absent: as the queue says.
+    /// The delivery delay. `None` uses the queue's.
     pub delay_ms: Option<u64>,
-    /// Not from this much later on.
+    /// The time to live.
     pub ttl_ms: Option<u64>,
-    /// The same id within the window is stored once.
+    /// Messages with the same id are stored once per deduplication window.
     pub dedup_id: Option<String>,
     /// The hash of its group.
     pub group: Option<u64>,
-    /// Where it was before, if it is moved: stored once for each such place.
+    /// The origin of a dead-lettered or redriven message, by which it is deduplicated.
     pub source: Option<Source>,
-    /// It is moved here because it was given up there, and may be brought back.
+    /// True for a dead letter, which can be redriven to its source.
     pub dead_lettered: bool,
-    /// The hash of what it answers: it is found by that.
+    /// The hash of a reply's correlation id, by which the requester finds it.
     pub correlation: Option<u64>,
 }
 
@@ -139,14 +139,16 @@ pub struct Source {
 }
 
 impl Source {
-    /// A message that a subscription gives up. What fails again after a seek is another dead letter.
+    /// Identifies a message that a subscription dead-letters. It includes the generation, so a
+    /// message that fails again after a seek is a new dead letter.
     #[must_use]
-    pub const fn of_subscription(
+    pub const fn from_subscription(
         group: u64,
-        (id, generation): (SubscriptionId, u32),
+        id: SubscriptionId,
+        generation: u32,
         message: u64,
     ) -> Self {
-        // Ids are counted from 1 and never come near the upper half.
+        // Subscription ids count from 1 and stay below 2^32.
         Self { group, subscription: id.0 | (generation as u64) << 32, message }
     }
 
@@ -163,52 +165,52 @@ impl Source {
         1 << 63 | id.0
     }
 
-    /// Whether `selector` is the source's group or selects its subscription.
+    /// Returns true if `selector` is the source's group or selects its subscription.
     fn matches(self, selector: u64) -> bool {
         self.group == selector
             || self.subscription_id().map(Self::subscription_selector) == Some(selector)
     }
 }
 
-/// Why messages are removed.
+/// The reason for removing messages from a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Why {
-    /// A consumer is done with them.
+pub enum SettleReason {
+    /// A consumer acked them.
     Acked,
     /// They are in the dead-letter queue.
     DeadLettered,
     /// They expired, and there is no dead-letter queue.
     Expired,
-    /// They were delivered as often as they may be, and there is no dead-letter queue.
+    /// They ran out of deliveries, and there is no dead-letter queue.
     Discarded,
-    /// They are back where they came from.
+    /// A redrive moved them.
     Redriven,
 }
 
-/// What a queue keeps of a message, beside its deliveries.
+/// The metadata and log location of a queued message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stored {
+pub struct QueuedMessage {
     /// The log entry that holds it.
     pub index: Index,
-    /// Where in the entry its record begins, in bytes.
+    /// The byte offset of its record in the entry.
     pub at: u32,
     /// The record's lengths.
     pub size: RecordSize,
-    /// Higher goes first.
+    /// The priority. Higher is delivered first.
     pub priority: u8,
-    /// When it was sent.
+    /// The send time.
     pub sent_ms: Millis,
-    /// Not before this.
+    /// The earliest delivery time.
     pub due_ms: Millis,
-    /// Not from this on. 0: never expires.
+    /// The expiry time; 0 means never.
     pub expires_ms: Millis,
     /// The hash of its group.
     pub group: Option<u64>,
-    /// Where it was dead-lettered from.
+    /// The origin of a dead letter.
     pub source: Option<Source>,
 }
 
-/// What has happened so far.
+/// The lifetime counters of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// Messages stored.
@@ -219,21 +221,21 @@ pub struct Counters {
     pub redelivered: u64,
     /// Messages moved to the dead-letter queue.
     pub dead_lettered: u64,
-    /// Messages that expired, and went nowhere.
+    /// Messages that expired and were not dead-lettered.
     pub expired: u64,
-    /// Messages given up without a dead-letter queue.
+    /// Messages that ran out of deliveries without a dead-letter queue.
     pub discarded: u64,
-    /// Messages moved back to where they came from.
+    /// Messages moved by a redrive.
     pub redriven: u64,
     /// Messages purged.
     pub purged: u64,
-    /// Sends refused because the queue was full.
+    /// Sends rejected because the queue was full.
     pub refused: u64,
-    /// Messages dropped because the queue was full and newer ones came.
+    /// Messages evicted from a full queue.
     pub dropped: u64,
 }
 
-/// The replicated state; what a snapshot holds.
+/// The replicated state, as stored in a snapshot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct State {
     version: u64,
@@ -241,34 +243,34 @@ struct State {
     table: Table,
     next: MessageId,
     bytes: u64,
-    /// The highest time seen.
+    /// The highest stamp applied.
     now: Millis,
     dedup: Window<MessageId>,
-    results: Window<Answered<Vec<apply::Run>>>,
+    results: Window<IdempotentResult<Vec<apply::Run>>>,
     counters: Counters,
-    /// At most [`MAX_TASKS`], by identity; at most one runs.
+    /// Up to [`MAX_TASKS`] redrive tasks, ordered by id. At most one is running.
     tasks: Vec<MoveTask>,
-    replies: correlation_index::Replies,
+    replies: correlation_index::CorrelationIndex,
     /// Present once the queue is upgraded. Snapshot version 7 stores it after the other fields.
     #[serde(skip)]
     masked_expiries: Option<retention::MaskedExpiries>,
 }
 
-/// See the module.
+/// The state machine of one queue.
 #[derive(Clone, Debug)]
 pub struct Queue {
     state: State,
     dispatcher: Dispatcher,
-    /// The log entries that hold a message. Follows from the table.
+    /// The log entries that hold a message. Derived from the table.
     live: Bits,
-    /// Kept only by a queue that drops its oldest.
-    ages: Option<capacity::ByAge>,
-    /// The life in which this node leads, if it does.
+    /// Present only if the queue evicts its oldest messages when full.
+    eviction: Option<capacity::EvictionIndex>,
+    /// The leader epoch, while this node leads.
     epoch: Option<Epoch>,
-    /// The leader's own: before then no message is moved.
+    /// The earliest time of the next redrive batch. Local to the leader.
     move_due: Millis,
-    /// Correlations that the last command brought.
-    answered: Vec<u64>,
+    /// The correlation hashes of the replies that the last command stored.
+    new_replies: Vec<u64>,
 }
 
 impl Default for Queue {
@@ -278,7 +280,7 @@ impl Default for Queue {
 }
 
 impl Queue {
-    /// An empty one. Nobody leads it yet.
+    /// Creates an empty queue, as a follower.
     #[must_use]
     pub fn new() -> Self {
         let state = State {
@@ -292,22 +294,30 @@ impl Queue {
             results: Window::new(MAX_IDEMPOTENCY_KEYS),
             counters: Counters::default(),
             tasks: Vec::new(),
-            replies: correlation_index::Replies::default(),
+            replies: correlation_index::CorrelationIndex::default(),
             masked_expiries: None,
         };
         let (dispatcher, live) = (Dispatcher::default(), Bits::default());
-        Self { state, dispatcher, live, ages: None, epoch: None, move_due: 0, answered: Vec::new() }
+        Self {
+            state,
+            dispatcher,
+            live,
+            eviction: None,
+            epoch: None,
+            move_due: 0,
+            new_replies: Vec::new(),
+        }
     }
 
-    /// From now on this node hands out messages, and `epoch` names this life of it. Call it once
-    /// the machine has caught up with the log.
+    /// Starts delivering messages as the leader of `epoch`. Call it after the state machine has
+    /// caught up with the log.
     pub fn lead(&mut self, epoch: Epoch) {
         self.epoch = Some(epoch);
         self.move_due = 0;
     }
 
-    /// This node leads no more. What it knew alone is forgotten: its deliveries that were not
-    /// reported, reservations, what was about to be given up. Costs as much as is in flight.
+    /// Steps down and discards the unreplicated state: unreported deliveries, reservations and
+    /// pending dead letters. O(messages in flight).
     pub fn follow(&mut self) {
         if !mutants::is(Mutant::DeposedHandsOut) {
             self.epoch = None;
@@ -322,7 +332,7 @@ impl Queue {
         }
     }
 
-    /// The version of the settings it has.
+    /// The version of the settings last applied.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.state.version
@@ -334,43 +344,43 @@ impl Queue {
         &self.state.config
     }
 
-    /// How many messages it holds.
+    /// Returns the number of messages.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.state.table.len()
     }
 
-    /// Whether it holds none.
+    /// Returns true if there are no messages.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Their bytes.
+    /// Returns the size of all messages.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.state.bytes
     }
 
-    /// What has happened so far.
+    /// Returns the lifetime counters.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.state.counters
     }
 
-    /// A message it holds.
+    /// Returns the message with this id.
     #[must_use]
-    pub fn get(&self, id: MessageId) -> Option<Stored> {
+    pub fn get(&self, id: MessageId) -> Option<QueuedMessage> {
         self.state.table.get(id.0).map(table::Slot::stored)
     }
 
-    /// When the oldest message was sent.
+    /// Returns the send time of the oldest message.
     #[must_use]
     pub fn oldest_ms(&self) -> Option<Millis> {
         self.state.table.iter().next().map(|(_, slot)| slot.sent_ms())
     }
 
-    /// Who holds what, as this leader knows it.
+    /// The local delivery state.
     #[must_use]
     pub fn dispatcher(&self) -> &Dispatcher {
         &self.dispatcher
@@ -383,27 +393,28 @@ impl Queue {
         ranges.map(|range| Index(*range.start())..=Index(*range.end())).collect()
     }
 
-    /// A copy of the replicated state, to be encoded later and elsewhere.
+    /// Captures the replicated state and returns a closure that encodes it, for use on another
+    /// thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let state = self.state.clone();
         move || match &state.masked_expiries {
-            Some(masked) => crate::snapshot::encode_extended(&(&state, masked)),
-            None => crate::snapshot::encode(&state),
+            Some(masked) => snapshot::encode(snapshot::EXTENDED, &(&state, masked)),
+            None => snapshot::encode(snapshot::VERSION, &state),
         }
     }
 
-    /// Takes the place of everything so far. What later leaders are not told starts anew.
-    pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
-        self.state = match crate::snapshot::decode_extended(snapshot)? {
+    /// Replaces the state with a snapshot and discards the unreplicated state.
+    pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
+        self.state = match snapshot::decode_version(snapshot::EXTENDED, snapshot)? {
             Some((state, masked)) => State { masked_expiries: Some(masked), ..state },
-            None => crate::snapshot::decode(snapshot)?,
+            None => snapshot::decode(snapshot)?,
         };
         if mutants::is(Mutant::DedupForgotten) {
             self.state.dedup = Window::new(MAX_DEDUP_IDS);
         }
-        self.ages = capacity::ByAge::of(&self.state.config, &self.state.table);
+        self.eviction = capacity::EvictionIndex::of(&self.state.config, &self.state.table);
         self.live = Bits::default();
-        self.answered.clear();
+        self.new_replies.clear();
         self.dispatcher.clear();
         for (id, slot) in self.state.table.iter() {
             self.live.insert(slot.index().0);
@@ -417,3 +428,24 @@ impl Queue {
 }
 
 const _: () = assert!(LEVELS == 32, "the API promises priorities 0 to 31");
+
+/// Former name of [`SettleReason`].
+#[deprecated(note = "use `SettleReason`")]
+pub use self::SettleReason as Why;
+
+/// Former name of [`SendRejection`].
+#[deprecated(note = "use `SendRejection`")]
+pub use self::SendRejection as Refused;
+
+/// Former name of [`QueuedMessage`].
+#[deprecated(note = "use `QueuedMessage`")]
+pub type Stored = QueuedMessage;
+
+impl Source {
+    /// Former signature of [`Source::from_subscription`].
+    #[deprecated(note = "use `from_subscription`")]
+    #[must_use]
+    pub const fn of_subscription(group: u64, of: (SubscriptionId, u32), message: u64) -> Self {
+        Self::from_subscription(group, of.0, of.1, message)
+    }
+}

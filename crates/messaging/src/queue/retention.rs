@@ -45,7 +45,7 @@ pub(super) fn earlier(own: Option<Millis>, of_queue: Option<Millis>) -> Millis {
 }
 
 impl Queue {
-    /// Whether the queue follows the rules of [entry version 7](crate::extension).
+    /// Returns true if the queue follows the rules of [entry version 7](crate::extension).
     #[must_use]
     pub fn is_upgraded(&self) -> bool {
         self.state.masked_expiries.is_some()

@@ -1,8 +1,7 @@
-//! Messages by id, in chunks that a snapshot shares instead of copying.
+//! The message table: copy-on-write chunks, which snapshots share.
 //!
-//! A message that has nothing out of the ordinary takes 40 bytes here; what only some have, a
-//! group, a time, deliveries, is in a box of its own. A million messages may wait while others
-//! come and go, so this is where their memory is.
+//! A plain message takes 40 bytes. Optional fields (group, delay, expiry, deliveries) are boxed.
+//! This table dominates the memory of a queue with a large backlog.
 
 use std::sync::Arc;
 
@@ -10,7 +9,7 @@ use consensus::Index;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::{Source, Stored};
+use super::{QueuedMessage, Source};
 use crate::dispatch::{Progress, Spec};
 use crate::frame::RecordSize;
 use crate::ids::Millis;
@@ -18,11 +17,11 @@ use crate::ids::Millis;
 /// Ids per chunk, as a power of two: a write after a snapshot copies at most 64 messages.
 const CHUNK_BITS: u32 = 6;
 
-/// A map whose clone costs the same however many messages it has.
+/// Messages by id. Cloning is O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Table {
     chunks: OrdMap<u64, Arc<Vec<Slot>>>,
-    /// The chunk to which the latest message went: the only one that may be empty.
+    /// The key of the newest chunk, the only one that may be empty.
     last: u64,
     len: u64,
 }
@@ -32,19 +31,19 @@ pub(super) struct Table {
 pub(super) struct Slot {
     index: Index,
     sent_ms: Millis,
-    rare: Option<Box<Rare>>,
+    extras: Option<Box<Extras>>,
     at: u32,
     size: RecordSize,
-    /// The id's place within its chunk.
+    /// The low bits of the id.
     low: u8,
     priority: u8,
 }
 
 const _: () = assert!(size_of::<Slot>() == 40, "a slot must stay at 40 bytes per message");
 
-/// What few messages have.
+/// The fields that most messages do not need.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Rare {
+struct Extras {
     due_ms: Millis,
     expires_ms: Millis,
     group: Option<u64>,
@@ -69,61 +68,61 @@ impl Slot {
         self.sent_ms
     }
 
-    /// Where it was dead-lettered from.
+    /// Returns the origin of a dead letter.
     pub(super) fn source(&self) -> Option<Source> {
-        self.rare.as_ref()?.source
+        self.extras.as_ref()?.source
     }
 
-    /// Its deliveries, as far as they are replicated.
+    /// Returns the replicated delivery progress.
     pub(super) fn progress(&self) -> Option<&Progress> {
-        self.rare.as_ref()?.progress.as_deref()
+        self.extras.as_ref()?.progress.as_deref()
     }
 
     pub(super) fn set_progress(&mut self, progress: Progress) {
-        self.rare.get_or_insert_default().progress = Some(Box::new(progress));
+        self.extras.get_or_insert_default().progress = Some(Box::new(progress));
     }
 
     /// Sets the time at which it expires; 0 means never.
     pub(super) fn set_expiry(&mut self, expires_ms: Millis) {
         if self.spec().expires != expires_ms {
-            self.rare.get_or_insert_default().expires_ms = expires_ms;
-            self.rare.take_if(|rare| **rare == Rare::default());
+            self.extras.get_or_insert_default().expires_ms = expires_ms;
+            self.extras.take_if(|extras| **extras == Extras::default());
         }
     }
 
-    /// How often it was delivered, as far as that is replicated.
+    /// Returns the replicated delivery count.
     pub(super) fn attempts(&self) -> u32 {
         self.progress().map_or(0, |progress| progress.attempts)
     }
 
     pub(super) fn spec(&self) -> Spec {
         let plain = Spec { priority: self.priority, ..Spec::default() };
-        self.rare.as_ref().map_or(plain, |rare| Spec {
-            group: rare.group,
-            due: rare.due_ms,
-            expires: rare.expires_ms,
+        self.extras.as_ref().map_or(plain, |extras| Spec {
+            group: extras.group,
+            due: extras.due_ms,
+            expires: extras.expires_ms,
             ..plain
         })
     }
 
-    /// All of it but its deliveries.
-    pub(super) fn stored(&self) -> Stored {
+    /// Returns the message's metadata.
+    pub(super) fn stored(&self) -> QueuedMessage {
         let Self { index, at, size, priority, sent_ms, .. } = *self;
         let Spec { group, due: due_ms, expires: expires_ms, .. } = self.spec();
         let source = self.source();
-        Stored { index, at, size, priority, sent_ms, due_ms, expires_ms, group, source }
+        QueuedMessage { index, at, size, priority, sent_ms, due_ms, expires_ms, group, source }
     }
 
-    fn new(id: u64, stored: &Stored) -> Self {
-        let Stored { index, at, size, priority, sent_ms, due_ms, expires_ms, group, source } =
+    fn new(id: u64, stored: &QueuedMessage) -> Self {
+        let QueuedMessage { index, at, size, priority, sent_ms, due_ms, expires_ms, group, source } =
             *stored;
-        let rare = Rare { due_ms, expires_ms, group, source, progress: None };
-        let rare = (rare != Rare::default()).then(|| Box::new(rare));
-        Self { index, sent_ms, rare, at, size, low: low(id), priority }
+        let extras = Extras { due_ms, expires_ms, group, source, progress: None };
+        let extras = (extras != Extras::default()).then(|| Box::new(extras));
+        Self { index, sent_ms, extras, at, size, low: low(id), priority }
     }
 }
 
-/// A message that was taken out.
+/// A removed message.
 #[derive(Debug)]
 pub(super) struct Removed {
     pub(super) slot: Slot,
@@ -138,20 +137,20 @@ impl Table {
 
     pub(super) fn get(&self, id: u64) -> Option<&Slot> {
         let chunk = self.chunks.get(&(id >> CHUNK_BITS))?;
-        place(chunk, id).map(|at| &chunk[at])
+        position(chunk, id).map(|at| &chunk[at])
     }
 
     pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut Slot> {
         let chunk = self.chunks.get_mut(&(id >> CHUNK_BITS))?;
-        let at = place(chunk, id)?;
+        let at = position(chunk, id)?;
         Some(&mut Arc::make_mut(chunk)[at])
     }
 
     /// Adds a message with a higher id than any before it.
-    pub(super) fn push(&mut self, id: u64, stored: &Stored) {
+    pub(super) fn push(&mut self, id: u64, stored: &QueuedMessage) {
         let key = id >> CHUNK_BITS;
         if self.last != key {
-            // What stays empty is not kept.
+            // Drop the previous chunk if it is empty.
             if self.chunks.get(&self.last).is_some_and(|chunk| chunk.is_empty()) {
                 self.chunks.remove(&self.last);
             }
@@ -169,19 +168,19 @@ impl Table {
     pub(super) fn remove(&mut self, id: u64) -> Option<Removed> {
         let key = id >> CHUNK_BITS;
         let chunk = self.chunks.get_mut(&key)?;
-        let at = place(chunk, id)?;
+        let at = position(chunk, id)?;
         let chunk = Arc::make_mut(chunk);
         let slot = chunk.remove(at);
         self.len -= 1;
-        // Ids and log indexes grow together: others of the entry would be next to it.
+        // Ids and log indexes increase together, so messages of the same entry are neighbors.
         let before = at.checked_sub(1).map(|before| chunk[before].index);
         let after = chunk.get(at).map(|after| after.index);
         if key == self.last {
-            // The next message will be here: a queue that is nearly empty keeps its only chunk.
+            // Keep the newest chunk, so that a nearly empty queue does not reallocate it.
         } else if chunk.is_empty() {
             self.chunks.remove(&key);
         } else if chunk.len() * 4 < chunk.capacity() {
-            // A few messages that stay long must not keep the room of a whole chunk.
+            // A few long-lived messages must not pin the memory of a full chunk.
             chunk.shrink_to(chunk.len() * 2);
         }
         let shared = Some(slot.index) == before.or_else(|| self.last_before(key))
@@ -231,6 +230,6 @@ const fn low(id: u64) -> u8 {
     (id & ((1 << CHUNK_BITS) - 1)) as u8
 }
 
-fn place(chunk: &[Slot], id: u64) -> Option<usize> {
+fn position(chunk: &[Slot], id: u64) -> Option<usize> {
     chunk.binary_search_by_key(&low(id), |slot| slot.low).ok()
 }

@@ -1,4 +1,4 @@
-//! What each command does.
+//! Applies commands to a stream group.
 
 use std::sync::Arc;
 
@@ -7,83 +7,83 @@ use consensus::Index;
 use imbl::Vector;
 use serde::{Deserialize, Serialize};
 
-use super::producers::{Judgement, Producers};
+use super::producers::{Producers, SequenceCheck};
 use super::{
     Closed, MAX_PIECE_APPENDS, MAX_PIECE_BYTES, MAX_PIECES, MAX_PRODUCERS, MAX_STREAMS, Overdue,
     Piece, Position, Stream, StreamCommand, StreamConfig, StreamId, StreamPath, Streams, expiry,
-    is_over, media_type,
+    is_expired, media_type,
 };
 use crate::frame::{self, Decoded};
 use crate::partition::Producer;
 
-/// What a command did.
+/// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamDone {
-    /// It is new.
+    /// The stream was created.
     Created {
-        /// Where the next append begins.
+        /// The position of the next append.
         tail: Position,
     },
-    /// It was there, and is what was asked for.
+    /// The stream already exists with the requested settings.
     Exists {
-        /// As its creator wrote it.
+        /// The content type given at creation.
         content_type: String,
-        /// Where the next append begins.
+        /// The position of the next append.
         tail: Position,
     },
     /// Appended, closed, or both.
     Appended {
-        /// Where the next append begins.
+        /// The position of the next append.
         tail: Position,
-        /// Whether it is closed now.
+        /// True if the stream is closed.
         closed: bool,
     },
-    /// It was done before; nothing was done now.
+    /// The request is a duplicate and had no effect.
     Repeated {
-        /// Where the next append begins.
+        /// The position of the next append.
         tail: Position,
-        /// Whether it is closed now.
+        /// True if the stream is closed.
         closed: bool,
-        /// The producer's newest request.
+        /// The producer's highest accepted sequence number.
         seq: u64,
     },
-    /// Gone.
+    /// The stream was deleted.
     Deleted,
-    /// So many are gone.
+    /// This many expired streams were removed.
     Expired(u64),
 }
 
-/// Why nothing was done.
+/// The reason why a command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum StreamRefused {
-    /// There is none, or not any more.
+pub enum StreamRejection {
+    /// The stream does not exist.
     #[error("no stream exists at this path; create it with PUT")]
     NoStream,
-    /// Something else is there.
+    /// A stream with different settings exists at the path.
     #[error(
         "a stream with a different {what} already exists at this path; delete it or use another \
          path"
     )]
     Differs {
-        /// What of it.
+        /// The setting that differs.
         what: String,
     },
-    /// Nothing more comes.
+    /// The stream is closed.
     #[error("the stream is closed")]
     Closed {
-        /// Its end.
+        /// Its final position.
         tail: Position,
     },
-    /// What is appended is of the stream's type.
+    /// The content type differs from the stream's.
     #[error("Content-Type must match the stream's content type, {stream}")]
     ContentType {
-        /// As it was created.
+        /// The stream's content type.
         stream: String,
     },
-    /// `Stream-Seq` did not grow.
+    /// `Stream-Seq` did not increase.
     #[error("Stream-Seq must be lexicographically greater than the previous value, {last}")]
     Seq {
-        /// The last one.
+        /// The previous value.
         last: String,
     },
     /// A newer instance of the producer has appended.
@@ -92,27 +92,27 @@ pub enum StreamRefused {
          with the next epoch and sequence 0"
     )]
     Stale {
-        /// Its epoch.
+        /// The current epoch.
         known: u64,
     },
-    /// A new epoch that does not begin at 0.
+    /// A new producer epoch does not start at sequence number 0.
     #[error("a new producer epoch must start with Producer-Seq 0")]
     Epoch,
-    /// Something is missing in between.
+    /// The producer skipped a sequence number.
     #[error("expected Producer-Seq {expected}, got {received}; send the missing requests first")]
     Gap {
-        /// The next one that is taken.
+        /// The expected number.
         expected: u64,
-        /// As sent.
+        /// The received number.
         received: u64,
     },
-    /// Too many of them.
+    /// The stream has too many producers.
     #[error("the limit of {MAX_PRODUCERS} producers per stream is reached; use fewer producer ids")]
     Producers,
-    /// Too many of them.
+    /// The group has too many streams.
     #[error("the limit on the number of streams is reached; delete some streams first")]
     Streams,
-    /// Too much to keep in memory.
+    /// The group's index is full.
     #[error(
         "the limit on the number of stored appends is reached; append in larger batches or delete \
          some streams"
@@ -123,21 +123,21 @@ pub enum StreamRefused {
     NotUnderstood,
 }
 
-/// What a command answers.
-pub type StreamReply = Result<StreamDone, StreamRefused>;
+/// The reply to a command.
+pub type StreamReply = Result<StreamDone, StreamRejection>;
 
-/// An append as it was asked for.
+/// An append request.
 struct Append {
     content_type: Option<String>,
     seq: Option<String>,
     producer: Option<Producer>,
     close: bool,
-    /// Bytes of the entry.
+    /// The length of the content.
     bytes: u64,
 }
 
 impl Streams {
-    /// Applies one log entry. The same entries in the same order always make the same state.
+    /// Applies one log entry, deterministically.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> StreamReply {
         self.touched.clear();
         let Ok(Decoded { stamp, command, records }) = frame::decode(payload) else {
@@ -147,17 +147,17 @@ impl Streams {
         self.state.now = self.state.now.max(stamp);
         match command {
             StreamCommand::Create { path, config, closed } => {
-                self.create((index, bytes), path, config, closed)
+                self.create(index, bytes, path, config, closed)
             }
             StreamCommand::Append { path, content_type, seq, producer, close } => {
                 self.append(index, &path, Append { content_type, seq, producer, close, bytes })
             }
             StreamCommand::Delete { path } => {
-                self.end_if_over(&path);
+                self.remove_if_expired(&path);
                 if self.remove(&path) {
                     Ok(StreamDone::Deleted)
                 } else {
-                    Err(StreamRefused::NoStream)
+                    Err(StreamRejection::NoStream)
                 }
             }
             StreamCommand::Expire { streams } => Ok(self.expire(&streams)),
@@ -166,20 +166,21 @@ impl Streams {
 
     fn create(
         &mut self,
-        (index, bytes): (Index, u64),
+        index: Index,
+        bytes: u64,
         path: StreamPath,
         config: StreamConfig,
         closed: bool,
     ) -> StreamReply {
-        self.end_if_over(&path);
+        self.remove_if_expired(&path);
         if let Some(stream) = self.state.streams.get(&path) {
             return exists(stream, &config, closed);
         }
         if self.state.streams.len() >= MAX_STREAMS {
-            return Err(StreamRefused::Streams);
+            return Err(StreamRejection::Streams);
         }
         if self.state.pieces >= MAX_PIECES {
-            return Err(StreamRefused::Pieces);
+            return Err(StreamRejection::Pieces);
         }
         let lifetime = config.lifetime;
         let mut stream = Stream {
@@ -205,18 +206,18 @@ impl Streams {
     }
 
     fn append(&mut self, index: Index, path: &StreamPath, append: Append) -> StreamReply {
-        self.end_if_over(path);
+        self.remove_if_expired(path);
         let now = self.state.now;
         let Some(stream) = self.state.streams.get_mut(path) else {
-            return Err(StreamRefused::NoStream);
+            return Err(StreamRejection::NoStream);
         };
         let lifetime = stream.config.lifetime;
-        if let Some(done) = judge(stream, &append)? {
+        if let Some(done) = check(stream, &append)? {
             self.due.set(path, expiry::at(lifetime, now));
             return Ok(done);
         }
         if self.state.pieces >= MAX_PIECES && append.bytes != 0 {
-            return Err(StreamRefused::Pieces);
+            return Err(StreamRejection::Pieces);
         }
         let stream = Arc::make_mut(stream);
         stream.changes += 1;
@@ -225,7 +226,7 @@ impl Streams {
             self.live.insert(index.0, index.0);
         }
         if let Some(producer) = &append.producer {
-            stream.producers.note(producer);
+            stream.producers.record(producer);
         }
         if append.seq.is_some() {
             stream.seq = append.seq;
@@ -240,19 +241,20 @@ impl Streams {
     }
 
     fn expire(&mut self, overdue: &[Overdue]) -> StreamDone {
-        let mut gone = 0;
+        let mut removed = 0;
         for Overdue { path, id, changes } in overdue {
             let stream = self.state.streams.get(path);
             if stream.is_some_and(|stream| (stream.id, stream.changes) == (*id, *changes)) {
-                gone += u64::from(self.remove(path));
+                removed += u64::from(self.remove(path));
             }
         }
-        StreamDone::Expired(gone)
+        StreamDone::Expired(removed)
     }
 
-    /// Whose time is over is not there, whether its leader has said so or not.
-    fn end_if_over(&mut self, path: &StreamPath) {
-        if self.state.streams.get(path).is_some_and(|stream| is_over(stream, self.state.now)) {
+    /// Removes a stream whose fixed expiry time has passed, without waiting for the leader's
+    /// command.
+    fn remove_if_expired(&mut self, path: &StreamPath) {
+        if self.state.streams.get(path).is_some_and(|stream| is_expired(stream, self.state.now)) {
             self.remove(path);
         }
     }
@@ -269,7 +271,7 @@ impl Streams {
     }
 }
 
-/// Whether a stream that is there is what its creator asks for.
+/// Compares an existing stream with a request to create it.
 fn exists(stream: &Stream, config: &StreamConfig, closed: bool) -> StreamReply {
     let of = |content_type| media_type(content_type);
     let is_same_type =
@@ -284,11 +286,11 @@ fn exists(stream: &Stream, config: &StreamConfig, closed: bool) -> StreamReply {
         let content_type = stream.config.content_type.clone();
         return Ok(StreamDone::Exists { content_type, tail: stream.tail });
     };
-    Err(StreamRefused::Differs { what: what.to_owned() })
+    Err(StreamRejection::Differs { what: what.to_owned() })
 }
 
-/// What an append is answered without being done; nothing, if it is to be done.
-fn judge(stream: &Stream, append: &Append) -> Result<Option<StreamDone>, StreamRefused> {
+/// Validates an append. Returns the reply if there is nothing to do, or `None` to proceed.
+fn check(stream: &Stream, append: &Append) -> Result<Option<StreamDone>, StreamRejection> {
     let tail = stream.tail;
     if let Some(closed) = &stream.closed {
         return on_closed(stream, closed, append).map(Some);
@@ -297,22 +299,22 @@ fn judge(stream: &Stream, append: &Append) -> Result<Option<StreamDone>, StreamR
         media_type(content_type).eq_ignore_ascii_case(media_type(&stream.config.content_type))
     });
     if append.bytes != 0 && !is_same_type {
-        return Err(StreamRefused::ContentType { stream: stream.config.content_type.clone() });
+        return Err(StreamRejection::ContentType { stream: stream.config.content_type.clone() });
     }
     if let Some(producer) = &append.producer
-        && let Judgement::Repeat { seq } = stream.producers.judge(producer)?
+        && let SequenceCheck::Duplicate { seq } = stream.producers.check(producer)?
     {
         return Ok(Some(StreamDone::Repeated { tail, closed: false, seq }));
     }
     match (&stream.seq, &append.seq) {
         (Some(last), Some(seq)) if seq.as_bytes() <= last.as_bytes() => {
-            Err(StreamRefused::Seq { last: last.clone() })
+            Err(StreamRejection::Seq { last: last.clone() })
         }
         _ => Ok(None),
     }
 }
 
-/// Nothing more comes, but what was done may be asked for again.
+/// Rejects an append to a closed stream, unless it is a retry of the close.
 fn on_closed(stream: &Stream, closed: &Closed, append: &Append) -> StreamReply {
     let tail = stream.tail;
     match &append.producer {
@@ -320,17 +322,17 @@ fn on_closed(stream: &Stream, closed: &Closed, append: &Append) -> StreamReply {
             Ok(StreamDone::Repeated { tail, closed: true, seq: producer.seq })
         }
         Some(producer) => match stream.producers.newer_than(producer) {
-            Some(known) => Err(StreamRefused::Stale { known }),
-            None => Err(StreamRefused::Closed { tail }),
+            Some(known) => Err(StreamRejection::Stale { known }),
+            None => Err(StreamRejection::Closed { tail }),
         },
         None if append.close && append.bytes == 0 => {
             Ok(StreamDone::Appended { tail, closed: true })
         }
-        None => Err(StreamRefused::Closed { tail }),
+        None => Err(StreamRejection::Closed { tail }),
     }
 }
 
-/// Notes an append. Says whether it made a piece of its own.
+/// Indexes an append. Returns true if it started a new piece.
 fn extend(stream: &mut Stream, index: Index, bytes: u64) -> bool {
     let start = stream.tail;
     stream.tail = Position { appends: start.appends + 1, bytes: start.bytes + bytes };

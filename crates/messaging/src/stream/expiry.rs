@@ -1,4 +1,4 @@
-//! When streams expire, as far as this node knows. Only the leader's word counts.
+//! The local expiry timers of streams. Only the leader acts on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,27 +7,27 @@ use serde::{Deserialize, Serialize};
 use super::{Lifetime, StreamId, StreamPath};
 use crate::ids::Millis;
 
-/// A stream that its leader finds expired.
+/// A stream that the leader found expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overdue {
-    /// Where.
+    /// Its path.
     pub path: StreamPath,
-    /// Which.
+    /// Its id.
     pub id: StreamId,
-    /// What had happened to it. If more has, it has not expired.
+    /// Its change count. If it has changed since, the stream is not removed.
     pub changes: u64,
 }
 
-/// When each stream that expires does so.
+/// The expiry times, by path and by time.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Due {
-    of: BTreeMap<StreamPath, Millis>,
+pub(super) struct ExpiryTimers {
+    by_path: BTreeMap<StreamPath, Millis>,
     by_time: BTreeSet<(Millis, StreamPath)>,
-    /// Idle times are to begin anew, at a time that is not known yet.
+    /// True if the idle timers must restart at the next check, when the time is known.
     restart: bool,
 }
 
-/// When a stream expires that was used at this time.
+/// Returns the expiry time of a stream that was last used at `used`.
 pub(super) fn at(lifetime: Lifetime, used: Millis) -> Option<Millis> {
     match lifetime {
         Lifetime::Unbounded => None,
@@ -36,13 +36,13 @@ pub(super) fn at(lifetime: Lifetime, used: Millis) -> Option<Millis> {
     }
 }
 
-impl Due {
+impl ExpiryTimers {
     pub(super) fn set(&mut self, path: &StreamPath, at: Option<Millis>) {
-        if let Some(known) = self.of.remove(path) {
-            self.by_time.remove(&(known, path.clone()));
+        if let Some(previous) = self.by_path.remove(path) {
+            self.by_time.remove(&(previous, path.clone()));
         }
         if let Some(at) = at {
-            self.of.insert(path.clone(), at);
+            self.by_path.insert(path.clone(), at);
             self.by_time.insert((at, path.clone()));
         }
     }
@@ -55,7 +55,7 @@ impl Due {
         std::mem::take(&mut self.restart)
     }
 
-    /// Up to `max` that are due at this time, and when the next one is.
+    /// Returns up to `max` streams that have expired at `now`, and the next expiry time.
     pub(super) fn until(&self, now: Millis, max: usize) -> (Vec<StreamPath>, Option<Millis>) {
         let due = self.by_time.iter().take_while(|(at, _)| *at <= now).take(max);
         let due: Vec<_> = due.map(|(_, path)| path.clone()).collect();

@@ -1,17 +1,20 @@
-//! Streams of bytes: appended to, read from any position, closed for ever. Many live in one group.
+//! The state machine of Durable Streams: append-only byte streams that can be read from any
+//! position and closed permanently.
 //!
-//! The rules are those of Durable Streams, <https://github.com/durable-streams/durable-streams>
-//! (`PROTOCOL.md`). A stream is created, appended to, closed, deleted and found expired by single
-//! log entries, so that each of these is done wholly or not at all, and is decided in one place. A
-//! group holds the streams whose paths hash to it: a new stream costs one log entry, and one that
-//! nobody uses costs memory only.
+//! The protocol is <https://github.com/durable-streams/durable-streams> (`PROTOCOL.md`). Creating,
+//! appending, closing, deleting and expiring each take one log entry, so each is atomic. A Raft
+//! group holds all streams whose paths hash to it: a new stream costs one entry, and an idle one
+//! costs only memory.
 //!
-//! The body of an entry is what it appends, as readers get it: of a JSON stream the messages with
-//! commas between them. So a read is a concatenation.
+//! An entry's body is exactly what readers receive (for a JSON stream, comma-separated messages),
+//! so a read is a concatenation.
 //!
-//! **Invariant:** what a position stands for never changes while its stream lives.
-//! **Invariant:** a closed stream never gets longer.
-//! **Invariant:** what a producer numbers is appended once, and in the same entry as it is noted.
+//! **Invariant:** the content at a position never changes while its stream exists.
+//!
+//! **Invariant:** a closed stream never grows.
+//!
+//! **Invariant:** an idempotent producer's request is appended once, by the entry that records its
+//! sequence number.
 
 mod apply;
 mod expiry;
@@ -31,60 +34,61 @@ use crate::export::Export;
 use crate::ids::{Epoch, Millis};
 use crate::partition::Producer;
 use crate::ranges::Ranges;
-use expiry::Due;
+use crate::snapshot;
+use expiry::ExpiryTimers;
 use producers::Producers;
 
-pub use apply::{StreamDone, StreamRefused, StreamReply};
+pub use apply::{StreamDone, StreamRejection, StreamReply};
 pub use expiry::Overdue;
 pub use path::{InvalidPath, RESERVED, StreamPath};
 pub use position::{InvalidPosition, Position};
 pub use producers::MAX_PRODUCERS;
 
-/// Most streams of one group.
+/// Maximum number of streams per group.
 pub const MAX_STREAMS: usize = 16_384;
-/// Most pieces of one group's streams together: what it keeps in memory of what is in the log.
+/// Maximum number of [`Piece`]s per group, which bounds the memory of the index.
 pub const MAX_PIECES: u64 = 2_000_000;
-/// Most appends in one piece: how many entries are read at most to find one.
+/// Maximum number of appends per piece, which bounds the entries read to find one.
 pub const MAX_PIECE_APPENDS: u32 = 64;
-/// A piece that has this many bytes takes no further append.
+/// Size at which a piece is closed.
 pub const MAX_PIECE_BYTES: u64 = 256 * 1024;
 /// Longest content type, producer id or `Stream-Seq`, in bytes.
 pub const MAX_TEXT: usize = 256;
 
-/// The identity of a stream in its group: one that is deleted and made again has another.
+/// The id of a stream in its group. A re-created stream gets a new one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StreamId(pub u64);
 
-/// What is fixed when a stream is created.
+/// The settings of a stream, which are fixed at creation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamConfig {
-    /// As its creator wrote it. At most [`MAX_TEXT`] bytes.
+    /// The content type as given, at most [`MAX_TEXT`] bytes.
     pub content_type: String,
-    /// When it expires.
+    /// The expiry rule.
     pub lifetime: Lifetime,
 }
 
-/// How long a stream lives.
+/// The expiry rule of a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lifetime {
-    /// Until it is deleted.
+    /// It never expires.
     #[default]
     Unbounded,
-    /// So many seconds after it was last read or appended to.
+    /// It expires this many seconds after the last read or append.
     Idle(u64),
-    /// Until this time.
+    /// It expires at this time.
     Until(Millis),
 }
 
 impl StreamConfig {
-    /// Whether messages are JSON values.
+    /// Returns true if messages are JSON values.
     #[must_use]
     pub fn is_json(&self) -> bool {
         media_type(&self.content_type).eq_ignore_ascii_case("application/json")
     }
 
-    /// Whether readers get text in live events; otherwise base64.
+    /// Returns true if SSE events carry the content as text instead of base64.
     #[must_use]
     pub fn is_text(&self) -> bool {
         let media_type = media_type(&self.content_type).to_ascii_lowercase();
@@ -98,40 +102,40 @@ pub fn media_type(content_type: &str) -> &str {
     content_type.split(';').next().unwrap_or_default().trim()
 }
 
-/// What is logged in a group of streams. What is appended follows the command. Variants are only
-/// ever added, at the end.
+/// A command in a stream group's log, followed by the content to append. The order of the variants
+/// is part of the log format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamCommand {
-    /// Creates a stream with its first content, which may be none.
+    /// Creates a stream, optionally with initial content.
     Create {
-        /// Where.
+        /// The stream's path.
         path: StreamPath,
-        /// What it is.
+        /// Its settings.
         config: StreamConfig,
-        /// Its first content is all of it.
+        /// Closes the stream after the initial content.
         closed: bool,
     },
     /// Appends to a stream, closes it, or both.
     Append {
-        /// Which.
+        /// The stream's path.
         path: StreamPath,
-        /// Of what is appended.
+        /// The content type of the appended bytes.
         content_type: Option<String>,
-        /// Must be greater than the one before it.
+        /// The `Stream-Seq` value, which must exceed the previous one.
         seq: Option<String>,
-        /// Who appends, and which of its requests it is.
+        /// The idempotent producer and its sequence number.
         producer: Option<Producer>,
-        /// Nothing comes after it.
+        /// Closes the stream after this append.
         close: bool,
     },
     /// Removes a stream with everything in it.
     Delete {
-        /// Which.
+        /// The stream's path.
         path: StreamPath,
     },
-    /// Removes those of these streams to which nothing has happened since.
+    /// Removes expired streams, except those that changed after the leader checked them.
     Expire {
-        /// As their leader saw them.
+        /// The streams as the leader observed them.
         streams: Vec<Overdue>,
     },
 }
@@ -147,14 +151,14 @@ impl crate::frame::Command for StreamCommand {
     }
 }
 
-/// Neighbouring entries with appends of one stream.
+/// A run of consecutive log entries that append to one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
-    /// Where the first append begins.
+    /// The position of the first append.
     pub start: Position,
     /// The entry of the first append. The others follow it without a gap.
     pub first: Index,
-    /// How many appends.
+    /// The number of appends.
     pub count: u32,
 }
 
@@ -169,43 +173,43 @@ impl Piece {
 /// A stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stream {
-    /// Its identity.
+    /// Its id.
     pub id: StreamId,
-    /// What it is.
+    /// Its settings.
     pub config: Arc<StreamConfig>,
-    /// Where the next append begins.
+    /// The position of the next append.
     pub tail: Position,
-    /// Set when nothing more comes.
+    /// Set once the stream is closed.
     closed: Option<Closed>,
     pieces: Vector<Piece>,
     seq: Option<String>,
     producers: Producers,
-    /// Counts what happened to it.
+    /// The number of appends and closes, by which a stale expiry is detected.
     changes: u64,
 }
 
-/// That a stream is closed.
+/// The closure of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Closed {
-    /// Whose request it was, if that was numbered: its repeat is no mistake.
+    /// The idempotent producer's request that closed it, so that a retry succeeds.
     by: Option<Producer>,
 }
 
 impl Stream {
-    /// Whether nothing more comes.
+    /// Returns true if the stream is closed.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.closed.is_some()
     }
 
-    /// The pieces from the one that holds this position on, until they have `bytes` or more.
+    /// Returns the pieces from the one that contains `from`, until they cover at least `bytes`.
     #[must_use]
     pub fn from(&self, from: Position, bytes: u64) -> Vec<Piece> {
         let mut found: Vec<Piece> = Vec::new();
         if self.tail.appends <= from.appends {
             return found;
         }
-        // The last one that begins there or before.
+        // Find the last piece that starts at or before `from`.
         let mut at = match self.pieces.binary_search_by_key(&from.appends, |it| it.start.appends) {
             Ok(at) => at,
             Err(after) => after.saturating_sub(1),
@@ -220,10 +224,10 @@ impl Stream {
     }
 }
 
-/// The replicated state; what a snapshot holds.
+/// The replicated state, as stored in a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct State {
-    /// The highest time seen.
+    /// The highest stamp applied.
     now: Millis,
     next_id: u64,
     streams: OrdMap<StreamPath, Arc<Stream>>,
@@ -237,53 +241,52 @@ pub struct Streams {
     /// The append number at which a new stream starts: 0 until a restore or forced recovery.
     /// Replicated, but stored only in the snapshots of such a group.
     first_append: u64,
-    /// Follows from the state: the entries that are still read.
+    /// The log entries that hold content. Derived from the state.
     live: Ranges,
-    /// When streams expire, as this node knows it.
-    due: Due,
-    /// What the last entry changed.
+    /// The local expiry times.
+    due: ExpiryTimers,
+    /// The streams that the last entry changed.
     touched: Vec<StreamPath>,
 }
 
 impl Streams {
-    /// A stream, unless its time is over.
+    /// Returns the stream at `path`, unless its fixed expiry time has passed.
     #[must_use]
     pub fn get(&self, path: &StreamPath, now: Millis) -> Option<&Arc<Stream>> {
-        self.state.streams.get(path).filter(|stream| !is_over(stream, now.max(self.state.now)))
+        self.state.streams.get(path).filter(|stream| !is_expired(stream, now.max(self.state.now)))
     }
 
-    /// Which streams the last entry changed.
+    /// Returns the streams that the last entry changed.
     #[must_use]
     pub fn touched(&self) -> &[StreamPath] {
         &self.touched
     }
 
-    /// How many there are, with those that have expired and are still to be removed.
+    /// Returns the number of streams, including expired ones that are not removed yet.
     #[must_use]
     pub fn len(&self) -> usize {
         self.state.streams.len()
     }
 
-    /// Whether there is none.
+    /// Returns true if there are no streams.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.state.streams.is_empty()
     }
 
-    /// From now on this node decides what has expired. Nobody told it who read what, so every
-    /// stream that expires when it is idle begins anew.
+    /// Takes over expiry as the leader. Reads are not replicated, so all idle timers restart.
     pub fn lead(&mut self, _epoch: Epoch) {
         self.due.restart();
     }
 
-    /// A stream is read. Only what the leader hears counts.
+    /// Restarts a stream's idle timer for a read. Only the leader's timers have an effect.
     pub fn touch(&mut self, path: &StreamPath, now: Millis) {
         if let Some(stream) = self.state.streams.get(path) {
             self.due.set(path, expiry::at(stream.config.lifetime, now));
         }
     }
 
-    /// Up to `max` streams that have expired at this time, and when the next one does.
+    /// Returns up to `max` streams that have expired at `now`, and the next expiry time.
     pub fn overdue(&mut self, now: Millis, max: usize) -> (Vec<Overdue>, Option<Millis>) {
         if self.due.take_restart() {
             for (path, stream) in &self.state.streams {
@@ -304,12 +307,13 @@ impl Streams {
         self.live.iter().map(|range| Index(*range.start())..=Index(*range.end())).collect()
     }
 
-    /// A copy of the replicated state, to be encoded later and elsewhere.
+    /// Captures the replicated state and returns a closure that encodes it, for use on another
+    /// thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let (state, first_append) = (self.state.clone(), self.first_append);
         move || match first_append {
-            0 => crate::snapshot::encode(&state),
-            _ => crate::snapshot::encode_with_gaps(&(state, first_append)),
+            0 => snapshot::encode(snapshot::VERSION, &state),
+            _ => snapshot::encode(snapshot::WITH_GAPS, &(state, first_append)),
         }
     }
 
@@ -318,19 +322,20 @@ impl Streams {
     pub fn export(&self) -> Export {
         let (state, first_append) = (self.state.clone(), self.first_append);
         Export::new(self.retained(), move |writer| match first_append {
-            0 => writer.serialize(&(crate::snapshot::VERSION, state)),
-            _ => writer.serialize(&(crate::snapshot::WITH_GAPS, state, first_append)),
+            0 => writer.serialize(&(snapshot::VERSION, state)),
+            _ => writer.serialize(&(snapshot::WITH_GAPS, state, first_append)),
         })
     }
 
-    /// Takes the place of everything so far.
-    pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
-        (self.state, self.first_append) = match crate::snapshot::decode_with_gaps(snapshot)? {
-            Some(with_gaps) => with_gaps,
-            None => (crate::snapshot::decode(snapshot)?, 0),
-        };
+    /// Replaces the state with a snapshot.
+    pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
+        (self.state, self.first_append) =
+            match snapshot::decode_version(snapshot::WITH_GAPS, snapshot)? {
+                Some(with_gaps) => with_gaps,
+                None => (snapshot::decode(snapshot)?, 0),
+            };
         self.live = Ranges::default();
-        self.due = Due::default();
+        self.due = ExpiryTimers::default();
         for (path, stream) in &self.state.streams {
             for piece in &stream.pieces {
                 self.live.insert(*piece.indexes().start(), *piece.indexes().end());
@@ -342,7 +347,11 @@ impl Streams {
     }
 }
 
-/// Whether a fixed end has come. That of an idle stream is for its leader to say.
-fn is_over(stream: &Stream, now: Millis) -> bool {
+/// Returns true if the stream's fixed expiry time has passed. Only the leader detects idle expiry.
+fn is_expired(stream: &Stream, now: Millis) -> bool {
     matches!(stream.config.lifetime, Lifetime::Until(end) if end <= now)
 }
+
+/// Former name of [`StreamRejection`].
+#[deprecated(note = "use `StreamRejection`")]
+pub use self::StreamRejection as StreamRefused;

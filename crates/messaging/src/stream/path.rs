@@ -1,29 +1,29 @@
-//! Where a stream is.
+//! Stream paths.
 
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// No stream's path begins with this segment: the protocol keeps it for what it says of streams.
+/// The first path segment that the protocol reserves for its control endpoints.
 pub const RESERVED: &str = "__ds";
 
-/// The path of a stream below the root: 1 to 1,024 bytes of segments between slashes, none of
-/// them empty, `.` or `..`, without control characters. Checked once, where it enters the program.
+/// A validated stream path: 1 to 1,024 bytes of slash-separated segments without control
+/// characters. No segment is empty, `.` or `..`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct StreamPath(Arc<str>);
 
-/// A path that no stream can have.
+/// The reason why a path is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidPath {
-    /// Nothing, or too much.
+    /// The path is empty or too long.
     #[error("a stream path must be 1 to {} bytes long", StreamPath::MAX_BYTES)]
     Length,
-    /// HTTP clients resolve dot segments away, and proxies merge slashes.
+    /// A segment is empty, `.` or `..`, which HTTP clients and proxies normalize away.
     #[error("a stream path must not contain an empty, `.` or `..` segment")]
     Segment,
-    /// Nobody could write it.
+    /// The path contains a control character.
     #[error("a stream path must not contain control characters")]
     Control,
     /// See [`RESERVED`].
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_checked() {
+    fn invalid_paths_are_rejected() {
         for good in ["a", "a/b", "Ä ö/…", "a/__ds", "__dsx", &"a".repeat(1_024)] {
             assert!(good.parse::<StreamPath>().is_ok(), "{good}");
         }

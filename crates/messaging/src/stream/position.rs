@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A position between two appends. As text its order is that of the positions:
-/// `<16 digits: appends before it>_<16 digits: bytes before it>`.
+/// A position between two appends. The text form, `<appends>_<bytes>` with 16 digits each, sorts
+/// like the positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     /// Appends before it, plus the numbers that restores and forced recoveries have skipped.
@@ -14,7 +14,7 @@ pub struct Position {
     pub bytes: u64,
 }
 
-/// A text that is no position.
+/// The text is not a valid position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("offset must be `-1`, `now` or an offset that this server returned")]
 pub struct InvalidPosition;
@@ -50,7 +50,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn texts_are_read_as_written_and_ordered_as_positions(
+        fn text_round_trips_and_preserves_order(
             a in (0_u64..9_999_999_999_999_999, 0_u64..9_999_999_999_999_999),
             b in (0_u64..9_999_999_999_999_999, 0_u64..9_999_999_999_999_999),
         ) {
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_none() {
+    fn malformed_text_is_rejected() {
         let zero = Position::default().to_string();
         assert_eq!(zero, "0000000000000000_0000000000000000");
         for text in [

@@ -1,71 +1,75 @@
-//! Idempotent producers of one stream. What is known of them lives as long as its data.
+//! The idempotent producers of one stream. Their state lasts as long as the stream.
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::StreamRefused;
+use super::StreamRejection;
 use crate::partition::Producer;
 
-/// Most producers of one stream.
+/// Maximum number of producers per stream.
 pub const MAX_PRODUCERS: usize = 1_000;
 
-/// The newest request of a producer.
+/// The last accepted request of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Known {
+struct ProducerState {
     epoch: u64,
     seq: u64,
 }
 
 /// The producers of a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Producers(OrdMap<Arc<str>, Known>);
+pub(super) struct Producers(OrdMap<Arc<str>, ProducerState>);
 
-/// What may be done with an append.
+/// The result of checking an append against the producer's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Judgement {
-    /// It is the next one.
+pub(super) enum SequenceCheck {
+    /// It has the expected sequence number.
     Append,
-    /// It was appended before. The newest request that was taken.
-    Repeat { seq: u64 },
+    /// It is a duplicate. Contains the highest accepted number.
+    Duplicate { seq: u64 },
 }
 
 impl Producers {
-    /// The epoch of the newest instance, if this one is older.
+    /// Returns the current epoch if it fences `producer`.
     pub(super) fn newer_than(&self, producer: &Producer) -> Option<u64> {
-        let known = self.0.get(producer.id.as_str())?;
-        (producer.epoch < known.epoch).then_some(known.epoch)
+        let state = self.0.get(producer.id.as_str())?;
+        (producer.epoch < state.epoch).then_some(state.epoch)
     }
 
-    /// What is to be done with an append.
-    pub(super) fn judge(&self, producer: &Producer) -> Result<Judgement, StreamRefused> {
+    /// Checks the epoch and sequence number of an append.
+    pub(super) fn check(&self, producer: &Producer) -> Result<SequenceCheck, StreamRejection> {
         let Producer { id, epoch, seq } = producer;
         let received = *seq;
-        let Some(known) = self.0.get(id.as_str()) else {
+        let Some(state) = self.0.get(id.as_str()) else {
             return match received {
-                _ if self.0.len() >= MAX_PRODUCERS => Err(StreamRefused::Producers),
-                0 => Ok(Judgement::Append),
-                _ => Err(StreamRefused::Gap { expected: 0, received }),
+                _ if self.0.len() >= MAX_PRODUCERS => Err(StreamRejection::Producers),
+                0 => Ok(SequenceCheck::Append),
+                _ => Err(StreamRejection::Gap { expected: 0, received }),
             };
         };
-        if *epoch < known.epoch {
-            return Err(StreamRefused::Stale { known: known.epoch });
+        if *epoch < state.epoch {
+            return Err(StreamRejection::Stale { known: state.epoch });
         }
-        if known.epoch < *epoch {
-            return if received == 0 { Ok(Judgement::Append) } else { Err(StreamRefused::Epoch) };
+        if *epoch > state.epoch {
+            return if received == 0 {
+                Ok(SequenceCheck::Append)
+            } else {
+                Err(StreamRejection::Epoch)
+            };
         }
-        let expected = known.seq + 1;
+        let expected = state.seq + 1;
         match received.cmp(&expected) {
-            std::cmp::Ordering::Equal => Ok(Judgement::Append),
-            std::cmp::Ordering::Less => Ok(Judgement::Repeat { seq: known.seq }),
-            std::cmp::Ordering::Greater => Err(StreamRefused::Gap { expected, received }),
+            std::cmp::Ordering::Equal => Ok(SequenceCheck::Append),
+            std::cmp::Ordering::Less => Ok(SequenceCheck::Duplicate { seq: state.seq }),
+            std::cmp::Ordering::Greater => Err(StreamRejection::Gap { expected, received }),
         }
     }
 
-    /// An append that was judged so is done.
-    pub(super) fn note(&mut self, producer: &Producer) {
+    /// Records an accepted append.
+    pub(super) fn record(&mut self, producer: &Producer) {
         let Producer { id, epoch, seq } = producer;
-        self.0.insert(id.as_str().into(), Known { epoch: *epoch, seq: *seq });
+        self.0.insert(id.as_str().into(), ProducerState { epoch: *epoch, seq: *seq });
     }
 }

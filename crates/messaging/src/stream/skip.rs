@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::{Position, Stream, StreamDone, StreamRefused, StreamReply, Streams};
+use super::{Position, Stream, StreamDone, StreamRejection, StreamReply, Streams};
 use crate::skip::Skip;
 
 impl Streams {
@@ -15,7 +15,7 @@ impl Streams {
     #[cold]
     pub(super) fn skip_ids(&mut self, payload: &[u8]) -> StreamReply {
         let state = &mut self.state;
-        let skip = Skip::decode(payload, &mut state.now).ok_or(StreamRefused::NotUnderstood)?;
+        let skip = Skip::decode(payload, &mut state.now).ok_or(StreamRejection::NotUnderstood)?;
         let tails = state.streams.values().map(|stream| stream.tail.appends);
         self.first_append = skip.advance(tails.fold(self.first_append, u64::max));
         state.next_id = skip.advance(state.next_id);

@@ -16,7 +16,7 @@ use super::Subscription;
 use crate::dispatch::Spec;
 use crate::frame::RecordSize;
 use crate::ids::{Millis, Offset};
-use crate::partition::Offsets;
+use crate::offset_index::offsets::Offsets;
 
 /// Maximum number of unsettled redriven messages of a subscription in one partition.
 pub const MAX_REDRIVEN: usize = 10_000;
@@ -90,7 +90,7 @@ impl Subscription {
         self.extension.redriven.extend(later.extension.redriven.range(last + 1..));
     }
 
-    /// Whether `id` is the offset of an unsettled message or the id of a redriven one.
+    /// Returns true if `id` is the offset of an unsettled message or the id of a redriven one.
     pub(super) fn is_pending(&self, id: u64, offsets: Offsets<'_>) -> bool {
         if id >= FIRST_REDRIVEN_ID {
             return self.extension.redriven.contains_key(&id);
@@ -98,7 +98,7 @@ impl Subscription {
         !self.is_settled(id) && offsets.has(id)
     }
 
-    /// Whether redriven messages with this key are unsettled. Newer messages of the key must stay in
+    /// Returns true if redriven messages with this key are unsettled. Newer messages of the key must stay in
     /// the log until then, because their lower ids would overtake a redriven message in flight.
     pub(super) fn has_redriven_with_key(&self, key_hash: u64) -> bool {
         !self.extension.redriven.is_empty()

@@ -1,57 +1,68 @@
-//! What the leader of a partition does with a subscription between two log entries.
+//! The leader's operations on a subscription that need no log entry: pull, scan, extend and
+//! release.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::{Delivered, Local, MAX_OUTSTANDING, MAX_RANGES, Subscription};
-use crate::dispatch::{Doomed, NotLeading, PerGroup, Release, Spec, Taken, Verdict};
+use super::{Delivered, LocalState, MAX_OUTSTANDING, MAX_RANGES, Subscription};
+use crate::dispatch::{
+    LeasedMessage, NotLeading, PendingDeadLetter, PerGroup, Release, Spec, Verdict,
+};
 use crate::ids::{Epoch, Millis};
 use crate::mutants::{self, Mutant};
-use crate::partition::Leading;
-use crate::ranges::Ranges;
+use crate::offset_index::offsets::Offsets;
 
-/// Most messages looked at for one pull before it answers what it has.
-const MAX_FEED: u64 = 1_024;
-/// One key may have this part of the room that others leave: some seventy can be held, however long
-/// their lines, before there is none.
-const SHARE: usize = 8;
+/// Maximum number of messages in one scan.
+const MAX_SCAN: u64 = 1_024;
+/// One key may use 1/8 of the free capacity, so about 70 blocked keys with any backlog fit before
+/// it is exhausted.
+const KEY_QUOTA_DIVISOR: usize = 8;
 
-/// What a pull hands out.
+/// The result of a pull.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pulled {
-    /// The life in which it was handed out: what ack ids name.
+    /// The leader epoch, for the ack ids.
     pub epoch: Epoch,
-    /// To the consumer.
-    pub taken: Vec<Taken>,
-    /// Before more can be handed out, these must be looked at: see [`Leading::feed`].
+    /// The delivered messages.
+    pub taken: Vec<LeasedMessage>,
+    /// Offsets that the caller must scan and pass to [`SubscriptionLeader::feed`] before more can be
+    /// delivered.
     pub feed: Option<Range<u64>>,
-    /// When something that waits now may go.
+    /// The next time at which a message may become deliverable.
     pub next_due: Option<Millis>,
 }
 
-/// A message that was looked at.
+/// A message whose envelope the caller has read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fed {
-    /// Where it is.
+pub struct ScannedMessage {
+    /// Its offset.
     pub offset: u64,
-    /// Whether the filter wants it.
+    /// True if it matches the filter.
     pub wanted: bool,
     /// The hash of its key, if the subscription is ordered and it has one.
     pub group: Option<u64>,
 }
 
-impl Leading<'_> {
+/// The handle through which a partition's leader delivers the messages of a subscription.
+#[derive(Debug)]
+pub struct SubscriptionLeader<'a> {
+    pub(crate) subscription: &'a mut Subscription,
+    pub(crate) offsets: Offsets<'a>,
+    pub(crate) epoch: Option<Epoch>,
+}
+
+impl SubscriptionLeader<'_> {
     /// Its settings and counters.
     #[must_use]
     pub fn get(&self) -> &Subscription {
         self.subscription
     }
 
-    /// Hands out up to `max` messages until `now + ack_timeout_ms`, or as the policy says.
+    /// Leases up to `max` messages for `ack_timeout_ms`, or for the policy's timeout.
     ///
     /// # Errors
     ///
-    /// While this node does not lead.
+    /// Fails if this node is not the leader.
     pub fn pull(
         &mut self,
         now: Millis,
@@ -62,83 +73,90 @@ impl Leading<'_> {
         let epoch = self.epoch.ok_or(NotLeading)?;
         let policy = self.subscription.config.policy;
         let until = now.saturating_add(ack_timeout_ms.unwrap_or(policy.ack_timeout_ms));
-        let fed = self.subscription.config.needs_envelopes();
+        let needs_scan = self.subscription.config.needs_envelopes();
         self.subscription.local.dispatcher.advance(now, &policy, epoch);
         let mut taken = self.subscription.local.dispatcher.take(max, per_group, until, epoch);
         let mut feed = None;
-        if fed {
-            feed = (taken.len() < max).then(|| self.unseen()).flatten();
+        if needs_scan {
+            feed = (taken.len() < max).then(|| self.next_scan()).flatten();
         } else {
             while taken.len() < max
                 && let Some(offset) = self.next_fresh()
             {
                 let dispatcher = &mut self.subscription.local.dispatcher;
                 dispatcher.add(offset, Spec::default());
-                taken.push(dispatcher.hand_out(offset, until, epoch));
+                taken.push(dispatcher.deliver(offset, until, epoch));
             }
         }
         let next_due = self.subscription.local.dispatcher.next_due();
         Ok(Pulled { epoch, taken, feed, next_due })
     }
 
-    /// Takes in messages that were looked at, in order, as [`Pulled::feed`] asked.
-    pub fn feed(&mut self, looked_at: Range<u64>, found: &[Fed]) {
+    /// Adds the messages `found`, in order, in the range that [`Pulled::feed`] requested.
+    pub fn feed(&mut self, scanned: Range<u64>, found: &[ScannedMessage]) {
         let scan = self.subscription.local.scan;
-        // After a seek back, what was looked at before it comes too early.
-        if self.epoch.is_none() || scan < looked_at.start {
+        // Ignore a scan that was requested before a backward seek.
+        if self.epoch.is_none() || scan < scanned.start {
             return;
         }
         let mut full = BTreeSet::new();
-        for fed in found {
-            let is_new = scan <= fed.offset;
-            if self.subscription.is_settled(fed.offset) {
+        for message in found {
+            let is_new = scan <= message.offset;
+            if self.subscription.is_settled(message.offset) {
                 continue;
             }
-            if !fed.wanted {
+            if !message.wanted {
                 if is_new {
-                    let (first, last) = self.offsets.with_gaps(fed.offset, fed.offset);
+                    let (first, last) = self.offsets.with_gaps(message.offset, message.offset);
                     self.subscription.local.passed.insert(first, last);
                 }
                 continue;
             }
             let dispatcher = &mut self.subscription.local.dispatcher;
-            match fed.group {
-                _ if dispatcher.knows(fed.offset) => (),
-                Some(key) => self.line_up(key, fed.offset, &looked_at, &mut full),
-                None if is_new => dispatcher.add(fed.offset, Spec::default()),
+            match message.group {
+                _ if dispatcher.knows(message.offset) => (),
+                Some(key) => self.track_keyed(key, message.offset, &scanned, &mut full),
+                None if is_new => dispatcher.add(message.offset, Spec::default()),
                 None => (),
             }
         }
         let earliest = self.offsets.earliest;
-        let Local { scan, left, .. } = &mut self.subscription.local;
-        *scan = (*scan).max(looked_at.end);
-        left.retain(|key, first| {
-            if !full.contains(key) && looked_at.contains(&earliest.max(*first)) {
-                *first = looked_at.end;
+        let LocalState { scan, deferred, .. } = &mut self.subscription.local;
+        *scan = (*scan).max(scanned.end);
+        deferred.retain(|key, first| {
+            if !full.contains(key) && scanned.contains(&earliest.max(*first)) {
+                *first = scanned.end;
             }
             *first < *scan
         });
     }
 
-    /// Takes in a message with a key, unless the key has too many or an earlier one was left: then
-    /// this one is left too, and the key is `full`.
-    fn line_up(&mut self, key: u64, offset: u64, looked_at: &Range<u64>, full: &mut BTreeSet<u64>) {
-        let share = if self.subscription.has_redriven_with_key(key) { 0 } else { self.share() };
-        let Local { dispatcher, left, scan, .. } = &mut self.subscription.local;
-        let first = left.get(&key).map(|first| self.offsets.earliest.max(*first));
-        let comes_next = first.map_or(*scan <= offset, |first| looked_at.start <= first);
-        if comes_next && dispatcher.len_of(key) < share {
+    /// Tracks a keyed message, or defers it and adds the key to `full` if the key is at its quota
+    /// or has an earlier deferred message.
+    fn track_keyed(
+        &mut self,
+        key: u64,
+        offset: u64,
+        scanned: &Range<u64>,
+        full: &mut BTreeSet<u64>,
+    ) {
+        let key_quota =
+            if self.subscription.has_redriven_with_key(key) { 0 } else { self.key_quota() };
+        let LocalState { dispatcher, deferred, scan, .. } = &mut self.subscription.local;
+        let first = deferred.get(&key).map(|first| self.offsets.earliest.max(*first));
+        let comes_next = first.map_or(*scan <= offset, |first| scanned.start <= first);
+        if comes_next && dispatcher.len_of(key) < key_quota {
             dispatcher.add(offset, Spec { group: Some(key), ..Spec::default() });
         } else if full.insert(key) && comes_next {
-            left.insert(key, offset);
+            deferred.insert(key, offset);
         }
     }
 
-    /// Whether a delivery is still its consumer's.
+    /// Returns the status of a lease.
     ///
     /// # Errors
     ///
-    /// While this node does not lead.
+    /// Fails if this node is not the leader.
     pub fn verdict(
         &self,
         generation: u32,
@@ -154,27 +172,29 @@ impl Leading<'_> {
             return Ok(Verdict::Unknown);
         }
         Ok(match self.subscription.local.dispatcher.verdict(offset, delivery, epoch) {
-            // Not settled and not looked at since the last restart: it will be delivered again.
+            // The message is unsettled but not scanned since the last restart, so it will be
+            // redelivered.
             Verdict::Unknown => Verdict::Late,
             verdict => verdict,
         })
     }
 
-    /// When the next message may go; 0: now. None: all that there is is held or settled.
+    /// Returns the time of the next possible delivery: 0 for now, or `None` if all messages are in
+    /// flight or settled.
     #[must_use]
     pub fn next_turn(&self) -> Option<Millis> {
         let dispatcher = &self.subscription.local.dispatcher;
-        let is_ready = dispatcher.upcoming().next().is_some() || self.unseen().is_some();
+        let is_ready = dispatcher.upcoming().next().is_some() || self.next_scan().is_some();
         if is_ready { Some(0) } else { dispatcher.next_waiting() }
     }
 
     /// Returns true if too many messages are unsettled for the subscription to read further ones.
     #[must_use]
     pub fn is_at_unsettled_limit(&self) -> bool {
-        self.room() == 0 || self.subscription.settled.len() >= MAX_RANGES
+        self.free_capacity() == 0 || self.subscription.settled.len() >= MAX_RANGES
     }
 
-    /// Lets time pass, so that a verdict is about now.
+    /// Advances the dispatcher's clock. Call it before [`Self::verdict`].
     pub fn advance(&mut self, now: Millis) {
         let policy = self.subscription.config.policy;
         if let Some(epoch) = self.epoch {
@@ -182,50 +202,50 @@ impl Leading<'_> {
         }
     }
 
-    /// Keeps a message while its ack is on its way to the disk.
+    /// Extends a lease to `at_least` while its ack is being committed.
     pub fn hold_for_ack(&mut self, offset: u64, at_least: Millis) {
         self.subscription.local.dispatcher.hold_for_ack(offset, at_least);
     }
 
-    /// Holds a message until then.
+    /// Sets the deadline of a lease.
     pub fn extend(&mut self, offset: u64, until: Millis) {
         self.subscription.local.dispatcher.extend(offset, until);
     }
 
-    /// Gives a message back.
+    /// Returns a leased message for redelivery.
     pub fn release(&mut self, offset: u64, how: Release) {
         let policy = self.subscription.config.policy;
         self.subscription.local.dispatcher.release(offset, how, &policy);
     }
 
-    /// Takes back what did not reach its consumer.
-    pub fn untake(&mut self, taken: &[Taken]) {
+    /// Rolls back deliveries that did not reach their consumer.
+    pub fn untake(&mut self, taken: &[LeasedMessage]) {
         if self.epoch.is_some() {
             self.subscription.local.dispatcher.untake(taken);
         }
     }
 
-    /// Messages that this leader gives up.
+    /// Returns up to `max` messages that the leader must dead-letter or discard.
     #[must_use]
-    pub fn doomed(&self, max: usize) -> Vec<Doomed> {
+    pub fn doomed(&self, max: usize) -> Vec<PendingDeadLetter> {
         match self.epoch {
             Some(_) => self.subscription.local.dispatcher.doomed(max),
             None => Vec::new(),
         }
     }
 
-    /// What later leaders must be told, of up to `max` messages.
+    /// Takes the unreported delivery progress of up to `max` messages.
     pub fn take_progress(&mut self, max: usize) -> Option<Delivered> {
         let epoch = self.epoch?;
         let generation = self.subscription.generation;
         let progress = self.subscription.local.dispatcher.take_progress(max, epoch);
         let passed = std::mem::take(&mut self.subscription.local.passed);
         let passed: Vec<_> = passed.iter().map(|range| (*range.start(), *range.end())).collect();
-        let nothing = progress.is_empty() && passed.is_empty();
-        (!nothing).then_some(Delivered { generation, progress, passed })
+        let is_empty = progress.is_empty() && passed.is_empty();
+        (!is_empty).then_some(Delivered { generation, progress, passed })
     }
 
-    /// Takes back what [`Self::take_progress`] gave and the log did not take.
+    /// Requeues progress from [`Self::take_progress`] that failed to reach the log.
     pub fn report_again(&mut self, delivered: &Delivered) {
         if self.epoch.is_none() || delivered.generation != self.subscription.generation {
             return;
@@ -237,16 +257,16 @@ impl Leading<'_> {
         }
     }
 
-    /// Whether later leaders must be told something.
+    /// Returns true if there is progress to report.
     #[must_use]
     pub fn has_progress(&self) -> bool {
         let local = &self.subscription.local;
-        local.dispatcher.has_progress() || !Ranges::is_empty(&local.passed)
+        local.dispatcher.has_progress() || !local.passed.is_empty()
     }
 
-    /// The next message nobody has looked at.
+    /// Advances the scan to the next unsettled, untracked message.
     fn next_fresh(&mut self) -> Option<u64> {
-        if self.room() == 0 {
+        if self.free_capacity() == 0 {
             return None;
         }
         loop {
@@ -267,30 +287,32 @@ impl Leading<'_> {
         }
     }
 
-    /// Messages to look at next: again those of a key that goes on, else new ones.
-    fn unseen(&self) -> Option<Range<u64>> {
-        let Subscription { local: Local { dispatcher, left, scan, .. }, settled, .. } =
+    /// Returns the range to scan next: deferred messages of a key that has made progress, or else
+    /// new ones.
+    fn next_scan(&self) -> Option<Range<u64>> {
+        let Subscription { local: LocalState { dispatcher, deferred, scan, .. }, settled, .. } =
             &*self.subscription;
-        let share = self.share();
-        // Not for every single one: the log is read for it.
-        let goes_on = |key: u64| {
-            dispatcher.len_of(key) * 2 <= share && !self.subscription.has_redriven_with_key(key)
+        let key_quota = self.key_quota();
+        // Wait until the key is at half its quota, because a rescan reads the log.
+        let can_resume = |key: u64| {
+            dispatcher.len_of(key) * 2 <= key_quota && !self.subscription.has_redriven_with_key(key)
         };
-        let again = left.iter().filter(|(key, _)| goes_on(**key)).map(|(_, first)| *first).min();
+        let rescan =
+            deferred.iter().filter(|(key, _)| can_resume(**key)).map(|(_, first)| *first).min();
         let new = (settled.len() < MAX_RANGES).then_some(*scan);
-        let from = again.or(new)?.max(self.offsets.earliest);
-        let to = self.offsets.behind(from, MAX_FEED.min(self.room() as u64));
+        let from = rescan.or(new)?.max(self.offsets.earliest);
+        let to = self.offsets.advance(from, MAX_SCAN.min(self.free_capacity() as u64));
         (from < to).then_some(from..to)
     }
 
-    /// How many more messages may be in mind.
-    fn room(&self) -> usize {
+    /// Returns the number of further messages that can be tracked.
+    fn free_capacity(&self) -> usize {
         let limit = MAX_OUTSTANDING + self.subscription.redriven().len();
         limit.saturating_sub(self.subscription.local.dispatcher.len())
     }
 
-    /// How many one key may have of them.
-    fn share(&self) -> usize {
-        (self.room() / SHARE).max(1)
+    /// Returns the number of messages that one key may have tracked.
+    fn key_quota(&self) -> usize {
+        (self.free_capacity() / KEY_QUOTA_DIVISOR).max(1)
     }
 }

@@ -1,58 +1,58 @@
-//! One subscription's part in one partition: which messages are settled, and who holds the rest.
+//! The state of one subscription in one partition: its acked offsets and in-flight messages.
 //!
-//! Replicated are the settled offsets (a floor and ranges above it) and the progress of messages
-//! that are delivered but not settled. Everything else, above all how far the leader has looked,
-//! is the leader's own and starts again from the floor after a restart.
+//! The settled offsets (a floor and ranges above it) and the progress of unsettled deliveries are
+//! replicated. The rest, notably the scan position, is local to the leader and restarts from the
+//! floor.
 //!
-//! **Invariant:** a settled offset is never handed out again, except after a seek.
-//! **Invariant:** the leader tracks at most [`MAX_OUTSTANDING`] messages of the topic and
-//! [`MAX_REDRIVEN`] redriven ones, and above the floor
-//! there are at most so many settled ranges and [`MAX_RANGES`], so state stays small however long a
-//! topic is. Where a compacted partition has gaps, those beside a settled message count as settled
-//! too.
+//! To avoid head-of-line blocking by one key, the leader tracks only a limited number of messages
+//! per key. It defers the others and rescans the log for them when the key makes progress.
 //!
-//! A key that is held must not hold up others, however many of its messages follow. So of one key the
-//! leader keeps only some in mind; the others are left in the log, and looked at again when the key
-//! goes on.
+//! **Invariant:** a settled offset is never redelivered, except after a seek.
+//!
+//! **Invariant:** the state is bounded regardless of the topic's length. The leader tracks at most
+//! [`MAX_OUTSTANDING`] messages of the topic and [`MAX_REDRIVEN`] redriven ones, and the number of
+//! settled ranges exceeds [`MAX_RANGES`] by no more than that. Compaction gaps next to a settled
+//! message count as settled.
 
 mod extension;
-mod leader;
+pub(crate) mod leader;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::config::SubscriptionConfig;
-use crate::dispatch::{Dispatcher, Progress, Spec};
+use crate::dispatch::{Dispatcher, Progress, Spec, is_superseded};
 use crate::ids::{Epoch, Name};
 use crate::mutants::{self, Mutant};
-use crate::partition::Offsets;
+use crate::offset_index::offsets::Offsets;
 use crate::ranges::Ranges;
 
 pub use extension::{DropCounters, MAX_REDRIVEN, RedrivenMessage};
 pub(crate) use extension::{FIRST_REDRIVEN_ID, SubscriptionExtension};
-pub use leader::{Fed, Pulled};
+pub use leader::{Pulled, ScannedMessage};
 
-/// Most messages of one partition that a subscription has delivered, or looked at, and not
-/// settled. Beyond it a pull answers nothing new until some are settled.
+/// Maximum number of unsettled messages that a subscription tracks per partition. At the limit, a
+/// pull returns no new messages.
 pub const MAX_OUTSTANDING: usize = 10_000;
 
-/// With so many settled ranges nobody looks further: what is between them waits behind a held key.
+/// Number of settled ranges at which the scan pauses. The gaps between them are messages of blocked
+/// keys.
 pub const MAX_RANGES: usize = 100_000;
 
-/// Where to begin, as it is logged: every leader resolves it the same.
+/// A start or seek position in a command. Every replica resolves it identically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Position {
-    /// The oldest message that is there.
+    /// The oldest retained message.
     Earliest,
     /// The next message.
     Latest,
-    /// This offset, or the nearest one that is there.
+    /// This offset, clamped to the retained range.
     Offset(u64),
 }
 
 impl Position {
-    /// The offset it means in a partition that holds `earliest..next`.
+    /// Returns the offset in a partition that holds `earliest..next`.
     #[must_use]
     pub fn resolve(self, earliest: u64, next: u64) -> u64 {
         match self {
@@ -63,51 +63,51 @@ impl Position {
     }
 }
 
-/// What later leaders must know of deliveries.
+/// A delivery progress report for later leaders.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivered {
-    /// Of which position: see [`Subscription::generation`].
+    /// The [generation](Subscription::generation) to which it applies.
     pub generation: u32,
     /// Messages delivered and not settled.
     pub progress: Vec<(u64, Progress)>,
-    /// First and last of offsets that the filter does not want.
+    /// Inclusive ranges of offsets that the filter rejected.
     pub passed: Vec<(u64, u64)>,
 }
 
-/// Why messages are settled.
+/// The reason for settling messages of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Why {
-    /// A consumer is done with them.
+pub enum SettleReason {
+    /// A consumer acked them.
     Acked,
     /// They are in the dead-letter queue.
     DeadLettered,
-    /// They were delivered as often as they may be, and there is no dead-letter queue.
+    /// They ran out of deliveries, and there is no dead-letter queue.
     Discarded,
 }
 
 /// Settles messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settle {
-    /// Of which position: see [`Subscription::generation`].
+    /// The [generation](Subscription::generation) to which it applies.
     pub generation: u32,
-    /// Why.
-    pub why: Why,
-    /// Offsets, each with the delivery that is settled.
+    /// The reason.
+    pub why: SettleReason,
+    /// The offset and delivery number of each message.
     pub items: Vec<(u64, u32)>,
 }
 
-/// What became of one message of a [`Settle`].
+/// The result for one message of a [`Settle`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettleReply {
     /// It is settled.
     Settled,
-    /// It was delivered again, or the subscription was moved, since that delivery.
+    /// A redelivery or a seek has happened since that delivery.
     Late,
-    /// It is settled already, or was never there.
+    /// It is already settled, or never existed.
     Unknown,
 }
 
-/// What has happened so far.
+/// The lifetime counters of a subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// Messages settled by an ack.
@@ -116,11 +116,11 @@ pub struct Counters {
     pub redelivered: u64,
     /// Messages moved to the dead-letter queue.
     pub dead_lettered: u64,
-    /// Messages given up without one.
+    /// Messages that ran out of deliveries without a dead-letter queue.
     pub discarded: u64,
 }
 
-/// See the module.
+/// A subscription's state in one partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Subscription {
     name: Name,
@@ -129,7 +129,7 @@ pub struct Subscription {
     generation: u32,
     floor: u64,
     settled: Ranges,
-    /// How many offsets `settled` holds, gaps included.
+    /// The number of offsets in `settled`, including gaps.
     settled_above: u64,
     progress: BTreeMap<u64, Progress>,
     counters: Counters,
@@ -137,19 +137,18 @@ pub struct Subscription {
     #[serde(skip)]
     pub(crate) extension: SubscriptionExtension,
     #[serde(skip)]
-    local: Local,
+    local: LocalState,
 }
 
-/// What only a leader has.
+/// The unreplicated state.
 #[derive(Clone, Debug, Default)]
-struct Local {
+struct LocalState {
     dispatcher: Dispatcher,
-    /// The first offset that was not looked at.
+    /// The first offset not scanned yet.
     scan: u64,
-    /// Keys of which messages below `scan` were left in the log, each with the offset from which on
-    /// they were.
-    left: BTreeMap<u64, u64>,
-    /// Offsets the filter does not want, not reported yet.
+    /// The first deferred offset of each key that has untracked messages below `scan`.
+    deferred: BTreeMap<u64, u64>,
+    /// Offsets that the filter rejected and that are not reported yet.
     passed: Ranges,
 }
 
@@ -166,7 +165,7 @@ impl Subscription {
             progress: BTreeMap::new(),
             counters: Counters::default(),
             extension: SubscriptionExtension::default(),
-            local: Local { scan: start, ..Local::default() },
+            local: LocalState { scan: start, ..LocalState::default() },
         }
     }
 
@@ -188,19 +187,19 @@ impl Subscription {
         &self.config
     }
 
-    /// Counts its seeks: a delivery of before a seek settles nothing after it.
+    /// The number of seeks. An ack from an earlier generation is rejected.
     #[must_use]
     pub fn generation(&self) -> u32 {
         self.generation
     }
 
-    /// Everything below it is settled.
+    /// The offset below which everything is settled.
     #[must_use]
     pub fn floor(&self) -> u64 {
         self.floor
     }
 
-    /// What has happened so far.
+    /// Returns the lifetime counters.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.counters
@@ -215,29 +214,29 @@ impl Subscription {
         self.unsettled_in(0..offsets.next, |from, to| offsets.count(from, to)) + redriven
     }
 
-    /// Whether this offset is settled.
+    /// Returns true if `offset` is settled.
     #[must_use]
     pub fn is_settled(&self, offset: u64) -> bool {
         offset < self.floor || self.settled.contains(offset)
     }
 
-    /// Who holds what, as this leader knows it.
+    /// The local delivery state.
     #[must_use]
     pub fn dispatcher(&self) -> &Dispatcher {
         &self.local.dispatcher
     }
 
     pub(crate) fn configure(&mut self, version: u64, config: SubscriptionConfig) {
-        // A leader may be behind the one before it.
+        // Ignore stale settings from a leader whose catalog lags.
         if version < self.version {
             return;
         }
         self.version = version;
-        let relook = self.config.filter != config.filter
+        let needs_rescan = self.config.filter != config.filter
             || self.config.ordered_by_key != config.ordered_by_key;
         self.config = config;
-        if relook {
-            // What is held stays held; what was only looked at is looked at again.
+        if needs_rescan {
+            // Reported leases stay valid; all other messages are scanned again.
             self.rebuild();
         }
     }
@@ -276,13 +275,14 @@ impl Subscription {
         offsets: Offsets<'_>,
     ) -> Vec<SettleReply> {
         let replies = settle.items.iter().map(|(offset, delivery)| {
-            if settle.generation != self.generation && !mutants::is(Mutant::SeekIgnored) {
+            let ignores_seeks = mutants::is(Mutant::SeekIgnored);
+            if settle.generation != self.generation && !ignores_seeks {
                 return SettleReply::Late;
             }
             if !self.is_pending(*offset, offsets) {
                 return SettleReply::Unknown;
             }
-            if *delivery < self.attempts(*offset) && !mutants::is(Mutant::LateAckSettles) {
+            if is_superseded(*delivery, self.attempts(*offset)) {
                 return SettleReply::Late;
             }
             self.count_redelivery(*offset, *delivery);
@@ -294,9 +294,9 @@ impl Subscription {
                 self.settle_all(*offset, *offset, offsets);
             }
             match settle.why {
-                Why::Acked => self.counters.acked += 1,
-                Why::DeadLettered => self.counters.dead_lettered += 1,
-                Why::Discarded => self.counters.discarded += 1,
+                SettleReason::Acked => self.counters.acked += 1,
+                SettleReason::DeadLettered => self.counters.dead_lettered += 1,
+                SettleReason::Discarded => self.counters.discarded += 1,
             }
             SettleReply::Settled
         });
@@ -314,7 +314,7 @@ impl Subscription {
         self.rebuild();
     }
 
-    /// Retention has dropped everything below the earliest message.
+    /// Forgets the messages that retention has removed.
     pub(crate) fn drop_below(&mut self, offsets: Offsets<'_>) {
         let earliest = offsets.earliest;
         if earliest <= self.floor {
@@ -333,7 +333,7 @@ impl Subscription {
         self.raise_floor(offsets.earliest, offsets);
     }
 
-    /// One message is gone from a compacted partition, whoever holds it.
+    /// Forgets a message that compaction has removed, even if it is in flight.
     pub(crate) fn drop_one(&mut self, offset: u64, offsets: Offsets<'_>) {
         if self.is_settled(offset) {
             return;
@@ -341,17 +341,16 @@ impl Subscription {
         self.progress.remove(&offset);
         self.local.dispatcher.forget(offset);
         let (first, last) = offsets.with_gaps(offset, offset);
-        // Else every message that goes between two settled ones would part them for good, whether these
-        // are still there or went with it.
+        // Merge the gap with adjacent settled ranges, which would otherwise stay separate forever.
         if self.settled.meets(first.saturating_sub(1), last + 1) {
             self.settle_all(offset, offset, offsets);
         }
         self.raise_floor(self.floor, offsets);
     }
 
-    /// Makes the leader's part from the replicated one.
+    /// Rebuilds the unreplicated state from the replicated state.
     pub(crate) fn rebuild(&mut self) {
-        self.local = Local { scan: self.floor, ..Local::default() };
+        self.local = LocalState { scan: self.floor, ..LocalState::default() };
         for (offset, progress) in &self.progress {
             self.local.restore(*offset, progress);
         }
@@ -367,8 +366,8 @@ impl Subscription {
     }
 
     fn count_redelivery(&mut self, offset: u64, attempts: u32) {
-        let known = self.attempts(offset).max(1);
-        self.counters.redelivered += u64::from(attempts.saturating_sub(known));
+        let previous = self.attempts(offset).max(1);
+        self.counters.redelivered += u64::from(attempts.saturating_sub(previous));
     }
 
     fn settle_all(&mut self, first: u64, last: u64, offsets: Offsets<'_>) {
@@ -383,7 +382,7 @@ impl Subscription {
         self.local.scan = self.local.scan.max(self.floor);
     }
 
-    /// The first message from this offset on that is not settled, or the end.
+    /// Returns the first unsettled message at or after `from`, or the end offset.
     fn unsettled(&self, mut from: u64, offsets: Offsets<'_>) -> u64 {
         loop {
             let offset = offsets.at_or_after(self.settled.first_gap(from));
@@ -395,9 +394,17 @@ impl Subscription {
     }
 }
 
-impl Local {
+impl LocalState {
     fn restore(&mut self, offset: u64, progress: &Progress) {
         let spec = Spec { group: progress.group, ..Spec::default() };
         self.dispatcher.restore(offset, spec, progress);
     }
 }
+
+/// Former name of [`ScannedMessage`].
+#[deprecated(note = "use `ScannedMessage`")]
+pub type Fed = ScannedMessage;
+
+/// Former name of [`SettleReason`].
+#[deprecated(note = "use `SettleReason`")]
+pub use self::SettleReason as Why;

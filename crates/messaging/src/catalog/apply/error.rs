@@ -1,13 +1,13 @@
-//! Why a change of the catalog was refused.
+//! The errors of catalog commands.
 
 use consensus::{GroupId, NodeId};
 
 use crate::catalog::{MAX_BROKER_TEXT, MAX_NOTES, MAX_PARTITIONS, MAX_PREFERRED, MAX_REPLICAS};
 use crate::ids::Name;
 
-/// Why nothing was done.
+/// The reason why a command was rejected. The catalog is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CatalogRefused {
+pub enum CatalogRejection {
     /// No such topic.
     #[error("topic `{0}` does not exist; create it with PUT /v1/topics/{0}")]
     NoTopic(Name),
@@ -19,7 +19,7 @@ pub enum CatalogRefused {
         /// The name.
         name: Name,
     },
-    /// It has no webhook.
+    /// The subscription has no webhook.
     #[error("subscription `{name}` of topic `{topic}` has no webhook; set `push` first")]
     NoPush {
         /// The topic.
@@ -30,10 +30,10 @@ pub enum CatalogRefused {
     /// No such queue.
     #[error("queue `{0}` does not exist; create it with PUT /v1/queues/{0}")]
     NoQueue(Name),
-    /// It is not as its proposer saw it.
+    /// A compare-and-swap on a queue failed.
     #[error("queue `{0}` was modified concurrently; retry the request")]
     QueueChanged(Name),
-    /// Notes that are too long.
+    /// The queue's metadata is too large.
     #[error("the tags and policies of a queue must not exceed {MAX_NOTES} bytes in total")]
     Notes,
     /// The dead-letter queue must exist.
@@ -42,7 +42,7 @@ pub enum CatalogRefused {
     /// A queue cannot be its own dead-letter queue.
     #[error("queue `{0}` cannot be its own dead-letter queue")]
     OwnDeadLetterQueue(Name),
-    /// Others send their dead letters to the queue.
+    /// The queue is in use as a dead-letter queue.
     #[error(
         "cannot delete queue `{name}`: it is the dead-letter queue of {users}; change their \
          `dead_letter` setting first"
@@ -50,18 +50,19 @@ pub enum CatalogRefused {
     InUse {
         /// The queue.
         name: Name,
-        /// Who, as text.
+        /// A list of the queues and subscriptions that use it.
         users: String,
     },
-    /// Partitions hold messages, so there are never fewer.
+    /// The partition count cannot be reduced, because partitions hold messages.
     #[error("topic `{name}` has {has} partitions, and the partition count cannot be reduced")]
     FewerPartitions {
         /// The topic.
         name: Name,
-        /// How many it has.
+        /// The current partition count.
         has: u32,
     },
-    /// What is dropped does not come back, and of what is there already no keys are known.
+    /// Compaction cannot be switched: removed messages are lost, and existing ones have no key
+    /// index.
     #[error(
         "cannot change `compact_by_key` of topic `{0}`: it is fixed at creation; create a new \
          topic and republish the messages"
@@ -75,47 +76,47 @@ pub enum CatalogRefused {
     KeysWouldMove {
         /// The topic.
         name: Name,
-        /// How many it has.
+        /// The current partition count.
         has: u32,
     },
-    /// Zero or too many.
+    /// The partition count is out of range.
     #[error("partitions must be 1 to {MAX_PARTITIONS}")]
     Partitions,
-    /// Zero or too many.
+    /// The replication factor is out of range.
     #[error("replicas must be 1 to {MAX_REPLICAS}")]
     Replicas,
-    /// More copies than brokers.
+    /// The replication factor exceeds the number of brokers.
     #[error(
         "{asked} replicas require {asked} brokers, but the cluster has {has}; lower or omit \
          `replicas`"
     )]
     TooFewBrokers {
-        /// Copies.
+        /// The requested factor.
         asked: u8,
-        /// Brokers that are not being emptied.
+        /// The number of brokers that are not draining.
         has: usize,
     },
-    /// Nowhere to put it.
+    /// All brokers are down or draining.
     #[error(
         "no broker can host new replicas: all are down or draining; start or undrain a broker, \
          then retry"
     )]
     NoBrokers,
-    /// Too many of something.
+    /// A resource limit is reached.
     #[error("the limit of {max} {what} is reached; delete some first")]
     Limit {
-        /// Of what.
+        /// The kind of resource.
         what: &'static str,
-        /// How many.
+        /// The limit.
         max: usize,
     },
-    /// A text that a broker says of itself is empty or too long.
+    /// A field of a broker's registration is empty or too long.
     #[error("a broker's name and addresses must be 1 to {MAX_BROKER_TEXT} bytes long")]
     BrokerText,
     /// No such broker.
     #[error("broker {0} is not a member of the cluster")]
     NoBroker(NodeId),
-    /// Brokers are told apart by name.
+    /// Another broker has this name.
     #[error(
         "the name `{name}` belongs to another broker (id {node}); remove that broker or choose \
          another name"
@@ -123,52 +124,52 @@ pub enum CatalogRefused {
     NameTaken {
         /// The name.
         name: String,
-        /// Who has it.
+        /// The other broker.
         node: NodeId,
     },
-    /// It has been given up, and others have what it had.
+    /// The broker was removed, and its replicas were reassigned.
     #[error(
         "broker {0} was removed from the cluster; to rejoin, move its data directory aside and \
          add it again"
     )]
     Forgotten(NodeId),
-    /// It would not understand what the others have logged.
+    /// The broker cannot apply commands that may be in the log.
     #[error(
         "the broker supports catalog version {version}, but the cluster uses version {min}; \
          upgrade the broker"
     )]
     TooOld {
-        /// Of the broker.
+        /// The broker's version.
         version: u32,
-        /// In use.
+        /// The cluster's version.
         min: u32,
     },
-    /// It has copies, or gets one.
+    /// The broker hosts replicas or takes part in a reassignment.
     #[error(
         "cannot remove {node}: it still hosts {copies} replicas; run `quartet broker drain {node}` \
          first, or delete the topics and queues that were lost with it"
     )]
     StillNeeded {
-        /// Which.
+        /// The broker.
         node: NodeId,
-        /// How many.
+        /// The number of replicas.
         copies: u32,
     },
     /// No such group.
     #[error("Raft group {0} does not exist")]
     NoGroup(GroupId),
-    /// A move that must not begin.
+    /// The reassignment is invalid.
     #[error("cannot reassign a replica of Raft group {group}: {why}")]
     NoMove {
-        /// Which group.
+        /// The group.
         group: GroupId,
-        /// What is in the way.
+        /// The reason.
         why: &'static str,
     },
-    /// Only a cancelled move ends where it began.
+    /// Only a cancelled move can end without a membership change.
     #[error("the replica reassignment of Raft group {0} was not cancelled")]
     NotCancelled(GroupId),
-    /// Too long a command.
+    /// The command names too many groups.
     #[error("at most {MAX_PREFERRED} preferred leaders can be set in one command")]
     TooManyPreferred,
     /// The entry is not a command of this version.

@@ -2,7 +2,7 @@
 
 use consensus::{GroupId, NodeId};
 
-use crate::catalog::{Catalog, MAX_FORGOTTEN, Placement, Touched};
+use crate::catalog::{Catalog, ChangedItem, MAX_FORGOTTEN, Placement};
 
 /// Group and subscription ids that are skipped, because the lost history may have issued them and
 /// ack ids contain them.
@@ -27,14 +27,14 @@ impl Catalog {
             if let Some(generation) = nodes.get(&survivor)
                 && !self.state.groups.contains_key(&group)
             {
-                self.leave(group, survivor, *generation);
+                self.order_removal(group, survivor, *generation);
             }
         }
         let brokers: Vec<NodeId> = self.state.brokers.keys().copied().collect();
         for node in brokers.into_iter().filter(|node| *node != survivor) {
             self.state.brokers.remove(&node);
             self.state.forgotten.push_back(node);
-            self.touch(Touched::Broker(node));
+            self.touch(ChangedItem::Broker(node));
         }
         while self.state.forgotten.len() > MAX_FORGOTTEN {
             self.state.forgotten.pop_front();
@@ -61,12 +61,12 @@ fn shrink(placement: &mut Placement, survivor: NodeId, is_usable: bool) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{apply, founded, put_queue};
+    use super::super::testing::{apply, put_queue, with_brokers};
     use super::*;
 
     #[test]
     fn survivor_keeps_usable_groups_and_others_stay_on_removed_brokers() {
-        let (mut catalog, survivor) = (founded(3), NodeId(1));
+        let (mut catalog, survivor) = (with_brokers(3), NodeId(1));
         for name in ["kept", "lost"] {
             apply(&mut catalog, &put_queue(name, None)).unwrap();
         }

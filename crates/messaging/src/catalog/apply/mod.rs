@@ -1,4 +1,4 @@
-//! What each command does to the catalog.
+//! Applies commands to the catalog.
 
 mod brokers;
 mod error;
@@ -18,41 +18,41 @@ use super::{Catalog, CatalogCommand};
 use crate::frame::{self, Decoded};
 use crate::ids::Name;
 
-pub use error::CatalogRefused;
+pub use error::CatalogRejection;
 
-/// What a command did.
+/// The effect of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Changed {
-    /// It is new.
+    /// The item was created.
     Created,
-    /// It existed and has other settings now.
+    /// The item was modified.
     Updated,
-    /// It existed with these settings, or the command came too late to do anything.
+    /// The item was already in this state, or the command was stale.
     Unchanged,
-    /// It is gone.
+    /// The item was deleted.
     Deleted,
 }
 
-/// What a command answers.
-pub type CatalogReply = Result<Changed, CatalogRefused>;
+/// The reply to a command.
+pub type CatalogReply = Result<Changed, CatalogRejection>;
 
 impl Catalog {
-    /// Applies one log entry. The same entries in the same order always make the same state.
+    /// Applies one log entry, deterministically.
     pub fn apply(&mut self, payload: &Bytes) -> CatalogReply {
         let Ok(Decoded { stamp, command, .. }) = frame::decode(payload) else {
-            return Err(CatalogRefused::NotUnderstood);
+            return Err(CatalogRejection::NotUnderstood);
         };
         self.state.now = self.state.now.max(stamp);
         match command {
             CatalogCommand::PutTopic { name, partitions, retention, copies } => {
-                self.put_topic(name, partitions, (retention, None), copies)
+                self.put_topic(name, partitions, retention, None, copies)
             }
             CatalogCommand::PutTopicAs { name, partitions, retention, copies, compacted } => {
-                self.put_topic(name, partitions, (retention, Some(compacted)), copies)
+                self.put_topic(name, partitions, retention, Some(compacted), copies)
             }
             CatalogCommand::DeleteTopic { name } => self.delete_topic(name),
             CatalogCommand::PutSubscription { topic, name, config, start, push } => {
-                self.put_subscription((topic, name), (config, push), start)
+                self.put_subscription(topic, name, config, push, start)
             }
             CatalogCommand::SetPaused { topic, name, url, reason } => {
                 let now = self.state.now;
@@ -69,35 +69,35 @@ impl Catalog {
                 self.put_queue(name, config, copies)
             }
             CatalogCommand::PutQueueAs { name, seen, config, notes, copies } => {
-                self.put_queue_as(name, seen, (config, notes), copies)
+                self.put_queue_as(name, seen, config, notes, copies)
             }
             CatalogCommand::DeleteQueue { name } => self.delete_queue(name),
-            CatalogCommand::FoundStreams { groups, copies } => self.found_streams(groups, copies),
+            CatalogCommand::FoundStreams { groups, copies } => {
+                self.create_stream_groups(groups, copies)
+            }
             CatalogCommand::Announce { node, announced } => self.announce(node, announced),
             CatalogCommand::SetUp { node, up } => self.set_up(node, up),
             CatalogCommand::SetDraining { node, on } => self.set_draining(node, on),
             CatalogCommand::Forget { node } => self.forget(node),
             CatalogCommand::BeginMove { group, expect, add, remove } => {
-                self.begin_move((group, expect), add, remove)
+                self.begin_move(group, expect, add, remove)
             }
             CatalogCommand::EndMove { group, generation, done } => {
-                self.end_move((group, generation), done)
+                self.end_move(group, generation, done)
             }
-            CatalogCommand::CancelMove { group, generation } => {
-                self.cancel_move((group, generation))
-            }
+            CatalogCommand::CancelMove { group, generation } => self.cancel_move(group, generation),
             CatalogCommand::SetPreferred { moves } => self.set_preferred(&moves),
-            CatalogCommand::Left { node, copies } => Ok(self.left(node, &copies)),
+            CatalogCommand::Left { node, copies } => Ok(self.confirm_removals(node, &copies)),
             CatalogCommand::ReportDamaged { node, group, since } => {
                 Ok(self.report_damaged(node, group, since))
             }
         }
     }
 
-    fn check_dead_letter(&self, name: Option<&Name>) -> Result<(), CatalogRefused> {
+    fn check_dead_letter(&self, name: Option<&Name>) -> Result<(), CatalogRejection> {
         match name {
             Some(name) if !self.state.queues.contains_key(name) => {
-                Err(CatalogRefused::NoDeadLetterQueue(name.clone()))
+                Err(CatalogRejection::NoDeadLetterQueue(name.clone()))
             }
             _ => Ok(()),
         }

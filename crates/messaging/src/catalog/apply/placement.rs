@@ -1,60 +1,65 @@
-//! Where new groups are put, and keeping count of who carries what.
+//! Creates groups and keeps the broker load in step with their placements.
 
 use std::sync::Arc;
 
 use consensus::GroupId;
 
-use super::CatalogRefused;
+use super::CatalogRejection;
+use crate::catalog::assignment::place;
 use crate::catalog::{COMEBACK_MS, MAX_GROUPS, MAX_REPLICAS};
-use crate::catalog::{Catalog, Copies, Kind, Placement, Touched};
-use crate::placement::place;
+use crate::catalog::{Catalog, ChangedItem, Kind, Placement, ReplicationFactor};
 
 impl Catalog {
-    /// How many copies there should be, given how many there were to be so far.
-    pub(super) fn wanted(&self, copies: Copies, known: Option<u8>) -> Result<u8, CatalogRefused> {
+    /// Validates and returns the replication factor, given the `current` one of an existing
+    /// resource.
+    pub(super) fn replication_factor(
+        &self,
+        copies: ReplicationFactor,
+        current: Option<u8>,
+    ) -> Result<u8, CatalogRejection> {
         let Some(asked) = copies.asked else {
-            return Ok(known.unwrap_or(copies.default.clamp(1, MAX_REPLICAS)));
+            return Ok(current.unwrap_or(copies.default.clamp(1, MAX_REPLICAS)));
         };
         if !(1..=MAX_REPLICAS).contains(&asked) {
-            return Err(CatalogRefused::Replicas);
+            return Err(CatalogRejection::Replicas);
         }
         let has = self.state.brokers.values().filter(|broker| !broker.draining).count();
-        // What was granted once may be repeated, also when there are fewer brokers now.
-        if known != Some(asked) && has < usize::from(asked) {
-            return Err(CatalogRefused::TooFewBrokers { asked, has });
+        // An unchanged factor stays valid even if brokers have left since.
+        if current != Some(asked) && has < usize::from(asked) {
+            return Err(CatalogRejection::TooFewBrokers { asked, has });
         }
         Ok(asked)
     }
 
-    /// Whether there is room for more groups, and a broker to put them on.
-    pub(super) fn check_groups(&self, more: usize) -> Result<(), CatalogRefused> {
+    /// Checks that `more` groups are within the limit and that a broker can host them.
+    pub(super) fn check_groups(&self, more: usize) -> Result<(), CatalogRejection> {
         if self.state.groups.len() + more > MAX_GROUPS {
             let what = "partitions and queues in total";
-            return Err(CatalogRefused::Limit { what, max: MAX_GROUPS });
+            return Err(CatalogRejection::Limit { what, max: MAX_GROUPS });
         }
         if more > 0 && self.state.brokers.values().all(|broker| !broker.up || broker.draining) {
-            return Err(CatalogRefused::NoBrokers);
+            return Err(CatalogRejection::NoBrokers);
         }
         Ok(())
     }
 
-    /// Founds a group. Only after [`check_groups`](Self::check_groups).
-    pub(super) fn found(&mut self, kind: Kind, wanted: u8) -> GroupId {
+    /// Creates a group. Call [`check_groups`](Self::check_groups) first.
+    pub(super) fn create_group(&mut self, kind: Kind, wanted: u8) -> GroupId {
         let group = self.new_group();
         let placement = place(&self.state.brokers, &self.load, wanted, kind);
         let placement = placement.expect("check_groups found an eligible broker");
         self.load.add(&placement);
         self.state.groups.insert(group, Arc::new(placement));
-        self.touch(Touched::Group(group));
+        self.touch(ChangedItem::Group(group));
         group
     }
 
-    /// Another number of copies of a group that exists. The plan does the rest.
-    pub(super) fn want(&mut self, group: GroupId, wanted: u8) {
+    /// Changes the replication factor of a group. The planner then adds or removes replicas.
+    pub(super) fn set_replication_factor(&mut self, group: GroupId, wanted: u8) {
         self.change_group(group, |placement| placement.wanted = wanted);
     }
 
-    /// Changes a placement, if there is one, and counts anew what it costs whom.
+    /// Modifies the placement of `group`, if it exists, and updates the derived state.
     pub(super) fn change_group(&mut self, group: GroupId, change: impl FnOnce(&mut Placement)) {
         let Some(placement) = self.state.groups.get_mut(&group) else { return };
         let now = self.state.now;
@@ -67,6 +72,6 @@ impl Catalog {
             Some(_) => self.moving.insert(group),
             None => self.moving.remove(&group),
         };
-        self.touch(Touched::Group(group));
+        self.touch(ChangedItem::Group(group));
     }
 }

@@ -1,11 +1,13 @@
-//! Queues.
+//! Creates, updates and deletes queues.
 
 use std::sync::Arc;
 
 use consensus::GroupId;
 
-use super::{CatalogRefused, CatalogReply, Changed, change};
-use crate::catalog::{Catalog, Copies, Kind, MAX_NOTES, MAX_QUEUES, QueueEntry, Touched};
+use super::{CatalogRejection, CatalogReply, Changed, change};
+use crate::catalog::{
+    Catalog, ChangedItem, Kind, MAX_NOTES, MAX_QUEUES, QueueEntry, ReplicationFactor,
+};
 use crate::config::QueueConfig;
 use crate::ids::Name;
 
@@ -14,84 +16,88 @@ impl Catalog {
         &mut self,
         name: Name,
         config: QueueConfig,
-        copies: Copies,
+        copies: ReplicationFactor,
     ) -> CatalogReply {
-        let notes = self.state.queues.get(&name).map(|known| known.notes.clone());
-        self.write_queue(name, (config, notes.unwrap_or_default()), copies)
+        let notes = self.state.queues.get(&name).map(|existing| existing.notes.clone());
+        self.write_queue(name, config, notes.unwrap_or_default(), copies)
     }
 
     pub(super) fn put_queue_as(
         &mut self,
         name: Name,
         seen: Option<(GroupId, u64)>,
-        (config, notes): (QueueConfig, String),
-        copies: Copies,
+        config: QueueConfig,
+        notes: String,
+        copies: ReplicationFactor,
     ) -> CatalogReply {
-        let known = self.state.queues.get(&name).map(|known| (known.group, known.version));
-        if known != seen {
-            return Err(CatalogRefused::QueueChanged(name));
+        let existing =
+            self.state.queues.get(&name).map(|existing| (existing.group, existing.version));
+        if existing != seen {
+            return Err(CatalogRejection::QueueChanged(name));
         }
         if notes.len() > MAX_NOTES {
-            return Err(CatalogRefused::Notes);
+            return Err(CatalogRejection::Notes);
         }
-        self.write_queue(name, (config, notes.into()), copies)
+        self.write_queue(name, config, notes.into(), copies)
     }
 
     fn write_queue(
         &mut self,
         name: Name,
-        (config, notes): (QueueConfig, Arc<str>),
-        copies: Copies,
+        config: QueueConfig,
+        notes: Arc<str>,
+        copies: ReplicationFactor,
     ) -> CatalogReply {
         if config.dead_letter.as_ref() == Some(&name) {
-            return Err(CatalogRefused::OwnDeadLetterQueue(name));
+            return Err(CatalogRejection::OwnDeadLetterQueue(name));
         }
         self.check_dead_letter(config.dead_letter.as_ref())?;
-        let known = self.state.queues.get(&name).map(Arc::clone);
-        let replicas = self.wanted(copies, known.as_ref().map(|queue| queue.replicas))?;
-        let Some(known) = known else {
+        let existing = self.state.queues.get(&name).map(Arc::clone);
+        let replicas =
+            self.replication_factor(copies, existing.as_ref().map(|queue| queue.replicas))?;
+        let Some(existing) = existing else {
             if self.state.queues.len() >= MAX_QUEUES {
-                return Err(CatalogRefused::Limit { what: "queues", max: MAX_QUEUES });
+                return Err(CatalogRejection::Limit { what: "queues", max: MAX_QUEUES });
             }
             self.check_groups(1)?;
-            let group = self.found(Kind::Queue { name: name.clone() }, replicas);
+            let group = self.create_group(Kind::Queue { name: name.clone() }, replicas);
             let created_ms = self.state.now;
             let queue = QueueEntry { group, version: 1, replicas, config, notes, created_ms };
             self.state.queues.insert(name.clone(), Arc::new(queue));
-            self.touch(Touched::Queue(name));
+            self.touch(ChangedItem::Queue(name));
             return Ok(Changed::Created);
         };
         let changed = change(
             false,
-            known.config != config || known.replicas != replicas || known.notes != notes,
+            existing.config != config || existing.replicas != replicas || existing.notes != notes,
         );
         if changed == Changed::Updated {
-            if known.replicas != replicas {
-                self.want(known.group, replicas);
+            if existing.replicas != replicas {
+                self.set_replication_factor(existing.group, replicas);
             }
-            let version = known.version + 1;
-            let queue = QueueEntry { version, replicas, config, notes, ..*known };
+            let version = existing.version + 1;
+            let queue = QueueEntry { version, replicas, config, notes, ..*existing };
             self.state.queues.insert(name.clone(), Arc::new(queue));
-            self.touch(Touched::Queue(name));
+            self.touch(ChangedItem::Queue(name));
         }
         Ok(changed)
     }
 
     pub(super) fn delete_queue(&mut self, name: Name) -> CatalogReply {
         let Some(queue) = self.state.queues.get(&name).map(Arc::clone) else {
-            return Err(CatalogRefused::NoQueue(name));
+            return Err(CatalogRejection::NoQueue(name));
         };
         let users = self.dead_letter_users(&name);
         if !users.is_empty() {
-            return Err(CatalogRefused::InUse { name, users: users.join(", ") });
+            return Err(CatalogRejection::InUse { name, users: users.join(", ") });
         }
         self.state.queues.remove(&name);
-        self.end_group(queue.group);
-        self.touch(Touched::Queue(name));
+        self.delete_group(queue.group);
+        self.touch(ChangedItem::Queue(name));
         Ok(Changed::Deleted)
     }
 
-    /// Who sends its dead letters to this queue, apart from the queue itself.
+    /// Lists the other queues and the subscriptions whose dead-letter queue is `queue`.
     fn dead_letter_users(&self, queue: &Name) -> Vec<String> {
         let queues = self.state.queues.iter().filter(|(name, entry)| {
             *name != queue && entry.config.dead_letter.as_ref() == Some(queue)
@@ -108,18 +114,18 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{apply, founded, leave_all, name, put_queue};
+    use super::super::testing::{apply, confirm_all_removals, name, put_queue, with_brokers};
     use super::*;
     use crate::catalog::{CATALOG, CatalogCommand};
 
     #[test]
-    fn a_deleted_queue_never_lends_its_group_to_another() {
-        let mut catalog = founded(1);
+    fn recreated_queue_gets_new_group() {
+        let mut catalog = with_brokers(1);
         apply(&mut catalog, &put_queue("q", None)).unwrap();
         let first = catalog.queues()["q"].group;
         apply(&mut catalog, &CatalogCommand::DeleteQueue { name: name("q") }).unwrap();
         assert!(catalog.leaving().contains_key(&first) && !catalog.groups().contains_key(&first));
-        leave_all(&mut catalog);
+        confirm_all_removals(&mut catalog);
         assert!(catalog.leaving().is_empty());
         apply(&mut catalog, &put_queue("q", None)).unwrap();
         let second = catalog.queues()["q"].group;
@@ -127,39 +133,41 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_only_changed_as_it_was_seen() {
-        let mut catalog = founded(1);
+    fn conditional_put_requires_current_version() {
+        let mut catalog = with_brokers(1);
         let put = |seen, notes: &str| CatalogCommand::PutQueueAs {
             name: name("q"),
             seen,
             config: QueueConfig::default(),
             notes: notes.to_owned(),
-            copies: Copies::default(),
+            copies: ReplicationFactor::default(),
         };
         assert_eq!(apply(&mut catalog, &put(None, "a")), Ok(Changed::Created));
-        let refused = Err(CatalogRefused::QueueChanged(name("q")));
-        assert_eq!(apply(&mut catalog, &put(None, "b")), refused);
+        let rejected = Err(CatalogRejection::QueueChanged(name("q")));
+        assert_eq!(apply(&mut catalog, &put(None, "b")), rejected);
         let seen = Some((catalog.queues()["q"].group, 1));
         assert_eq!(apply(&mut catalog, &put(seen, "b")), Ok(Changed::Updated));
-        assert_eq!(apply(&mut catalog, &put(seen, "c")), refused);
+        assert_eq!(apply(&mut catalog, &put(seen, "c")), rejected);
         assert_eq!(&*catalog.queues()["q"].notes, "b");
         apply(&mut catalog, &put_queue("q", None)).unwrap();
         assert_eq!(&*catalog.queues()["q"].notes, "b", "others leave the notes alone");
         let long = "x".repeat(MAX_NOTES + 1);
         let seen = Some((catalog.queues()["q"].group, catalog.queues()["q"].version));
-        assert_eq!(apply(&mut catalog, &put(seen, &long)), Err(CatalogRefused::Notes));
+        assert_eq!(apply(&mut catalog, &put(seen, &long)), Err(CatalogRejection::Notes));
     }
 
     #[test]
-    fn a_dead_letter_queue_exists_and_stays_while_it_is_named() {
-        let mut catalog = founded(1);
-        let refused = apply(&mut catalog, &put_queue("q", Some("dead")));
-        assert_eq!(refused, Err(CatalogRefused::NoDeadLetterQueue(name("dead"))));
-        let refused = apply(&mut catalog, &put_queue("q", Some("q")));
-        assert_eq!(refused, Err(CatalogRefused::OwnDeadLetterQueue(name("q"))));
+    fn dead_letter_queue_must_exist_while_referenced() {
+        let mut catalog = with_brokers(1);
+        let rejected = apply(&mut catalog, &put_queue("q", Some("dead")));
+        assert_eq!(rejected, Err(CatalogRejection::NoDeadLetterQueue(name("dead"))));
+        let rejected = apply(&mut catalog, &put_queue("q", Some("q")));
+        assert_eq!(rejected, Err(CatalogRejection::OwnDeadLetterQueue(name("q"))));
         apply(&mut catalog, &put_queue("dead", None)).unwrap();
         apply(&mut catalog, &put_queue("q", Some("dead"))).unwrap();
-        let refused = apply(&mut catalog, &CatalogCommand::DeleteQueue { name: name("dead") });
-        assert!(matches!(refused, Err(CatalogRefused::InUse { users, .. }) if users == "queue/q"));
+        let rejected = apply(&mut catalog, &CatalogCommand::DeleteQueue { name: name("dead") });
+        assert!(
+            matches!(rejected, Err(CatalogRejection::InUse { users, .. }) if users == "queue/q")
+        );
     }
 }

@@ -1,29 +1,30 @@
-//! Moves: their beginning, their end, and who should lead.
+//! Replica reassignments and preferred leaders.
 
 use std::sync::Arc;
 
 use consensus::{GroupId, NodeId};
 
-use super::{CatalogRefused, CatalogReply, Changed};
+use super::{CatalogRejection, CatalogReply, Changed};
 use crate::catalog::{Catalog, MAX_PREFERRED, Move, Placement, Replica};
 use crate::mutants::{self, Mutant};
 
 impl Catalog {
-    /// Nothing is done for another generation: somebody else was faster, or this is a repetition.
+    /// Starts a move. A different generation means that the command is stale or a duplicate.
     pub(super) fn begin_move(
         &mut self,
-        (group, expect): (GroupId, u64),
+        group: GroupId,
+        expect: u64,
         add: Option<NodeId>,
         remove: Option<NodeId>,
     ) -> CatalogReply {
         let Some(placement) = self.state.groups.get(&group).map(Arc::clone) else {
-            return Err(CatalogRefused::NoGroup(group));
+            return Err(CatalogRejection::NoGroup(group));
         };
         if placement.generation != expect || placement.move_.is_some() {
             return Ok(Changed::Unchanged);
         }
-        if let Some(why) = self.forbids(group, &placement, add, remove) {
-            return Err(CatalogRefused::NoMove { group, why });
+        if let Some(why) = self.move_obstacle(group, &placement, add, remove) {
+            return Err(CatalogRejection::NoMove { group, why });
         }
         let since_ms = self.state.now;
         self.change_group(group, |placement| {
@@ -33,7 +34,7 @@ impl Catalog {
         Ok(Changed::Updated)
     }
 
-    fn forbids(
+    fn move_obstacle(
         &self,
         group: GroupId,
         placement: &Placement,
@@ -67,18 +68,14 @@ impl Catalog {
         }
     }
 
-    pub(super) fn end_move(
-        &mut self,
-        (group, generation): (GroupId, u64),
-        done: bool,
-    ) -> CatalogReply {
-        let Some((placement, moving)) = self.under_way((group, generation)) else {
+    pub(super) fn end_move(&mut self, group: GroupId, generation: u64, done: bool) -> CatalogReply {
+        let Some((placement, moving)) = self.move_in_progress(group, generation) else {
             return Ok(Changed::Unchanged);
         };
         if !done && !moving.cancelled {
-            return Err(CatalogRefused::NotCancelled(group));
+            return Err(CatalogRejection::NotCancelled(group));
         }
-        let gone = if done { moving.remove } else { moving.add };
+        let surplus = if done { moving.remove } else { moving.add };
         let generation = generation + 1;
         let mut replicas = placement.replicas.clone();
         if done {
@@ -89,9 +86,9 @@ impl Catalog {
                 damaged: false,
             }));
         }
-        let preferred = self.still_preferred(&placement, &replicas);
-        if let Some(node) = gone {
-            self.leave(group, node, generation);
+        let preferred = self.preferred_among(&placement, &replicas);
+        if let Some(node) = surplus {
+            self.order_removal(group, node, generation);
         }
         self.change_group(group, |placement| {
             placement.generation = generation;
@@ -102,8 +99,9 @@ impl Catalog {
         Ok(Changed::Updated)
     }
 
-    /// Who leads when the copies are these: the same as before, or whoever leads least.
-    fn still_preferred(&self, placement: &Placement, replicas: &[Replica]) -> NodeId {
+    /// Returns the preferred leader among `replicas`: the current one if it remains, or else the
+    /// broker that leads the fewest groups.
+    fn preferred_among(&self, placement: &Placement, replicas: &[Replica]) -> NodeId {
         let nodes = replicas.iter().map(|replica| replica.node);
         if nodes.clone().any(|node| node == placement.preferred) {
             return placement.preferred;
@@ -112,8 +110,8 @@ impl Catalog {
         least.expect("a group always has at least one replica")
     }
 
-    pub(super) fn cancel_move(&mut self, (group, generation): (GroupId, u64)) -> CatalogReply {
-        match self.under_way((group, generation)) {
+    pub(super) fn cancel_move(&mut self, group: GroupId, generation: u64) -> CatalogReply {
+        match self.move_in_progress(group, generation) {
             Some((_, moving)) if !moving.cancelled => {
                 self.change_group(group, |placement| {
                     placement.generation += 1;
@@ -125,18 +123,18 @@ impl Catalog {
         }
     }
 
-    /// The move of this generation, if it is under way.
-    fn under_way(&self, (group, generation): (GroupId, u64)) -> Option<(Arc<Placement>, Move)> {
-        let is_meant = |placement: &&Arc<Placement>| {
-            placement.generation == generation || mutants::is(Mutant::AnyMoveEnds)
-        };
-        let placement = self.state.groups.get(&group).filter(is_meant)?;
+    /// Returns the move in progress, if it has this generation.
+    fn move_in_progress(&self, group: GroupId, generation: u64) -> Option<(Arc<Placement>, Move)> {
+        let ignores_generation = mutants::is(Mutant::AnyMoveEnds);
+        let is_current =
+            |placement: &&Arc<Placement>| placement.generation == generation || ignores_generation;
+        let placement = self.state.groups.get(&group).filter(is_current)?;
         Some((Arc::clone(placement), placement.move_?))
     }
 
     pub(super) fn set_preferred(&mut self, moves: &[(GroupId, NodeId)]) -> CatalogReply {
         if moves.len() > MAX_PREFERRED {
-            return Err(CatalogRefused::TooManyPreferred);
+            return Err(CatalogRejection::TooManyPreferred);
         }
         let mut changed = Changed::Unchanged;
         for (group, node) in moves {
@@ -152,13 +150,13 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{apply, apply_at, founded, leave_all, put_queue};
+    use super::super::testing::{apply, apply_at, confirm_all_removals, put_queue, with_brokers};
     use super::*;
-    use crate::catalog::{COMEBACK_MS, CatalogCommand, Duty};
+    use crate::catalog::{COMEBACK_MS, CatalogCommand, ReplicaStart};
 
-    /// One group with a copy on broker 1, and two other brokers.
-    fn alone() -> (Catalog, GroupId) {
-        let mut catalog = founded(1);
+    /// Creates three brokers and one group whose only replica is on broker 1.
+    fn single_replica() -> (Catalog, GroupId) {
+        let mut catalog = with_brokers(1);
         apply(&mut catalog, &put_queue("q", None)).unwrap();
         for node in [2, 3] {
             apply(&mut catalog, &super::super::testing::announce(node)).unwrap();
@@ -177,12 +175,12 @@ mod tests {
     }
 
     #[test]
-    fn a_move_begins_and_ends_once_however_often_it_is_proposed() {
-        let (mut catalog, group) = alone();
+    fn duplicate_move_commands_apply_once() {
+        let (mut catalog, group) = single_replica();
         for reply in [Changed::Updated, Changed::Unchanged] {
             assert_eq!(apply(&mut catalog, &begin(group, 0, 2, 1)), Ok(reply));
         }
-        assert_eq!(catalog.groups()[&group].duty(NodeId(2)), Some(Duty::Join));
+        assert_eq!(catalog.groups()[&group].duty(NodeId(2)), Some(ReplicaStart::Join));
         assert_eq!(catalog.load().of(NodeId(2)).replicas, 1);
         assert_eq!(apply(&mut catalog, &end(group, 0, true)), Ok(Changed::Unchanged));
         for reply in [Changed::Updated, Changed::Unchanged] {
@@ -194,11 +192,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_cancelled_move_ends_where_it_began() {
-        let (mut catalog, group) = alone();
+    fn only_cancelled_move_ends_without_change() {
+        let (mut catalog, group) = single_replica();
         apply(&mut catalog, &begin(group, 0, 2, 1)).unwrap();
-        let refused = apply(&mut catalog, &end(group, 1, false));
-        assert_eq!(refused, Err(CatalogRefused::NotCancelled(group)));
+        let rejected = apply(&mut catalog, &end(group, 1, false));
+        assert_eq!(rejected, Err(CatalogRejection::NotCancelled(group)));
         let cancel = CatalogCommand::CancelMove { group, generation: 1 };
         assert_eq!(apply(&mut catalog, &cancel), Ok(Changed::Updated));
         assert_eq!(catalog.load().of(NodeId(1)).replicas, 1);
@@ -210,30 +208,30 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_no_copy_before_its_former_one_is_gone_for_a_while() {
-        let (mut catalog, group) = alone();
+    fn broker_gets_no_replica_during_cooldown() {
+        let (mut catalog, group) = single_replica();
         apply(&mut catalog, &begin(group, 0, 2, 1)).unwrap();
         apply(&mut catalog, &end(group, 1, true)).unwrap();
-        let refused = apply(&mut catalog, &begin(group, 2, 1, 0));
-        assert!(matches!(refused, Err(CatalogRefused::NoMove { .. })));
-        leave_all(&mut catalog);
-        let refused = apply_at(&mut catalog, COMEBACK_MS, &begin(group, 2, 1, 0));
-        assert!(matches!(refused, Err(CatalogRefused::NoMove { .. })));
-        let begun = apply_at(&mut catalog, COMEBACK_MS + 1, &begin(group, 2, 1, 0));
-        assert_eq!(begun, Ok(Changed::Updated));
-        assert_eq!(catalog.groups()[&group].duty(NodeId(1)), Some(Duty::Join));
+        let rejected = apply(&mut catalog, &begin(group, 2, 1, 0));
+        assert!(matches!(rejected, Err(CatalogRejection::NoMove { .. })));
+        confirm_all_removals(&mut catalog);
+        let rejected = apply_at(&mut catalog, COMEBACK_MS, &begin(group, 2, 1, 0));
+        assert!(matches!(rejected, Err(CatalogRejection::NoMove { .. })));
+        let started = apply_at(&mut catalog, COMEBACK_MS + 1, &begin(group, 2, 1, 0));
+        assert_eq!(started, Ok(Changed::Updated));
+        assert_eq!(catalog.groups()[&group].duty(NodeId(1)), Some(ReplicaStart::Join));
     }
 
     #[test]
-    fn a_word_about_an_earlier_copy_says_nothing_of_a_later_one() {
-        let (mut catalog, group) = alone();
+    fn stale_removal_confirmation_is_ignored() {
+        let (mut catalog, group) = single_replica();
         let first = CatalogCommand::Left { node: NodeId(1), copies: vec![(group, 2)] };
         for (generation, (add, remove)) in [(0, (2, 1)), (2, (1, 2)), (4, (2, 1))] {
             let now = 1 + (generation + 1) * COMEBACK_MS;
             apply_at(&mut catalog, now, &begin(group, generation, add, remove)).unwrap();
             apply_at(&mut catalog, now, &end(group, generation + 1, true)).unwrap();
             if generation < 4 {
-                leave_all(&mut catalog);
+                confirm_all_removals(&mut catalog);
             }
         }
         assert_eq!(apply(&mut catalog, &first), Ok(Changed::Unchanged));
@@ -241,19 +239,19 @@ mod tests {
     }
 
     #[test]
-    fn the_last_copy_stays_and_nobody_leads_without_one() {
-        let (mut catalog, group) = alone();
+    fn invalid_moves_and_preferred_leaders_have_no_effect() {
+        let (mut catalog, group) = single_replica();
         for (add, remove) in [(0, 1), (0, 0), (1, 0), (9, 0), (2, 3)] {
-            let refused = apply(&mut catalog, &begin(group, 0, add, remove));
-            assert!(matches!(refused, Err(CatalogRefused::NoMove { .. })), "{add} {remove}");
+            let rejected = apply(&mut catalog, &begin(group, 0, add, remove));
+            assert!(matches!(rejected, Err(CatalogRejection::NoMove { .. })), "{add} {remove}");
         }
         let prefer = CatalogCommand::SetPreferred { moves: vec![(group, NodeId(2))] };
         assert_eq!(apply(&mut catalog, &prefer), Ok(Changed::Unchanged));
     }
 
     #[test]
-    fn a_deleted_group_leaves_also_the_broker_it_was_moving_to() {
-        let (mut catalog, group) = alone();
+    fn deleting_group_also_removes_incoming_replica() {
+        let (mut catalog, group) = single_replica();
         apply(&mut catalog, &begin(group, 0, 2, 1)).unwrap();
         let name = super::super::testing::name("q");
         apply(&mut catalog, &CatalogCommand::DeleteQueue { name }).unwrap();

@@ -1,33 +1,33 @@
-//! Copies that are to go, and their end.
+//! Replica removal: the catalog orders it, and the broker confirms it.
 
 use std::sync::Arc;
 
 use consensus::{GroupId, NodeId};
 
 use super::Changed;
-use crate::catalog::{Catalog, Touched};
+use crate::catalog::{Catalog, ChangedItem};
 
 impl Catalog {
-    /// Deletes a group: all its copies are to go.
-    pub(super) fn end_group(&mut self, group: GroupId) {
+    /// Deletes a group and orders the removal of all its replicas.
+    pub(super) fn delete_group(&mut self, group: GroupId) {
         let Some(placement) = self.state.groups.remove(&group) else { return };
         self.load.remove(&placement);
         self.moving.remove(&group);
         let arriving = placement.move_.and_then(|moving| moving.add);
         let generation = placement.generation + 1;
         for node in placement.nodes().chain(arriving) {
-            self.leave(group, node, generation);
+            self.order_removal(group, node, generation);
         }
-        self.touch(Touched::Group(group));
+        self.touch(ChangedItem::Group(group));
     }
 
-    /// A copy is to go. Nobody but its node takes it off this list.
-    pub(super) fn leave(&mut self, group: GroupId, node: NodeId, generation: u64) {
+    /// Orders `node` to remove its replica of `group`.
+    pub(super) fn order_removal(&mut self, group: GroupId, node: NodeId, generation: u64) {
         self.state.leaving.entry(group).or_default().insert(node, generation);
     }
 
-    /// A node has removed copies. What it was told since, or not at all, is not touched.
-    pub(super) fn left(&mut self, node: NodeId, copies: &[(GroupId, u64)]) -> Changed {
+    /// Confirms removals. One whose generation does not match the pending order is ignored.
+    pub(super) fn confirm_removals(&mut self, node: NodeId, copies: &[(GroupId, u64)]) -> Changed {
         let mut changed = Changed::Unchanged;
         for (group, generation) in copies {
             let Some(nodes) = self.state.leaving.get_mut(group) else { continue };
@@ -43,34 +43,34 @@ impl Catalog {
             if self.state.groups.contains_key(group) {
                 self.change_group(*group, |placement| placement.left.push((node, now)));
             } else {
-                self.touch(Touched::Group(*group));
+                self.touch(ChangedItem::Group(*group));
             }
         }
         changed
     }
 
-    /// A node cannot use this copy; a later one, or none, is meant by nobody.
+    /// Marks a replica as corrupt, unless it has been removed or replaced since the report.
     pub(super) fn report_damaged(&mut self, node: NodeId, group: GroupId, since: u64) -> Changed {
         let Some(placement) = self.state.groups.get(&group).map(Arc::clone) else {
             return Changed::Unchanged;
         };
-        let copy = placement.replica(node);
-        if copy.is_none_or(|copy| copy.since != since || copy.damaged) {
+        let reported = placement.replica(node);
+        if reported.is_none_or(|reported| reported.since != since || reported.damaged) {
             return Changed::Unchanged;
         }
         self.change_group(group, |placement| {
-            for replica in placement.replicas.iter_mut().filter(|copy| copy.node == node) {
+            for replica in placement.replicas.iter_mut().filter(|reported| reported.node == node) {
                 replica.damaged = true;
             }
         });
         Changed::Updated
     }
 
-    /// Nobody will remove what a forgotten node has. O(copies that are to go).
-    pub(super) fn leave_behind(&mut self, node: NodeId) {
+    /// Confirms all pending removals on behalf of a removed broker. O(pending removals).
+    pub(super) fn abandon_removals(&mut self, node: NodeId) {
         let leaving = self.state.leaving.iter();
-        let told = leaving.filter_map(|(group, nodes)| Some((*group, *nodes.get(&node)?)));
-        let told: Vec<_> = told.collect();
-        self.left(node, &told);
+        let pending = leaving.filter_map(|(group, nodes)| Some((*group, *nodes.get(&node)?)));
+        let pending: Vec<_> = pending.collect();
+        self.confirm_removals(node, &pending);
     }
 }

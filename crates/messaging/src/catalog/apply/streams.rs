@@ -1,40 +1,49 @@
-//! The groups in which streams live.
+//! Creates the stream groups.
 
 use std::sync::Arc;
 
-use super::{CatalogRefused, CatalogReply, Changed};
-use crate::catalog::{Catalog, Copies, Kind, MAX_STREAM_GROUPS, StreamsEntry, Touched};
+use super::{CatalogRejection, CatalogReply, Changed};
+use crate::catalog::{
+    Catalog, ChangedItem, Kind, MAX_STREAM_GROUPS, ReplicationFactor, StreamsEntry,
+};
 
 impl Catalog {
-    /// A path's group follows from how many there are, so that never changes.
-    pub(super) fn found_streams(&mut self, groups: u32, copies: Copies) -> CatalogReply {
+    /// Creates the groups once. Their number is fixed, because it determines the group of each
+    /// path.
+    pub(super) fn create_stream_groups(
+        &mut self,
+        groups: u32,
+        copies: ReplicationFactor,
+    ) -> CatalogReply {
         if self.state.streams.is_some() {
             return Ok(Changed::Unchanged);
         }
         if !(1..=MAX_STREAM_GROUPS).contains(&groups) {
             let max = MAX_STREAM_GROUPS as usize;
-            return Err(CatalogRefused::Limit { what: "stream groups", max });
+            return Err(CatalogRejection::Limit { what: "stream groups", max });
         }
-        let replicas = self.wanted(copies, None)?;
+        let replicas = self.replication_factor(copies, None)?;
         self.check_groups(groups as usize)?;
-        let groups = (0..groups).map(|number| self.found(Kind::Streams { number }, replicas));
+        let groups =
+            (0..groups).map(|number| self.create_group(Kind::Streams { number }, replicas));
         let groups = groups.collect();
         self.state.streams = Some(Arc::new(StreamsEntry { groups, replicas }));
-        self.touch(Touched::Streams);
+        self.touch(ChangedItem::Streams);
         Ok(Changed::Created)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{apply, founded};
+    use super::super::testing::{apply, with_brokers};
     use super::*;
     use crate::catalog::CatalogCommand;
 
     #[test]
-    fn the_groups_of_streams_are_founded_once() {
-        let found = |groups| CatalogCommand::FoundStreams { groups, copies: Copies::default() };
-        let mut catalog = founded(3);
+    fn stream_groups_are_created_once() {
+        let found =
+            |groups| CatalogCommand::FoundStreams { groups, copies: ReplicationFactor::default() };
+        let mut catalog = with_brokers(3);
         assert!(apply(&mut catalog, &found(0)).is_err());
         assert!(apply(&mut catalog, &found(MAX_STREAM_GROUPS + 1)).is_err());
         assert_eq!(apply(&mut catalog, &found(16)), Ok(Changed::Created));

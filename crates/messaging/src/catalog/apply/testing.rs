@@ -1,9 +1,9 @@
-//! What the tests of the commands have in common.
+//! Helpers for the catalog's unit tests.
 
 use consensus::NodeId;
 
 use super::CatalogReply;
-use crate::catalog::{Announced, Catalog, CatalogCommand, Copies};
+use crate::catalog::{BrokerRegistration, Catalog, CatalogCommand, ReplicationFactor};
 use crate::config::{QueueConfig, Retention};
 use crate::frame::{Records, encode};
 use crate::ids::Name;
@@ -25,7 +25,7 @@ pub(in crate::catalog) fn name(text: &str) -> Name {
 }
 
 pub(in crate::catalog) fn announce(node: u64) -> CatalogCommand {
-    let announced = Announced {
+    let announced = BrokerRegistration {
         name: format!("b{node}"),
         client_url: format!("http://b{node}:7070"),
         peer_url: format!("http://b{node}:7071"),
@@ -36,7 +36,7 @@ pub(in crate::catalog) fn announce(node: u64) -> CatalogCommand {
 }
 
 /// A catalog with brokers 1 to `brokers`.
-pub(in crate::catalog) fn founded(brokers: u64) -> Catalog {
+pub(in crate::catalog) fn with_brokers(brokers: u64) -> Catalog {
     let mut catalog = Catalog::default();
     for node in 1..=brokers {
         apply(&mut catalog, &announce(node)).unwrap();
@@ -46,16 +46,16 @@ pub(in crate::catalog) fn founded(brokers: u64) -> Catalog {
 
 pub(in crate::catalog) fn put_queue(text: &str, dead_letter: Option<&str>) -> CatalogCommand {
     let config = QueueConfig { dead_letter: dead_letter.map(name), ..QueueConfig::default() };
-    CatalogCommand::PutQueue { name: name(text), config, copies: Copies::default() }
+    CatalogCommand::PutQueue { name: name(text), config, copies: ReplicationFactor::default() }
 }
 
 pub(in crate::catalog) fn put_topic(text: &str, partitions: Option<u32>) -> CatalogCommand {
-    let (retention, copies) = (Retention::default(), Copies::default());
+    let (retention, copies) = (Retention::default(), ReplicationFactor::default());
     CatalogCommand::PutTopic { name: name(text), partitions, retention, copies }
 }
 
-/// Every node removes what it has to.
-pub(in crate::catalog) fn leave_all(catalog: &mut Catalog) {
+/// Confirms every pending replica removal.
+pub(in crate::catalog) fn confirm_all_removals(catalog: &mut Catalog) {
     for (group, nodes) in catalog.leaving().clone() {
         for (node, generation) in nodes {
             let copies = vec![(group, generation)];

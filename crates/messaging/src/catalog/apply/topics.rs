@@ -1,64 +1,68 @@
-//! Topics and their subscriptions.
+//! Creates, updates and deletes topics and subscriptions.
 
 use std::sync::Arc;
 
-use super::{CatalogRefused, CatalogReply, Changed, change};
-use crate::catalog::{Catalog, Copies, Kind, NewPush, Push, SubscriptionEntry, Topic, Touched};
+use super::{CatalogRejection, CatalogReply, Changed, change};
+use crate::catalog::{
+    Catalog, ChangedItem, Kind, NewPush, Push, ReplicationFactor, SubscriptionEntry, Topic,
+};
 use crate::catalog::{MAX_PARTITIONS, MAX_SUBSCRIPTIONS, MAX_TOPICS};
 use crate::config::{Retention, Start, SubscriptionConfig};
 use crate::ids::{Name, SubscriptionId};
 
 impl Catalog {
-    /// `compacted`: `None` leaves it as it is.
+    /// Creates or updates a topic. `compacted: None` keeps the current setting.
     pub(super) fn put_topic(
         &mut self,
         name: Name,
         partitions: Option<u32>,
-        (retention, compacted): (Retention, Option<bool>),
-        copies: Copies,
+        retention: Retention,
+        compacted: Option<bool>,
+        copies: ReplicationFactor,
     ) -> CatalogReply {
-        let known = self.state.topics.get(&name).map(Arc::clone);
-        let has = known.as_ref().map_or(0, |topic| topic.partition_count());
-        let is_compacted = known.as_ref().map(|topic| topic.compacted);
+        let existing = self.state.topics.get(&name).map(Arc::clone);
+        let has = existing.as_ref().map_or(0, |topic| topic.partition_count());
+        let is_compacted = existing.as_ref().map(|topic| topic.compacted);
         if is_compacted.zip(compacted).is_some_and(|(is, asked)| is != asked) {
-            return Err(CatalogRefused::Compaction(name));
+            return Err(CatalogRejection::Compaction(name));
         }
         let wanted = partitions.unwrap_or(has.max(1));
         if !(1..=MAX_PARTITIONS).contains(&wanted) {
-            return Err(CatalogRefused::Partitions);
+            return Err(CatalogRejection::Partitions);
         }
         if wanted < has {
-            return Err(CatalogRefused::FewerPartitions { name, has });
+            return Err(CatalogRejection::FewerPartitions { name, has });
         }
         if is_compacted == Some(true) && has < wanted {
-            return Err(CatalogRefused::KeysWouldMove { name, has });
+            return Err(CatalogRejection::KeysWouldMove { name, has });
         }
-        if known.is_none() && self.state.topics.len() >= MAX_TOPICS {
-            return Err(CatalogRefused::Limit { what: "topics", max: MAX_TOPICS });
+        if existing.is_none() && self.state.topics.len() >= MAX_TOPICS {
+            return Err(CatalogRejection::Limit { what: "topics", max: MAX_TOPICS });
         }
-        let replicas = self.wanted(copies, known.as_ref().map(|topic| topic.replicas))?;
+        let replicas =
+            self.replication_factor(copies, existing.as_ref().map(|topic| topic.replicas))?;
         self.check_groups((wanted - has) as usize)?;
-        let differs = known.as_ref().is_some_and(|topic| {
+        let differs = existing.as_ref().is_some_and(|topic| {
             has != wanted || topic.retention != retention || topic.replicas != replicas
         });
-        let changed = change(known.is_none(), differs);
+        let changed = change(existing.is_none(), differs);
         if changed == Changed::Unchanged {
             return Ok(changed);
         }
         let new = || self.new_topic(retention, compacted.unwrap_or_default());
-        let mut topic = known.map_or_else(new, Arc::unwrap_or_clone);
+        let mut topic = existing.map_or_else(new, Arc::unwrap_or_clone);
         if topic.replicas != replicas {
-            topic.partitions.iter().for_each(|group| self.want(*group, replicas));
+            topic.partitions.iter().for_each(|group| self.set_replication_factor(*group, replicas));
         }
         for number in has..wanted {
             let kind = Kind::Partition { topic: name.clone(), number };
-            topic.partitions.push(self.found(kind, replicas));
+            topic.partitions.push(self.create_group(kind, replicas));
         }
         topic.version += 1;
         topic.replicas = replicas;
         topic.retention = retention;
         self.state.topics.insert(name.clone(), Arc::new(topic));
-        self.touch(Touched::Topic(name));
+        self.touch(ChangedItem::Topic(name));
         Ok(changed)
     }
 
@@ -76,37 +80,39 @@ impl Catalog {
 
     pub(super) fn delete_topic(&mut self, name: Name) -> CatalogReply {
         let Some(topic) = self.state.topics.remove(&name) else {
-            return Err(CatalogRefused::NoTopic(name));
+            return Err(CatalogRejection::NoTopic(name));
         };
-        topic.partitions.iter().for_each(|group| self.end_group(*group));
-        self.touch(Touched::Topic(name));
+        topic.partitions.iter().for_each(|group| self.delete_group(*group));
+        self.touch(ChangedItem::Topic(name));
         Ok(Changed::Deleted)
     }
 
     pub(super) fn put_subscription(
         &mut self,
-        (topic_name, name): (Name, Name),
-        (config, push): (SubscriptionConfig, Option<NewPush>),
+        topic_name: Name,
+        name: Name,
+        config: SubscriptionConfig,
+        push: Option<NewPush>,
         start: Start,
     ) -> CatalogReply {
         self.check_dead_letter(config.dead_letter.as_ref())?;
         let id = SubscriptionId(self.state.next_subscription);
         let created_ms = self.state.now;
         let Some(topic) = self.state.topics.get_mut(&topic_name) else {
-            return Err(CatalogRefused::NoTopic(topic_name));
+            return Err(CatalogRejection::NoTopic(topic_name));
         };
-        let known = topic.subscriptions.get(&name);
-        let before = known.and_then(|entry| entry.push.as_ref());
-        let push = push.map(|new| Push::following(before, new));
-        let differs = known.is_some_and(|entry| entry.config != config || entry.push != push);
-        let changed = change(known.is_none(), differs);
+        let existing = topic.subscriptions.get(&name);
+        let before = existing.and_then(|entry| entry.push.as_ref());
+        let push = push.map(|new| Push::updated(before, new));
+        let differs = existing.is_some_and(|entry| entry.config != config || entry.push != push);
+        let changed = change(existing.is_none(), differs);
         if changed == Changed::Unchanged {
             return Ok(changed);
         }
-        if known.is_none() {
+        if existing.is_none() {
             if topic.subscriptions.len() >= MAX_SUBSCRIPTIONS {
                 let what = "subscriptions per topic";
-                return Err(CatalogRefused::Limit { what, max: MAX_SUBSCRIPTIONS });
+                return Err(CatalogRejection::Limit { what, max: MAX_SUBSCRIPTIONS });
             }
             self.state.next_subscription += 1;
         }
@@ -121,17 +127,17 @@ impl Catalog {
             created_ms,
             push: None,
         });
-        // Partitions follow the version, and where messages go is nothing to them.
+        // The version tells partitions to reconfigure, which a webhook change does not require.
         if entry.version == 0 || entry.config != config {
             entry.version += 1;
         }
         entry.config = config;
         entry.push = push;
-        self.touch(Touched::Topic(topic_name));
+        self.touch(ChangedItem::Topic(topic_name));
         Ok(changed)
     }
 
-    /// `change` says whether it has changed anything.
+    /// Modifies a webhook. `change` returns true if it changed anything.
     pub(super) fn change_push(
         &mut self,
         topic_name: Name,
@@ -139,60 +145,63 @@ impl Catalog {
         change: impl FnOnce(&mut Push) -> bool,
     ) -> CatalogReply {
         let Some(topic) = self.state.topics.get(&topic_name) else {
-            return Err(CatalogRefused::NoTopic(topic_name));
+            return Err(CatalogRejection::NoTopic(topic_name));
         };
         let mut changed = Topic::clone(topic);
         let Some(entry) = changed.subscriptions.get_mut(&name) else {
-            return Err(CatalogRefused::NoSubscription { topic: topic_name, name });
+            return Err(CatalogRejection::NoSubscription { topic: topic_name, name });
         };
         let Some(push) = &mut entry.push else {
-            return Err(CatalogRefused::NoPush { topic: topic_name, name });
+            return Err(CatalogRejection::NoPush { topic: topic_name, name });
         };
         if !change(push) {
             return Ok(Changed::Unchanged);
         }
         self.state.topics.insert(topic_name.clone(), Arc::new(changed));
-        self.touch(Touched::Topic(topic_name));
+        self.touch(ChangedItem::Topic(topic_name));
         Ok(Changed::Updated)
     }
 
     pub(super) fn delete_subscription(&mut self, topic: Name, name: Name) -> CatalogReply {
         let Some(entry) = self.state.topics.get_mut(&topic) else {
-            return Err(CatalogRefused::NoTopic(topic));
+            return Err(CatalogRejection::NoTopic(topic));
         };
         if !entry.subscriptions.contains_key(&name) {
-            return Err(CatalogRefused::NoSubscription { topic, name });
+            return Err(CatalogRejection::NoSubscription { topic, name });
         }
         Arc::make_mut(entry).subscriptions.remove(&name);
-        self.touch(Touched::Topic(topic));
+        self.touch(ChangedItem::Topic(topic));
         Ok(Changed::Deleted)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{apply, founded, name, put_topic};
+    use super::super::testing::{apply, name, put_topic, with_brokers};
     use super::*;
     use crate::catalog::CatalogCommand;
 
     #[test]
     fn partitions_grow_and_never_shrink() {
-        let mut catalog = founded(1);
+        let mut catalog = with_brokers(1);
         assert_eq!(apply(&mut catalog, &put_topic("t", None)), Ok(Changed::Created));
         assert_eq!(apply(&mut catalog, &put_topic("t", Some(3))), Ok(Changed::Updated));
         assert_eq!(apply(&mut catalog, &put_topic("t", None)), Ok(Changed::Unchanged));
         assert_eq!(catalog.topics()["t"].partitions.len(), 3);
-        let refused = apply(&mut catalog, &put_topic("t", Some(2)));
-        assert_eq!(refused, Err(CatalogRefused::FewerPartitions { name: name("t"), has: 3 }));
-        let refused = apply(&mut catalog, &put_topic("t", Some(65)));
-        assert_eq!(refused, Err(CatalogRefused::Partitions));
-        assert_eq!(apply(&mut catalog, &put_topic("t", Some(0))), Err(CatalogRefused::Partitions));
+        let rejected = apply(&mut catalog, &put_topic("t", Some(2)));
+        assert_eq!(rejected, Err(CatalogRejection::FewerPartitions { name: name("t"), has: 3 }));
+        let rejected = apply(&mut catalog, &put_topic("t", Some(65)));
+        assert_eq!(rejected, Err(CatalogRejection::Partitions));
+        assert_eq!(
+            apply(&mut catalog, &put_topic("t", Some(0))),
+            Err(CatalogRejection::Partitions)
+        );
     }
 
     #[test]
-    fn a_topic_stays_compacted_or_not_with_as_many_partitions() {
+    fn compacted_topic_keeps_setting_and_partition_count() {
         let put = |text: &str, partitions, compacted| {
-            let (retention, copies) = (Retention::default(), Copies::default());
+            let (retention, copies) = (Retention::default(), ReplicationFactor::default());
             CatalogCommand::PutTopicAs {
                 name: name(text),
                 partitions,
@@ -201,7 +210,7 @@ mod tests {
                 compacted,
             }
         };
-        let mut catalog = founded(1);
+        let mut catalog = with_brokers(1);
         assert_eq!(apply(&mut catalog, &put("keyed", Some(2), true)), Ok(Changed::Created));
         assert_eq!(apply(&mut catalog, &put("plain", None, false)), Ok(Changed::Created));
         let mut restored = Catalog::default();
@@ -212,11 +221,11 @@ mod tests {
             for (text, is) in [("keyed", true), ("plain", false)] {
                 assert_eq!(apply(catalog, &put(text, None, is)), Ok(Changed::Unchanged));
                 assert_eq!(apply(catalog, &put_topic(text, None)), Ok(Changed::Unchanged));
-                let refused = Err(CatalogRefused::Compaction(name(text)));
-                assert_eq!(apply(catalog, &put(text, None, !is)), refused);
+                let rejected = Err(CatalogRejection::Compaction(name(text)));
+                assert_eq!(apply(catalog, &put(text, None, !is)), rejected);
             }
-            let refused = Err(CatalogRefused::KeysWouldMove { name: name("keyed"), has: 2 });
-            assert_eq!(apply(catalog, &put_topic("keyed", Some(3))), refused);
+            let rejected = Err(CatalogRejection::KeysWouldMove { name: name("keyed"), has: 2 });
+            assert_eq!(apply(catalog, &put_topic("keyed", Some(3))), rejected);
         }
     }
 }
