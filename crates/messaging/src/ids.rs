@@ -71,8 +71,8 @@ mod tests {
 
     #[test]
     fn name_rejects_invalid_characters_and_lengths() {
-        for good in ["a", "orders.created", "x_1-2", "Orders.fifo", &"a".repeat(80)] {
-            assert!(good.parse::<Name>().is_ok(), "{good}");
+        for valid in ["a", "orders.created", "x_1-2", "Orders.fifo", &"a".repeat(80)] {
+            assert!(valid.parse::<Name>().is_ok(), "{valid}");
         }
         for bad in ["", ".", "..", "a/b", "a b", "ä", "a\0", &"a".repeat(81)] {
             assert!(bad.parse::<Name>().is_err(), "{bad}");

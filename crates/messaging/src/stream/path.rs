@@ -88,8 +88,8 @@ mod tests {
 
     #[test]
     fn invalid_paths_are_rejected() {
-        for good in ["a", "a/b", "Ä ö/…", "a/__ds", "__dsx", &"a".repeat(1_024)] {
-            assert!(good.parse::<StreamPath>().is_ok(), "{good}");
+        for valid in ["a", "a/b", "Ä ö/…", "a/__ds", "__dsx", &"a".repeat(1_024)] {
+            assert!(valid.parse::<StreamPath>().is_ok(), "{valid}");
         }
         for bad in ["", "/", "/a", "a/", "a//b", ".", "a/../b", "a\0", "a\nb", "__ds", "__ds/x"] {
             assert!(bad.parse::<StreamPath>().is_err(), "{bad}");
