@@ -1,35 +1,36 @@
-//! What can go wrong, one enum per operation.
+//! Errors, one enum per operation.
 
 use std::sync::Arc;
 
-use consensus::{GroupId, NodeId};
+use consensus::{GroupId, NodeId, ProposeRefused};
 use storage::ReadError;
 use storage::snapshot::SnapshotError;
 
 use crate::membership::MemberError;
 use crate::state_machine::RestoreError;
 
-/// Why the host of groups did not open.
+/// Failure of [`Groups::open`](crate::Groups::open).
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The log did not open.
+    /// The WAL cannot be opened.
     #[error(transparent)]
     Wal(#[from] storage::OpenError),
-    /// A command could be longer than what the log takes at once.
+    /// The command size limit exceeds what the WAL accepts in one submission.
     #[error(
         "the command size limit of {max} bytes exceeds the {most} bytes that the WAL queue allows; \
          lower the limit or raise queue_bytes"
     )]
     Commands {
-        /// As configured.
+        /// The configured limit in bytes.
         max: usize,
-        /// The most that is possible with this queue.
+        /// The highest limit that the WAL queue allows.
         most: usize,
     },
-    /// The snapshot directory did not open.
+    /// The snapshot directory cannot be opened.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
-    /// The id of this node cannot be read or written. A new one would make it another member.
+    /// The node ID file cannot be read or written. Generating a new ID would make this node a
+    /// different member.
     #[error(
         "cannot use the node ID file {}; check its permissions or restore it, or keep this \
          directory and join as a new member with another data_dir",
@@ -38,99 +39,100 @@ pub enum OpenError {
     Identity {
         /// The file.
         path: std::path::PathBuf,
-        /// What is wrong.
+        /// The cause.
         source: std::io::Error,
     },
 }
 
-/// Why the process has to end.
+/// A fatal error after which the process must exit.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Failure {
-    /// A write whose fsync failed may or may not survive, and nothing after it can be promised.
+    /// A WAL write or fsync failed, so no later write can be guaranteed durable.
     #[error("the write-ahead log failed: {0}")]
     Log(Arc<storage::WriteError>),
-    /// Whoever waits for it would wait for ever.
+    /// The named task panicked. Its callers would wait forever.
     #[error("the {0} task panicked; report this as a bug and include the process log")]
     Task(&'static str),
-    /// The only group of this process has ended here: its log or its machine is of no use.
+    /// The group stopped on this node because its log or state machine is unusable.
     #[error("the Raft group stopped on this node; see the process log for the cause")]
     Group(GroupId),
 }
 
-/// Why a group did not start.
+/// Failure to start a group.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The group runs already.
+    /// The group is already running.
     #[error("the replica is already running on this node")]
     Running {
-        /// Which one.
+        /// The group.
         group: GroupId,
     },
-    /// Its part of the log is damaged. It is not served: what is missing may have been
-    /// acknowledged.
+    /// The group's log is corrupt. The replica is not served, because the lost entries may have
+    /// been acknowledged.
     #[error(
         "the Raft log is corrupt: {detail}; it is rebuilt from another replica if one exists, \
          otherwise keep the data directory and restore a backup into a new one"
     )]
     Damaged {
-        /// Which one.
+        /// The group.
         group: GroupId,
         /// File and offset.
         detail: String,
     },
-    /// The founders it should begin with do not include this node.
+    /// The initial members do not include this node.
     #[error("cannot bootstrap the replica: this node is not one of the initial members")]
     NotFounder {
-        /// Which one.
+        /// The group.
         group: GroupId,
     },
-    /// Its snapshot is damaged.
+    /// The snapshot is unreadable or corrupt.
     #[error("cannot load the snapshot")]
     Snapshot {
-        /// Which one.
+        /// The group.
         group: GroupId,
-        /// What is wrong.
+        /// The cause.
         source: SnapshotError,
     },
-    /// Its snapshot is of another kind or version.
+    /// The snapshot is of another state machine or version.
     #[error("the snapshot was written by another service or an incompatible release")]
     Restore {
-        /// Which one.
+        /// The group.
         group: GroupId,
-        /// What is wrong.
+        /// The cause.
         source: RestoreError,
     },
-    /// Its entries could not be read back.
+    /// The log entries cannot be read.
     #[error("cannot replay the Raft log")]
     Read {
-        /// Which one.
+        /// The group.
         group: GroupId,
-        /// What is wrong.
+        /// The cause.
         source: ReadError,
     },
-    /// It is damaged here, and the others do not know this node.
+    /// The local replica is corrupt, and the other members rejected its rebuild.
     #[error("the replica on this node is corrupt and cannot be rebuilt from other members")]
     Refused {
-        /// Which one.
+        /// The group.
         group: GroupId,
-        /// What they say.
+        /// The rejection.
         source: MemberError,
     },
     /// The disk is full.
     #[error("the disk is full; add free space, then restart the node")]
     DiskFull,
-    /// Too much waits for the disk.
+    /// The WAL queue is full.
     #[error("too many writes are waiting for the disk; retry shortly")]
     Overloaded,
-    /// The host has stopped.
+    /// The node is shutting down.
     #[error("this node is shutting down")]
     Stopped,
 }
 
 impl StartError {
-    /// What is on the disk is not what was written: other members may still have it.
+    /// Returns true if the local files are corrupt, in which case another member may still have the
+    /// data.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
             Self::Damaged { .. } => true,
             Self::Snapshot { source, .. } => matches!(source, SnapshotError::Corrupt { .. }),
@@ -140,13 +142,14 @@ impl StartError {
     }
 }
 
-/// Why a command was not applied, or may not have been.
+/// Failure of a proposal. The command was not applied, except after
+/// [`Indeterminate`](Self::Indeterminate).
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Nothing was done: too many commands wait.
+    /// Too many proposals are pending.
     #[error("too many writes are pending on this node; retry with backoff")]
     Overloaded,
-    /// Nothing was done: the command is too long.
+    /// The command exceeds the size limit.
     #[error("the write is {len} bytes, but the limit is {max}; split it into smaller requests")]
     TooLarge {
         /// Its length in bytes.
@@ -154,77 +157,88 @@ pub enum ProposeError {
         /// The limit in bytes.
         max: usize,
     },
-    /// Nothing was done: the disk is full.
+    /// The disk is full.
     #[error(
         "the disk is full; add free space, or acknowledge or delete unneeded data through the API"
     )]
     DiskFull,
-    /// Nothing was done: another node leads the group.
+    /// No leader accepted the command.
     #[error("this node is not the leader; retry shortly")]
     NotLeader {
-        /// Who, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Nothing was done: the group does not run here.
+    /// The group is not running on this node.
     #[error(
         "this node is shutting down or does not host the replica; retry shortly or use another node"
     )]
     Stopped,
-    /// Nothing was done: a member could not apply it.
+    /// A member runs a release that cannot apply the command.
     #[error(
         "a member runs an older release that does not support this operation; upgrade all members, \
          then retry"
     )]
     Outdated {
-        /// Who understands least.
+        /// The member with the oldest command version.
         member: NodeId,
     },
-    /// It may have been done or not.
+    /// The command may or may not have been applied.
     #[error("the write may or may not have been applied; retry with the same idempotency key")]
     Indeterminate,
 }
 
-/// Why applied state could not be read.
+/// Failure to read the state machine.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum QueryError {
-    /// Nobody has said up to where to read: there is no leader, or it is out of reach.
+    /// No read index was obtained: there is no leader, or it is unreachable.
     #[error("no leader is reachable; retry shortly")]
     NotLeader {
-        /// Who, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Too many reads wait.
+    /// Too many reads are pending.
     #[error("too many reads are pending on this node; retry with backoff")]
     Overloaded,
-    /// The group does not run here.
+    /// The group is not running on this node.
     #[error(
         "this node is shutting down or does not host the replica; retry shortly or use another node"
     )]
     Stopped,
 }
 
-/// Why a group could not be asked.
+/// Failure of an administrative request to a group.
 #[derive(Clone, Copy, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ControlError {
-    /// The group does not run here.
+    /// The group is not running on this node.
     #[error(
         "this node is shutting down or does not host the replica; retry shortly or use another node"
     )]
     Stopped,
 }
 
-/// Why a group was not removed.
+/// Failure to remove a group from this node.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
-    /// Nothing was done: too much waits for the log.
+    /// The WAL queue is full. Nothing was removed.
     #[error("too many writes are pending on this node; retry with backoff")]
     Overloaded,
-    /// The host has stopped; the group may or may not be gone.
+    /// The node is shutting down. The group may or may not have been removed.
     #[error(
         "this node is shutting down, so the replica may or may not have been removed; retry shortly"
     )]
     Stopped,
-    /// The group is gone from the log; its snapshot file is not.
+    /// The group's snapshot file cannot be deleted.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+}
+
+impl From<ProposeRefused> for ProposeError {
+    fn from(rejected: ProposeRefused) -> Self {
+        match rejected {
+            ProposeRefused::NotLeader { leader } => Self::NotLeader { leader },
+            // The next leader will be known shortly.
+            ProposeRefused::Transferring => Self::NotLeader { leader: None },
+            ProposeRefused::Overloaded => Self::Overloaded,
+        }
+    }
 }

@@ -1,5 +1,5 @@
-//! The id of this node: drawn once, kept with its data. Who loses the data comes back as another.
-//! And what a node tells others about itself.
+//! Node identity. The node ID is generated once and stored in the data directory, so a node that
+//! loses its data returns as a different node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,37 +10,39 @@ use serde::{Deserialize, Serialize};
 use storage::FileSystem;
 
 use crate::error::OpenError;
-use crate::membership::info::MemberInfo;
+use crate::membership::MemberInfo;
 
 const FILE: &str = "node.json";
 
-/// What a node says about itself to whoever asks: `GET /peer/v1/identity`.
+/// The response to `GET /peer/v1/identity`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodeCard {
-    /// In hex.
+pub(crate) struct NodeDescriptor {
+    /// The node ID in hex.
     node: String,
     /// Name and addresses.
     pub(crate) info: MemberInfo,
-    /// What it begins a group with, if it has no log yet and was given something.
+    /// Digest of the restored backup from which the node will start, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) seed: Option<String>,
-    /// Whom it has met as a founder: digest of the first entry that it would write.
+    #[serde(rename = "seed")]
+    pub(crate) backup_digest: Option<String>,
+    /// Digest of the initial membership that the node proposes during bootstrap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) met: Option<String>,
+    #[serde(rename = "met")]
+    pub(crate) bootstrap_digest: Option<String>,
     /// The node is checking whether it may force a new cluster. The transport sets this field.
     #[serde(default, skip_serializing)]
     pub(crate) forcing: bool,
-    /// The members of each group that it has, in hex by decimal group id.
+    /// The member IDs (hex) of each group (decimal) on the node.
     groups: BTreeMap<String, Vec<String>>,
 }
 
-impl NodeCard {
+impl NodeDescriptor {
     pub(crate) fn new(node: NodeId, info: MemberInfo) -> Self {
         Self {
             node: format!("{:016x}", node.0),
             info,
-            seed: None,
-            met: None,
+            backup_digest: None,
+            bootstrap_digest: None,
             forcing: false,
             groups: BTreeMap::new(),
         }
@@ -50,7 +52,7 @@ impl NodeCard {
         parse_id(&self.node)
     }
 
-    /// The members of a group, if the node has it.
+    /// Returns the members of `group`, if the node has a replica of it.
     pub(crate) fn members(&self, group: GroupId) -> Option<BTreeSet<NodeId>> {
         let members = self.groups.get(&group.to_string())?;
         Some(members.iter().filter_map(|id| parse_id(id)).collect())
@@ -66,24 +68,25 @@ impl NodeCard {
     }
 }
 
-/// Who this data directory is.
+/// The identity of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) node: NodeId,
-    /// Since which entry the place of an added member belongs to this directory.
+    /// The index of the entry that admitted this node, if it joined an existing cluster.
     pub(crate) joined: Option<Index>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct OnDisk {
+struct IdentityFile {
     /// In hex, as etcd's tools show it.
     node: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     joined: Option<Index>,
 }
 
-/// Reads the id of this data directory, or draws one. The caller holds the directory.
-pub(crate) fn load_or_draw(
+/// Reads the identity of the data directory, or generates and stores one. The caller must have
+/// exclusive use of the directory.
+pub(crate) fn load_or_generate(
     file_system: &dyn FileSystem,
     data_dir: &Path,
 ) -> Result<Identity, OpenError> {
@@ -97,7 +100,7 @@ pub(crate) fn load_or_draw(
             parse(&bytes).ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let identity = Identity { node: draw(), joined: None };
+            let identity = Identity { node: random_node_id(), joined: None };
             store(file_system, data_dir, identity)?;
             Ok(identity)
         }
@@ -105,7 +108,7 @@ pub(crate) fn load_or_draw(
     }
 }
 
-/// Makes this the identity of the directory: the place that it was given.
+/// Replaces the identity of the directory.
 pub(crate) fn store(
     file_system: &dyn FileSystem,
     data_dir: &Path,
@@ -117,7 +120,7 @@ pub(crate) fn store(
 }
 
 fn parse(bytes: &[u8]) -> Option<Identity> {
-    let OnDisk { node, joined } = serde_json::from_slice(bytes).ok()?;
+    let IdentityFile { node, joined } = serde_json::from_slice(bytes).ok()?;
     Some(Identity { node: parse_id(&node)?, joined })
 }
 
@@ -125,8 +128,8 @@ fn parse_id(hex: &str) -> Option<NodeId> {
     u64::from_str_radix(hex, 16).ok().filter(|id| *id != 0).map(NodeId)
 }
 
-/// Positive as a signed number too, for clients that read ids as such.
-pub(crate) fn draw() -> NodeId {
+/// Generates a node ID. It is positive as an `i64` too, for clients that parse IDs as signed.
+pub(crate) fn random_node_id() -> NodeId {
     let (random, _) = uuid::Uuid::new_v4().as_u64_pair();
     NodeId((random >> 1).max(1))
 }
@@ -136,7 +139,7 @@ fn write(
     path: &Path,
     Identity { node, joined }: Identity,
 ) -> io::Result<()> {
-    let on_disk = OnDisk { node: format!("{:016x}", node.0), joined };
+    let on_disk = IdentityFile { node: format!("{:016x}", node.0), joined };
     let bytes = serde_json::to_vec(&on_disk).expect("serializing a node ID cannot fail");
     file_system.replace_file(path, &bytes)
 }
@@ -147,27 +150,27 @@ mod tests {
     use storage::RealFileSystem;
 
     #[test]
-    fn an_id_is_drawn_once() {
+    fn node_id_is_generated_once() {
         let dir = tempfile::tempdir().unwrap();
-        let first = load_or_draw(&RealFileSystem, dir.path()).unwrap();
+        let first = load_or_generate(&RealFileSystem, dir.path()).unwrap();
         assert_ne!(first.node.0, 0);
-        assert_eq!(load_or_draw(&RealFileSystem, dir.path()).unwrap(), first);
+        assert_eq!(load_or_generate(&RealFileSystem, dir.path()).unwrap(), first);
     }
 
     #[test]
-    fn a_place_that_was_given_is_kept() {
+    fn assigned_identity_is_persisted() {
         let dir = tempfile::tempdir().unwrap();
-        load_or_draw(&RealFileSystem, dir.path()).unwrap();
+        load_or_generate(&RealFileSystem, dir.path()).unwrap();
         let given = Identity { node: NodeId(7), joined: Some(Index(9)) };
         store(&RealFileSystem, dir.path(), given).unwrap();
-        assert_eq!(load_or_draw(&RealFileSystem, dir.path()).unwrap(), given);
+        assert_eq!(load_or_generate(&RealFileSystem, dir.path()).unwrap(), given);
     }
 
     #[test]
-    fn a_damaged_id_is_an_error_and_not_a_new_id() {
+    fn corrupt_identity_file_is_error_and_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), b"{\"node\":\"\"}").unwrap();
-        let error = load_or_draw(&RealFileSystem, dir.path()).unwrap_err();
+        let error = load_or_generate(&RealFileSystem, dir.path()).unwrap_err();
         assert!(error.to_string().contains(FILE), "{error}");
     }
 }

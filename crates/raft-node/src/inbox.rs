@@ -1,110 +1,114 @@
-//! What the driver is told.
+//! The driver's inbox: messages from the handles, the apply task and the driver's own background
+//! tasks.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use consensus::{
     Change, ChangeRefused, Entry, GroupId, Index, NodeId, Raft, SnapshotMeta, Status, Term, Ticket,
     TransferRefused,
 };
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use telemetry::trace::TraceContext;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::driver::install::{Install, Resume};
-use crate::apply::AnyApplied;
-use crate::data_dir::GroupPosition;
 use crate::error::{ProposeError, QueryError, RemoveError};
-use crate::groups::group::Leadership;
-use crate::membership::info::MemberInfo;
-use crate::membership::{Begun, MemberError, MemberRequest, Rules};
-use crate::state_machine::snapshot_data::FetchedSnapshot;
+use crate::snapshots::retained::RetainedEntries;
+use crate::transport::history::GroupPosition;
 
-/// Whoever waits for a command.
+use crate::membership::{ChangeLimits, MemberError, MemberInfo, MemberRequest, PendingChange};
+use crate::state_machine::FetchedSnapshot;
+
+/// The channel on which a proposer receives its result.
 pub(crate) type ReplySender = oneshot::Sender<Result<AnyApplied, ProposeError>>;
 
 pub(crate) enum Input {
-    /// Name and addresses of this node, and the digest of what it begins with.
+    /// This node's name and addresses, and the digest of its restored backup.
     Introduce(MemberInfo, Option<String>),
-    /// Whom this node has met as a founder, as a digest.
-    Met(String),
-    /// Base URLs of nodes, told by the service: in place of what it told before.
-    Know(BTreeMap<NodeId, String>),
+    /// The digest of the initial membership that this node proposes.
+    BootstrapDigest(String),
+    /// Replaces the peer URLs from the service.
+    PeerUrls(BTreeMap<NodeId, String>),
     /// Requests the log positions of all groups for a peer that was rolled back.
     Positions {
         node: NodeId,
         done: oneshot::Sender<Vec<GroupPosition>>,
     },
-    /// Hands over whatever this node leads.
+    /// Transfers leadership of all groups that this node leads.
     ResignAll,
     Propose(Proposal),
     Read(PendingRead),
-    /// Takes a group's name; false if it is taken.
+    /// Reserves a group ID before the group starts. Replies false if it is in use.
     Reserve {
         group: GroupId,
         done: oneshot::Sender<bool>,
     },
     Start(Box<Start>),
-    /// Lets a group go and keeps its data: it did not come up.
+    /// Stops a group that failed to start, and keeps its files.
     Abandon {
         group: GroupId,
     },
-    /// A group cannot go on here: its machine or its log is of no use.
-    Broken {
+    /// Stops a group whose state machine or log is unusable.
+    Failed {
         group: GroupId,
     },
     Remove {
         group: GroupId,
-        /// What was promised stays, for the node may come back to the group; and the position of the
-        /// entry that has renewed it, or (0, 0).
-        stays: Option<(Term, Index)>,
+        /// If set, the hard state is kept so that the node can rejoin. The value is the position of
+        /// the entry that demoted the node for a rebuild, or (0, 0).
+        keep_hard_state: Option<(Term, Index)>,
         done: oneshot::Sender<Result<(), RemoveError>>,
     },
     Control(GroupId, Control),
-    /// A snapshot of this node is on disk.
+    /// A local snapshot is durable.
     Snapshotted(Snapshotted),
-    /// Entries that were asked for; none if they could not be read.
+    /// Entries read from disk for a follower. Empty if the read failed.
     Loaded {
         group: GroupId,
         from: Index,
         entries: Vec<Entry>,
     },
-    /// A snapshot of the leader is here.
+    /// The leader's snapshot has been downloaded.
     Fetched {
         group: GroupId,
         snapshot: SnapshotMeta,
         body: FetchedSnapshot,
     },
-    /// A fetched snapshot is on disk and in the machine: the log may go on behind it.
+    /// A fetched snapshot is saved and restored.
     Installed {
         group: GroupId,
         install: Install,
     },
-    /// Nothing is missing any more below a fetched snapshot.
-    Filled {
+    /// The backfill of a fetched snapshot is complete.
+    Backfilled {
         group: GroupId,
         ticket: Ticket,
     },
 }
 
-/// A group begins to run, from what is on disk.
+/// A group that was loaded from disk and is ready to run.
 pub(crate) struct Start {
     pub(crate) group: GroupId,
     pub(crate) raft: Raft,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) applied: watch::Receiver<Index>,
-    /// Its snapshot is still being installed.
+    /// Set if a backfill was interrupted.
     pub(crate) resume: Option<Resume>,
     pub(crate) done: oneshot::Sender<()>,
 }
 
-/// What operators ask of a group.
+/// An administrative request to a group.
 pub(crate) enum Control {
     Status(oneshot::Sender<Status>),
-    /// In this term only.
+    /// A membership change that is valid only in the given term.
     Change(Term, Vec<Change>, oneshot::Sender<Result<Index, ChangeRefused>>),
-    /// The request, the commit index when it was first made, and what the operator has set.
-    Members(Box<(MemberRequest, Index, Rules)>, oneshot::Sender<Result<Begun, MemberError>>),
+    /// The request, the commit index at its first attempt, and the configured limits.
+    Members(
+        Box<(MemberRequest, Index, ChangeLimits)>,
+        oneshot::Sender<Result<PendingChange, MemberError>>,
+    ),
     Transfer(NodeId, oneshot::Sender<Result<(), TransferRefused>>),
     Resign,
     /// Makes this node the only member, in at least this generation, which the command starts.
@@ -114,28 +118,72 @@ pub(crate) enum Control {
 pub(crate) struct Snapshotted {
     pub(crate) group: GroupId,
     pub(crate) snapshot: SnapshotMeta,
-    /// Entries below it whose payloads are still read from the log.
+    /// The retained entries below the snapshot.
     pub(crate) keep: Vec<RangeInclusive<Index>>,
 }
 
-/// A command on its way into the log.
+/// A command proposed on this node.
 pub(crate) struct Proposal {
     pub(crate) group: GroupId,
     pub(crate) command: Bytes,
     pub(crate) reply: ReplySender,
-    /// When it was handed over.
+    /// The time of the proposal.
     pub(crate) since: Instant,
-    /// It lets others go: it may use the reserve of a full disk.
+    /// The command reclaims space, so it may use the reserve of a full disk.
     pub(crate) freeing: bool,
-    /// It makes sense only if this node leads in this term.
+    /// If set, the command is valid only while this node is the leader of this term.
     pub(crate) leading: Option<Term>,
     /// The proposer's span, if it is recorded.
     pub(crate) trace: Option<TraceContext>,
 }
 
-/// A read that waits until it may be served.
+/// A linearizable read that waits for its read index.
 pub(crate) struct PendingRead {
     pub(crate) group: GroupId,
-    /// Told when it may begin. Dropped: the group does not run here.
+    /// Signals that the read may proceed. Dropped if the group is not running.
     pub(crate) done: oneshot::Sender<Result<(), QueryError>>,
+}
+
+/// The result of an applied command, with a type-erased reply.
+pub(crate) struct AnyApplied {
+    pub(crate) index: Index,
+    pub(crate) reply: Box<dyn Any + Send>,
+}
+
+/// This node's view of a group's leadership.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// The current term.
+    pub term: Term,
+    /// The leader, if known.
+    pub leader: Option<NodeId>,
+    /// True if this node is the leader.
+    pub is_here: bool,
+}
+
+/// A fetched snapshot that is saved and restored, so the log can be reset to continue after it.
+#[derive(Clone, Debug)]
+pub(crate) struct Install {
+    pub(crate) ticket: Ticket,
+    pub(crate) next: Index,
+    pub(crate) term: Term,
+    pub(crate) retention: RetainedEntries,
+}
+
+/// A snapshot installation that still needs its backfill.
+#[derive(Clone, Debug)]
+pub(crate) struct Resume {
+    pub(crate) ticket: Ticket,
+    /// The first index after the snapshot.
+    pub(crate) next: Index,
+    /// The retained entries that the log lacks.
+    pub(crate) missing: Vec<RangeInclusive<Index>>,
+}
+
+/// Sends the result of a background task to the driver.
+pub(crate) async fn send_to_driver(inbox: &mpsc::WeakSender<Input>, input: Input) {
+    if let Some(inbox) = inbox.upgrade() {
+        // The driver may have exited.
+        let _ = inbox.send(input).await;
+    }
 }

@@ -1,73 +1,80 @@
-//! Drives groups: owns the log, the apply loop and the snapshots.
+//! Runs Raft groups: connects the I/O-free [`consensus`] core to the write-ahead log, the network and
+//! a service's state machines.
 //!
-//! A service gives each of its replicated logs a [`StateMachine`] and gets a [`Group`] handle:
+//! A service starts each group with a [`StateMachine`] and gets a [`Group`] handle:
 //!
-//! 1. [`Group::propose`] hands in a command and answers with the machine's reply once the command
-//!    is durable on a quorum and applied;
-//! 2. [`Group::query`] reads the applied state: whatever was answered before is seen;
-//! 3. [`Group::read`] reads entries back, for machines whose payloads stay in the log.
+//! - [`Group::propose`] replicates a command and returns its reply once it is committed and applied.
+//! - [`Group::query`] runs a linearizable read.
+//! - [`Group::read`] reads entries, for state machines that leave their payloads in the log.
 //!
-//! [`Groups`] hosts all groups of a process on one write-ahead log: one fsync serves every group.
-//! A group of one member and a group of five run the same code; [`consensus`] decides, the driver
-//! carries out.
+//! [`Groups`] hosts all groups of a process on one WAL, so one fsync serves every group.
+//! [`LocalMember`] runs the startup sequence, and [`Members`] changes the membership.
 //!
 //! ```text
 //! propose ─▶ driver (consensus) ─▶ storage::Wal, transport ─▶ peers
 //!               │ committed
 //!               ▼
-//! query ─▶ driver (read index) ─▶ apply ─▶ reply, answer
+//! query ─▶ driver (ReadIndex) ─▶ apply ─▶ reply
 //! ```
 //!
-//! A command proposed on a follower travels to the leader, which only says where it stands in the
-//! log; the follower's own machine gives the reply when it applies it.
+//! # Modules
 //!
-//! A member that lags, is added or comes back gets the leader's snapshot, and with it the entries
-//! that the machine still reads from the log ([`StateMachine::retained`]): its own where it has
-//! them, else another member's. Only then does it count.
+//! Each module imports only those below it.
 //!
-//! Groups that a catalog places ([`Beginning::Founders`]) need not meet: their nodes know each other
-//! by [`Groups::know`]. A node that leaves one ([`Groups::leave`]) may come back to it.
+//! - `compat`: deprecated names.
+//! - `startup`: bootstrap, join, rebuild of a corrupt replica, and `--force-new-cluster`.
+//! - `data_dir`: checks that the data directory is complete, current and this node's own.
+//! - `groups`: the public handles; starts and removes groups.
+//! - `driver`: the event loop that steps all Raft groups and executes their effects.
+//! - `apply`: the task that applies committed entries and takes snapshots.
+//! - `inbox`: the messages that the driver receives.
+//! - `from_backup`: initializes a data directory from a backup.
+//! - `snapshots`: the snapshot file format, loading at startup, and backfill.
+//! - `transport`: peer streams, snapshot transfer and peer requests.
+//! - `config`: settings and command versions.
+//! - `identity`: the node ID.
+//! - `error`: one error type per operation.
+//! - `membership`: membership requests and their validation.
+//! - `state_machine`: the trait that services implement.
+//! - `metrics`, `panic_guard`, `mutants`: Raft metrics, panic reporting, and injected bugs.
 //!
-//! A node comes to the cluster that its settings ([`Cluster`]) name through its [`Entrance`]. Who
-//! belongs to a group changes while it runs: see [`Members`]. A new node gets its id before it has a
-//! log, one that was removed is told.
+//! # Contract
 //!
-//! [`DataDir`] checks that the data directory is complete, current and this node's own.
+//! Single-member and replicated groups run the same code. A follower forwards a proposal to the
+//! leader, which returns only its log position; the follower's own state machine produces the reply.
 //!
-//! What is damaged on the disk of a node is not served there. The group that all nodes have is rebuilt
-//! from the others when the node starts ([`Entrance::start`]); of another one its service is told.
+//! A lagging, new or rejoining member receives the leader's snapshot, and backfills the entries that
+//! the state machine still reads ([`StateMachine::retained`]). Only then does it count for a quorum.
 //!
-//! **Invariant:** a command is applied only after it is durable on a majority and here, in index
-//! order, exactly once per life of the process; after a restart the machine is rebuilt from its
-//! snapshot and the log.
-//! **Invariant:** entries are applied by the apply task alone; others visit a machine between them.
-//! **Invariant:** the driver waits for nothing but its next input: neither disk nor network nor
-//! machines hold heartbeats up.
-
-mod config;
-mod error;
-mod groups;
-mod metrics;
-mod panic_guard;
-mod state_machine;
-
-mod data_dir;
-mod membership;
-mod startup;
-
-mod driver;
+//! A corrupt replica is never served. [`Startup::start`] rebuilds the group that all nodes share from
+//! the other members; for any other group, the error is returned to the service.
+//!
+//! **Invariant:** a command is applied only after it is durable on a majority and on this node, in
+//! index order, and exactly once per process. A restart rebuilds the state from the snapshot and log.
+//! **Invariant:** only the apply task applies entries. Other access happens between entries.
+//! **Invariant:** the driver waits only for its next input, so neither the disk, the network nor a
+//! state machine can delay heartbeats.
 
 mod apply;
-
+mod compat;
+mod config;
+mod data_dir;
+mod driver;
+mod error;
 mod from_backup;
-
+mod groups;
 mod identity;
 mod inbox;
+mod membership;
+mod metrics;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
+mod panic_guard;
 mod snapshots;
+mod startup;
+mod state_machine;
 mod transport;
 
 pub use config::cluster::{Cluster, InitialState};
@@ -77,21 +84,23 @@ pub use data_dir::{ClusterIdSource, DataDir, DataDirGuard, DirectoryError, Owner
 pub use error::{
     ControlError, Failure, OpenError, ProposeError, QueryError, RemoveError, StartError,
 };
-pub use from_backup::import::Importer;
-pub use from_backup::timed_id::{assign_timed_id, time_of_id};
-pub use from_backup::{PrepareSnapshot, Seed, SeedError, plant, seed};
-pub use groups::bootstrap::FoundingError;
-pub use groups::group::{Applied, Group, Leadership, ReadBack};
-pub use groups::initial_membership::Beginning;
-pub use groups::{Groups, Host};
-pub use membership::info::MemberInfo;
-pub use membership::{
-    Changed, MemberEntry, MemberError, MemberList, MemberRequest, Members, Removed,
+pub use from_backup::{
+    ImportError, Importer, PrepareSnapshot, StagedRestore, assign_timed_id, restore_standalone,
+    stage_restore, time_of_id,
 };
+pub use groups::{
+    Applied, BootstrapError, Group, Groups, Host, InitialMembership, Members, ReadBack, Removed,
+};
+pub use inbox::Leadership;
+pub use membership::{Changed, MemberEntry, MemberError, MemberInfo, MemberList, MemberRequest};
 pub use startup::force::{Fenced, ForceError, ForceRequest, PendingRecovery};
-pub use startup::join::{JoinError, Joining, join};
-pub use startup::{Entrance, EntranceError};
-pub use state_machine::snapshot_data::SnapshotData;
-pub use state_machine::{Encode, RestoreError, StateMachine};
+pub use startup::join::{JoinConfig, JoinError, join};
+pub use startup::{LocalMember, LocalMemberError, Startup, StartupError};
+pub use state_machine::{Encode, RestoreError, SnapshotData, StateMachine};
 pub use storage::{Entry, ReadError, WriteError};
 pub use transport::{BodyError, PeerBody, PeerService};
+
+#[allow(deprecated, reason = "the old names stay available")]
+pub use compat::{
+    Beginning, Entrance, EntranceError, FoundingError, Joining, Seed, SeedError, plant, seed,
+};

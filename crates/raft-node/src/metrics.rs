@@ -1,8 +1,8 @@
-//! What the groups of a node count. Groups can be many, so no label names one.
+//! Raft metrics of a node. There can be thousands of groups, so no label identifies one.
 
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, Registry, SECONDS};
 
-/// One per process.
+/// Metric handles, one set per process.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     /// The highest term of any group.
@@ -11,13 +11,13 @@ pub(crate) struct Metrics {
     pub(crate) groups_led: Gauge,
     pub(crate) leader_changes: Counter,
     pub(crate) stalls: Counter,
-    /// From the hand-over of a command until its reply is here, for those that were applied.
+    /// Latency from proposal to reply, for applied commands.
     pub(crate) proposal_seconds: Histogram,
-    /// From the hand-over of a batch to the log until it is durable here.
+    /// Latency from WAL submission to durability.
     pub(crate) persist_seconds: Histogram,
-    /// From the sending of entries until the peer has said that it has them on disk.
+    /// Latency from sending entries to the peer's acknowledgement.
     pub(crate) append_seconds: Family<Histogram>,
-    /// Entries of all groups led here that the peer is not known to have on disk.
+    /// Unacknowledged entries per peer, over all groups that this node leads.
     pub(crate) lag_entries: Family<Gauge>,
 }
 

@@ -1,41 +1,41 @@
-//! Bugs to plant, to see that the tests would notice: `cargo test -p raft-node --features mutants
-//! --test it mutants`.
+//! Injected bugs for mutation testing: `cargo test -p raft-node --features mutants --test it
+//! mutants`.
 //!
-//! Without the feature every question here is answered with a constant `false`.
+//! Without the feature, `is` is a constant `false`.
 
-/// One deliberate bug. One at a time in a process, for the groups run on many threads.
+/// An injected bug. The switch is process-wide, because groups run on many threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "mutants"), expect(unreachable_pub, reason = "public with the feature"))]
 #[repr(u8)]
 pub enum Mutant {
-    /// A snapshot is confirmed before the entries that its machine reads are there.
+    /// A snapshot is acknowledged before its retained entries have been backfilled.
     TicketBeforeFilled = 1,
-    /// Who is started again while it is being filled takes itself for whole.
+    /// A replica that restarts during a backfill considers itself complete.
     ResumedAsWhole = 2,
 }
 
 #[cfg(feature = "mutants")]
-mod planted {
+mod switch {
     use std::sync::atomic::{AtomicU8, Ordering};
 
     use super::Mutant;
 
-    static PLANTED: AtomicU8 = AtomicU8::new(0);
+    static ACTIVE: AtomicU8 = AtomicU8::new(0);
 
-    /// Plants a bug in this process, or takes it out again.
+    /// Enables a mutant in this process, or disables it with `None`.
     pub fn plant(mutant: Option<Mutant>) {
-        PLANTED.store(mutant.map_or(0, |mutant| mutant as u8), Ordering::SeqCst);
+        ACTIVE.store(mutant.map_or(0, |mutant| mutant as u8), Ordering::SeqCst);
     }
 
     pub(crate) fn is(mutant: Mutant) -> bool {
-        PLANTED.load(Ordering::SeqCst) == mutant as u8
+        ACTIVE.load(Ordering::SeqCst) == mutant as u8
     }
 }
 
 #[cfg(feature = "mutants")]
-pub(crate) use planted::is;
+pub(crate) use switch::is;
 #[cfg(feature = "mutants")]
-pub use planted::plant;
+pub use switch::plant;
 
 #[cfg(not(feature = "mutants"))]
 pub(crate) const fn is(_: Mutant) -> bool {

@@ -1,22 +1,22 @@
-//! Panics that the process must not outlive: whoever waits for what has panicked would wait for
-//! ever.
+//! Reports panics of essential tasks and threads. The process must then exit, because their callers
+//! would wait forever.
 
 use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
-/// What has panicked, once something has. Clones share it.
+/// Holds the name of the task that panicked, if any. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Alarm(watch::Sender<Option<&'static str>>);
+pub(crate) struct PanicAlarm(watch::Sender<Option<&'static str>>);
 
-/// Raises the alarm if its thread panics while this exists.
-pub(crate) struct Armed {
+/// Raises the alarm if it is dropped while its thread panics.
+pub(crate) struct PanicGuard {
     name: &'static str,
-    alarm: Alarm,
+    alarm: PanicAlarm,
 }
 
-impl Alarm {
+impl PanicAlarm {
     pub(crate) fn new() -> Self {
         Self(watch::Sender::new(None))
     }
@@ -25,12 +25,12 @@ impl Alarm {
         self.0.subscribe()
     }
 
-    /// For work on a thread of its own.
-    pub(crate) fn arm(&self, name: &'static str) -> Armed {
-        Armed { name, alarm: self.clone() }
+    /// Returns a guard for work on a dedicated thread.
+    pub(crate) fn arm(&self, name: &'static str) -> PanicGuard {
+        PanicGuard { name, alarm: self.clone() }
     }
 
-    /// For a task.
+    /// Runs `task` and raises the alarm if it panics.
     pub(crate) async fn watch(self, name: &'static str, task: impl Future<Output = ()>) {
         if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
             self.0.send_replace(Some(name));
@@ -39,7 +39,7 @@ impl Alarm {
     }
 }
 
-impl Drop for Armed {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.alarm.0.send_replace(Some(self.name));

@@ -1,15 +1,15 @@
-//! Work that takes long and has time, on a thread of its own: where there are fewer cores than
-//! work, those who answer requests go first.
+//! Low-priority threads for long-running work, so that request handling gets the CPU first.
 
 use std::io;
 
 use tokio_util::task::TaskTracker;
 
-/// As `nice -n 10`: about a tenth of the time of a thread that competes with it.
+/// Equivalent to `nice -n 10`: about 10% of the CPU time of a competing thread.
 #[cfg(target_os = "linux")]
 const NICENESS: i32 = 10;
 
-/// Runs work that the process waits for at its end. Fails if there is no thread to be had.
+/// Runs `work` on a new thread that `tasks` waits for at shutdown. Fails if the thread cannot be
+/// created.
 pub(crate) fn spawn(
     tasks: &TaskTracker,
     name: &str,
@@ -18,18 +18,18 @@ pub(crate) fn spawn(
     let token = tasks.token();
     let run = move || {
         let _token = token;
-        give_way();
+        lower_priority();
         work();
     };
     std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
 }
 
-/// Elsewhere it would slow down the whole process.
+/// Linux only: other systems would lower the priority of the whole process.
 #[cfg(target_os = "linux")]
-fn give_way() {
-    // Refused where priorities are not ours to change: then it goes on as it is.
+fn lower_priority() {
+    // If this is not permitted, the thread keeps its priority.
     let _ = rustix::process::setpriority_process(None, NICENESS);
 }
 
 #[cfg(not(target_os = "linux"))]
-fn give_way() {}
+fn lower_priority() {}

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use consensus::GroupId;
 use storage::SpaceReserve;
 
-use super::Apply;
-use super::group::Running;
-use crate::Config;
+use super::ApplyTask;
+use super::group::GroupApplier;
+use crate::config::Config;
 
 /// Checks between two attempts to write a snapshot that has failed.
 const RETRY_CHECKS: u64 = 5;
@@ -28,7 +28,7 @@ pub(super) struct FullDisk {
 }
 
 impl FullDisk {
-    /// The reserve has room to rewrite a segment of which half is live.
+    /// Sizes the reserve for rewriting a segment of which half is live.
     pub(super) fn new(config: &Config) -> Self {
         let reserve = SpaceReserve::new(&config.data_dir, config.wal.segment_bytes / 2);
         Self {
@@ -40,7 +40,7 @@ impl FullDisk {
     }
 }
 
-impl Apply {
+impl ApplyTask {
     /// Runs once a second. Snapshots every group that has changed if the disk is full, and else
     /// those whose next snapshot might not fit later.
     pub(super) fn reclaim_space(&mut self) {
@@ -48,13 +48,14 @@ impl Apply {
         state.checks += 1;
         let is_full = self.wal.stats().disk_full;
         let free = storage::free_bytes(&state.data_dir).unwrap_or(u64::MAX);
-        let is_cramped = |running: &Running| running.is_cramped(self.snapshot_bytes, free);
+        let is_low_on_space =
+            |applier: &GroupApplier| applier.is_low_on_space(self.snapshot_bytes, free);
         let retries = state.checks.is_multiple_of(RETRY_CHECKS);
-        let is_due = |running: &Running| match is_full {
-            true => running.has_grown() || (retries && running.has_changed()),
-            false => is_cramped(running),
+        let is_due = |applier: &GroupApplier| match is_full {
+            true => applier.has_grown() || (retries && applier.has_changed()),
+            false => is_low_on_space(applier),
         };
-        let due = self.groups.iter().filter(|(_, running)| is_due(running));
+        let due = self.groups.iter().filter(|(_, applier)| is_due(applier));
         let due: Vec<GroupId> = due.map(|(group, _)| *group).collect();
         let releases = is_full || !due.is_empty();
         // The WAL must not take the released space for another segment.

@@ -1,4 +1,5 @@
-//! One group on the apply task: its machine, how far it is, and who waits.
+//! Per-group state of the apply task: the state machine, its progress, and the waiting proposers
+//! and readers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -8,61 +9,63 @@ use consensus::{Entry, EntryKind, GroupId, Index, Membership, SnapshotMeta, Term
 use telemetry::metrics::Histogram;
 use tokio::sync::watch;
 
-use super::{AnyApplied, FetchedFile, Restored, Visit, Waiter};
-use crate::apply::snapshotter::{Envelope, Snapshotter};
+use super::{Callback, RestoredMachine, UnsavedSnapshot, Waiter};
+use crate::apply::snapshotter::Snapshotter;
 use crate::error::ProposeError;
+use crate::inbox::AnyApplied;
 use crate::mutants::{self, Mutant};
-use crate::snapshots::retained::Needs;
-use crate::state_machine::snapshot_data::SnapshotData;
-use crate::state_machine::{AnyMachine, RestoreError};
+use crate::snapshots::SnapshotFile;
+use crate::snapshots::retained::RetainedEntries;
+use crate::state_machine::{AnyMachine, RestoreError, SnapshotData};
 
-pub(super) struct Running {
+pub(super) struct GroupApplier {
     machine: Arc<dyn AnyMachine>,
     applied: Index,
-    /// Of the applied entry, and the membership as of it: a snapshot has to say both.
+    /// The term of the last applied entry and the membership at that index, for snapshots.
     term: Term,
     membership: Arc<Membership>,
     committed: Index,
     published: watch::Sender<Index>,
-    /// In the order of their indexes.
+    /// Sorted by index.
     waiters: VecDeque<Waiter>,
-    visits: BTreeMap<Index, Vec<Visit>>,
-    /// Bytes of log since the snapshot that was begun last.
+    callbacks: BTreeMap<Index, Vec<Callback>>,
+    /// Bytes applied since the last snapshot started.
     log_bytes: u64,
-    /// What the last snapshot took.
+    /// Size of the last snapshot.
     snapshot_bytes: u64,
     snapshotted: Index,
-    /// The last entry of the snapshot that was begun last, or fetched.
+    /// The index of the last snapshot that was started or fetched.
     covered: Index,
     is_snapshotting: bool,
-    /// A fetched snapshot that waits until the one being written is.
-    to_keep: Option<FetchedFile>,
-    /// The fetched snapshot that the machine comes from, until it is installed.
+    /// A fetched snapshot that waits for the current snapshot write to finish.
+    queued_snapshot: Option<UnsavedSnapshot>,
+    /// Set while the state machine comes from a fetched snapshot that is not fully installed.
     installing: Option<Installing>,
 }
 
-/// A fetched snapshot whose log does not go on behind it yet.
+/// A fetched snapshot after which the log does not continue yet.
 struct Installing {
     ticket: Ticket,
-    /// Up to here the log was committed before.
+    /// The local log is known to be committed up to this index.
     trusted: Index,
-    needs: Needs,
-    /// The machine reads entries that are not here: nobody may look at it.
-    is_lacking: bool,
+    retention: RetainedEntries,
+    /// Retained entries are missing, so the state must not be read.
+    is_incomplete: bool,
 }
 
-impl Running {
-    /// `is_snapshotting` if the file of a former life is still being written.
-    pub(super) fn new(restored: Restored, is_snapshotting: bool) -> Self {
-        let Restored { machine, applied, term, membership, installing } = restored;
+impl GroupApplier {
+    /// `is_snapshotting` is true if a snapshot from an earlier run of the group is still being
+    /// written.
+    pub(super) fn new(restored: RestoredMachine, is_snapshotting: bool) -> Self {
+        let RestoredMachine { machine, applied, term, membership, installing } = restored;
         let published = if installing.is_some() { Index::ZERO } else { applied };
-        // What is there of the log is what the snapshot left.
-        let (trusted, is_lacking) = (applied, true);
+        // The log was already reset, so it holds only entries that the snapshot retains.
+        let (trusted, is_incomplete) = (applied, true);
         let installing = installing.map(|ticket| Installing {
             ticket,
             trusted,
-            needs: Needs::default(),
-            is_lacking,
+            retention: RetainedEntries::default(),
+            is_incomplete,
         });
         Self {
             machine,
@@ -72,13 +75,13 @@ impl Running {
             committed: applied,
             published: watch::Sender::new(published),
             waiters: VecDeque::new(),
-            visits: BTreeMap::new(),
+            callbacks: BTreeMap::new(),
             log_bytes: 0,
             snapshot_bytes: 0,
             snapshotted: applied,
             covered: applied,
             is_snapshotting,
-            to_keep: None,
+            queued_snapshot: None,
             installing,
         }
     }
@@ -87,20 +90,20 @@ impl Running {
         self.published.subscribe()
     }
 
-    /// Whether the log has grown enough for a snapshot: by so much, and by what the last snapshot
-    /// took. So a large state is not written again and again for little that has changed.
+    /// Returns true if the log has grown by `bytes` or `entries`, and by the size of the last
+    /// snapshot. The second condition avoids rewriting a large state for small changes.
     pub(super) fn is_due(&self, bytes: u64, entries: u64) -> bool {
         let log_entries = self.applied.0 - self.covered.0;
-        (bytes <= self.log_bytes || entries <= log_entries) && self.snapshot_bytes <= self.log_bytes
+        (self.log_bytes >= bytes || log_entries >= entries) && self.log_bytes >= self.snapshot_bytes
     }
 
-    /// Whether the log has grown by `bytes` and the disk, with `free` bytes, has little more room
-    /// than the next snapshot may need.
-    pub(super) fn is_cramped(&self, bytes: u64, free: u64) -> bool {
+    /// Returns true if the log has grown by `bytes` and `free` is less than twice the estimated
+    /// size of the next snapshot.
+    pub(super) fn is_low_on_space(&self, bytes: u64, free: u64) -> bool {
         self.log_bytes >= bytes && free / 2 < self.snapshot_bytes + self.log_bytes
     }
 
-    /// Whether it has taken entries since the snapshot that was begun last.
+    /// Returns true if entries were applied since the last snapshot started.
     pub(super) fn has_grown(&self) -> bool {
         self.covered < self.applied
     }
@@ -113,7 +116,7 @@ impl Running {
         self.is_snapshotting
     }
 
-    /// The next entry to apply, if it is committed.
+    /// Returns the next entry to apply, if it is committed.
     pub(super) fn next(&self) -> Option<Index> {
         (self.applied < self.committed).then(|| self.applied.next())
     }
@@ -125,7 +128,7 @@ impl Running {
     pub(super) fn wait(&mut self, waiters: Vec<Waiter>) {
         for waiter in waiters {
             if waiter.index <= self.applied {
-                // Applied before its place was known here; the reply is gone.
+                // The entry was applied before its index was known here, so the reply is lost.
                 let _ = waiter.reply.send(Err(ProposeError::Indeterminate));
                 continue;
             }
@@ -134,35 +137,35 @@ impl Running {
         }
     }
 
-    pub(super) fn visit(&mut self, from: Index, visits: Vec<Visit>) {
-        // What is read of the part that is not replicated needs no entries.
-        if from <= self.applied && (from == Index::ZERO || !self.is_lacking()) {
-            visits.into_iter().for_each(|visit| visit());
+    pub(super) fn schedule(&mut self, from: Index, callbacks: Vec<Callback>) {
+        // Access to unreplicated state (`from` is zero) needs no retained entries.
+        if from <= self.applied && (from == Index::ZERO || !self.is_incomplete()) {
+            callbacks.into_iter().for_each(|callback| callback());
         } else {
-            self.visits.entry(from).or_default().extend(visits);
+            self.callbacks.entry(from).or_default().extend(callbacks);
         }
     }
 
-    /// Applies entries as far as they are committed, and tells whom it concerns.
+    /// Applies the committed prefix of `entries` and replies to their proposers.
     pub(super) fn apply(&mut self, entries: Vec<Entry>, seconds: &Histogram) {
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for entry in entries {
-            if self.committed < entry.index {
+            if entry.index > self.committed {
                 break;
             }
             assert_eq!(entry.index, self.applied.next(), "entries are applied in order");
-            answers.extend(self.apply_one(&entry));
+            replies.extend(self.apply_one(&entry));
         }
         self.published.send_replace(self.applied);
-        for (waiter, applied) in answers {
+        for (waiter, applied) in replies {
             seconds.observe_for(waiter.since.elapsed().as_secs_f64(), waiter.trace);
-            // The proposer may have left.
+            // The proposer may have been cancelled.
             let _ = waiter.reply.send(Ok(applied));
         }
-        self.serve_visits();
+        self.run_callbacks();
     }
 
-    /// The answer for whoever waits for this entry.
+    /// Applies one entry and returns its waiter, if any, with the reply.
     fn apply_one(&mut self, entry: &Entry) -> Option<(Waiter, AnyApplied)> {
         self.applied = entry.index;
         self.term = entry.term;
@@ -186,9 +189,9 @@ impl Running {
         Some((waiter, AnyApplied { index: entry.index, reply }))
     }
 
-    /// Whoever waits for just this entry. For all others up to here another entry stands where
-    /// theirs were to stand: those were never committed. There may be some of both at one index, for
-    /// who lost the lead may pass on to the next leader while older commands of its own still wait.
+    /// Returns the waiter for `entry` and fails all others up to its index, whose entries were
+    /// overwritten. One index can have both kinds: a deposed leader may forward new commands while
+    /// its own are still pending.
     fn take_waiter(&mut self, entry: &Entry) -> Option<Waiter> {
         let mut own = None;
         while let Some(waiter) = self.waiters.pop_front_if(|waiter| waiter.index <= entry.index) {
@@ -201,33 +204,33 @@ impl Running {
         own
     }
 
-    fn serve_visits(&mut self) {
-        if self.is_lacking() {
+    fn run_callbacks(&mut self) {
+        if self.is_incomplete() {
             return;
         }
-        while let Some(first) = self.visits.first_entry() {
+        while let Some(first) = self.callbacks.first_entry() {
             if self.applied < *first.key() {
                 return;
             }
-            first.remove().into_iter().for_each(|visit| visit());
+            first.remove().into_iter().for_each(|callback| callback());
         }
     }
 
-    /// Takes over the state of the leader's snapshot.
+    /// Replaces the state with the leader's snapshot.
     pub(super) fn restore(
         &mut self,
         snapshot: &SnapshotMeta,
         data: SnapshotData,
     ) -> Result<(), RestoreError> {
-        let envelope = Envelope::decode(data)?;
-        self.machine.restore(&envelope.machine)?;
+        let contents = SnapshotFile::decode(data)?;
+        self.machine.restore(&contents.machine)?;
         self.applied = snapshot.index;
         self.committed = self.committed.max(snapshot.index);
         self.term = snapshot.term;
         self.membership = snapshot.membership.clone();
         self.log_bytes = 0;
         self.covered = snapshot.index;
-        // Whether their commands are in it, nobody knows.
+        // The snapshot may or may not include these commands.
         while let Some(waiter) = self.waiters.pop_front_if(|waiter| waiter.index <= snapshot.index)
         {
             let _ = waiter.reply.send(Err(ProposeError::Indeterminate));
@@ -235,7 +238,7 @@ impl Running {
         Ok(())
     }
 
-    /// Up to here the log on this node is what is committed, whatever is behind.
+    /// Returns the index up to which the local log is known to be committed.
     pub(super) fn trusted(&self) -> Index {
         self.installing.as_ref().map_or(self.applied, |installing| installing.trusted)
     }
@@ -244,45 +247,51 @@ impl Running {
         self.machine.retained()
     }
 
-    /// The machine has become what a fetched snapshot says. It is shown when everything is here that
-    /// it reads.
-    pub(super) fn install(&mut self, ticket: Ticket, trusted: Index, needs: Needs) {
-        let is_lacking = !needs.missing.is_empty() && !mutants::is(Mutant::TicketBeforeFilled);
-        self.installing = Some(Installing { ticket, trusted, needs, is_lacking });
-        self.show();
+    /// Records that the state comes from a fetched snapshot. It becomes readable once no retained
+    /// entry is missing.
+    pub(super) fn install(&mut self, ticket: Ticket, trusted: Index, retention: RetainedEntries) {
+        let skips_backfill = mutants::is(Mutant::TicketBeforeFilled);
+        let is_incomplete = !retention.missing.is_empty() && !skips_backfill;
+        self.installing = Some(Installing { ticket, trusted, retention, is_incomplete });
+        self.publish();
     }
 
-    /// What a fetched snapshot needs, if it is the newest.
-    pub(super) fn needs(&self, ticket: Ticket) -> Option<Needs> {
+    /// Returns the retained entries of a fetched snapshot, unless a newer one has superseded it.
+    pub(super) fn retention(&self, ticket: Ticket) -> Option<RetainedEntries> {
         let installing = self.installing.as_ref().filter(|newest| newest.ticket == ticket);
-        installing.map(|installing| installing.needs.clone())
+        installing.map(|installing| installing.retention.clone())
     }
 
-    /// A fetched snapshot is installed.
-    pub(super) fn handle_whole(&mut self, ticket: Ticket) {
+    /// Completes the installation of a fetched snapshot.
+    pub(super) fn handle_complete(&mut self, ticket: Ticket) {
         if self.installing.take_if(|installing| installing.ticket == ticket).is_some() {
-            self.show();
+            self.publish();
         }
     }
 
-    fn is_lacking(&self) -> bool {
-        self.installing.as_ref().is_some_and(|installing| installing.is_lacking)
+    fn is_incomplete(&self) -> bool {
+        self.installing.as_ref().is_some_and(|installing| installing.is_incomplete)
     }
 
-    fn show(&mut self) {
-        if !self.is_lacking() {
+    fn publish(&mut self) {
+        if !self.is_incomplete() {
             self.published.send_replace(self.applied);
-            self.serve_visits();
+            self.run_callbacks();
         }
     }
 
-    /// Writes a fetched snapshot to disk, after the one that is being written.
-    pub(super) fn keep(&mut self, file: FetchedFile, group: GroupId, snapshotter: &Snapshotter) {
+    /// Saves a fetched snapshot, after any snapshot write in progress.
+    pub(super) fn save_fetched(
+        &mut self,
+        file: UnsavedSnapshot,
+        group: GroupId,
+        snapshotter: &Snapshotter,
+    ) {
         if self.is_snapshotting {
-            self.to_keep = Some(file);
+            self.queued_snapshot = Some(file);
         } else {
             self.is_snapshotting = true;
-            snapshotter.keep(group, file);
+            snapshotter.save_fetched(group, file);
         }
     }
 
@@ -291,16 +300,15 @@ impl Running {
         self.end_snapshot(group, snapshotter);
     }
 
-    /// A file is written; if a newer snapshot was fetched meanwhile, it is the next one.
+    /// Finishes a snapshot write and starts saving the queued snapshot, if any.
     fn end_snapshot(&mut self, group: GroupId, snapshotter: &Snapshotter) {
         self.is_snapshotting = false;
-        if let Some(file) = self.to_keep.take() {
-            self.keep(file, group, snapshotter);
+        if let Some(file) = self.queued_snapshot.take() {
+            self.save_fetched(file, group, snapshotter);
         }
     }
 
-    /// Begins a snapshot, unless one is being written or there is no room for it. Says whether it
-    /// began.
+    /// Starts a snapshot. Returns false if one is in progress or the concurrency limit is reached.
     pub(super) fn snapshot(&mut self, group: GroupId, snapshotter: &Snapshotter) -> bool {
         if self.is_snapshotting {
             return false;
@@ -342,7 +350,7 @@ mod tests {
     use super::*;
     use crate::state_machine::{Encode, StateMachine};
 
-    /// Counts what it applies.
+    /// Counts applied commands.
     #[derive(Default)]
     struct Counter(usize);
 
@@ -367,12 +375,12 @@ mod tests {
         }
     }
 
-    fn counting(applied: u64) -> Running {
+    fn counting(applied: u64) -> GroupApplier {
         let machine = Arc::new(Mutex::new(Counter::default()));
         let membership = Arc::default();
         let (applied, term, installing) = (Index(applied), Term(1), None);
-        let restored = Restored { machine, applied, term, membership, installing };
-        Running::new(restored, false)
+        let restored = RestoredMachine { machine, applied, term, membership, installing };
+        GroupApplier::new(restored, false)
     }
 
     fn entry(index: u64, term: u64, kind: EntryKind) -> Entry {
@@ -380,29 +388,29 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_leaders_own_commands_hide_none_that_it_has_passed_on_since() {
+    fn overwritten_proposals_do_not_hide_forwarded_proposal_at_same_index() {
         let registry = Registry::default();
         let seconds = registry.histogram("apply_seconds", "", &[1.0]);
-        let mut running = counting(4);
-        let mut waits = |index: u64, term: u64| {
-            let (reply, answer) = oneshot::channel();
+        let mut applier = counting(4);
+        let mut add_waiter = |index: u64, term: u64| {
+            let (reply, receiver) = oneshot::channel();
             let since = tokio::time::Instant::now();
-            running.wait(vec![Waiter::new((Index(index), Term(term)), since, reply, None)]);
-            answer
+            applier.wait(vec![Waiter::new(Index(index), Term(term), since, reply, None)]);
+            receiver
         };
-        // Placed while it led in term 2; the next leader's blank took the first place.
-        let mut lost: Vec<_> = [5, 6, 7].map(|index| waits(index, 2)).into();
-        let mut passed_on = waits(6, 3);
-        running.commit(Index(6));
+        // Appended as leader of term 2. The next leader's no-op entry overwrote index 5.
+        let mut lost: Vec<_> = [5, 6, 7].map(|index| add_waiter(index, 2)).into();
+        let mut forwarded = add_waiter(6, 3);
+        applier.commit(Index(6));
         let entries = vec![entry(5, 3, EntryKind::Blank), entry(6, 3, EntryKind::Command)];
-        running.apply(entries, &seconds);
-        let answer = passed_on.try_recv().expect("it is answered");
-        assert_eq!(answer.map(|applied| applied.index), Ok(Index(6)), "told as applied");
-        for gone in &mut lost[..2] {
-            let told = gone.try_recv().expect("it is answered");
-            let refused = ProposeError::NotLeader { leader: None };
-            assert_eq!(told.map(|applied| applied.index), Err(refused));
+        applier.apply(entries, &seconds);
+        let result = forwarded.try_recv().expect("the waiter has a reply");
+        assert_eq!(result.map(|applied| applied.index), Ok(Index(6)));
+        for overwritten in &mut lost[..2] {
+            let result = overwritten.try_recv().expect("the waiter has a reply");
+            let rejected = ProposeError::NotLeader { leader: None };
+            assert_eq!(result.map(|applied| applied.index), Err(rejected));
         }
-        assert!(lost[2].try_recv().is_err(), "its place is still open");
+        assert!(lost[2].try_recv().is_err(), "index 7 is still undecided");
     }
 }

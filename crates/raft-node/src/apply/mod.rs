@@ -1,12 +1,11 @@
-//! The owner of the machines: applies what is committed, answers proposers and readers, and lets a
-//! group be snapshotted when its log has grown.
+//! The apply task. It owns the state machines, applies committed entries, replies to proposers and
+//! readers, and triggers snapshots.
 
-pub(crate) mod background;
+mod background;
 mod full_disk;
 mod group;
 pub(crate) mod snapshotter;
 
-use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,48 +18,47 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use crate::Config;
 use crate::apply::snapshotter::Snapshotter;
-use crate::driver::ReplySender;
-use crate::snapshots::retained::Needs;
-use crate::state_machine::AnyMachine;
-use crate::state_machine::snapshot_data::FetchedSnapshot;
+use crate::config::Config;
+use crate::inbox::ReplySender;
+use crate::snapshots::retained::RetainedEntries;
+use crate::state_machine::{AnyMachine, FetchedSnapshot};
 use full_disk::FullDisk;
-use group::Running;
+use group::GroupApplier;
 
-/// Bytes of entries applied before another group has its turn.
+/// Bytes of entries that one group applies before the next group gets its turn.
 const TURN_BYTES: usize = 1 << 20;
 
-/// How often it is looked for groups that keep old segments of the log from going.
-const PIN_PERIOD: Duration = Duration::from_secs(1);
-/// Snapshots begun for that at a time: each of them is two more syncs beside the log's.
+/// Interval of the checks for groups that pin old WAL segments and for a full disk.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of snapshots per check for pinned segments. Each costs two fsyncs that compete
+/// with the WAL's.
 const PIN_MAX: usize = 10;
 
-/// Reads or changes a machine on the apply task.
-pub(crate) type Visit = Box<dyn FnOnce() + Send>;
+/// A callback that runs on the apply task, between two entries.
+pub(crate) type Callback = Box<dyn FnOnce() + Send>;
 
 pub(crate) enum ApplyInput {
     Start {
         group: GroupId,
-        machine: Restored,
+        machine: RestoredMachine,
         done: oneshot::Sender<watch::Receiver<Index>>,
     },
-    /// Everything up to `through` is committed. With it come those who wait for entries, of this
-    /// commit or of a later one.
+    /// All entries up to `through` are committed. `waiters` may also wait for later entries.
     Commit {
         group: GroupId,
         through: Index,
         waiters: Vec<Waiter>,
     },
-    /// To be served when everything up to `from` is applied.
-    Visit {
+    /// Runs the callbacks once all entries up to `from` are applied.
+    Callback {
         group: GroupId,
         from: Index,
-        visits: Vec<Visit>,
+        callbacks: Vec<Callback>,
     },
     Install {
         group: GroupId,
-        file: FetchedFile,
+        file: UnsavedSnapshot,
     },
     Snapshotted {
         group: GroupId,
@@ -72,13 +70,13 @@ pub(crate) enum ApplyInput {
         ticket: Ticket,
         snapshot: SnapshotMeta,
     },
-    /// A fetched snapshot is installed, and everything that its machine reads is here.
-    Whole {
+    /// A fetched snapshot is installed, and its retained entries are in the log.
+    InstallComplete {
         group: GroupId,
         ticket: Ticket,
     },
-    /// The group takes part no more; what it has on disk stays.
-    Ended {
+    /// The group has stopped. Its files stay.
+    Stopped {
         group: GroupId,
     },
     Remove {
@@ -88,46 +86,39 @@ pub(crate) enum ApplyInput {
 }
 
 impl ApplyInput {
-    /// Whom it is about.
     pub(crate) fn group(&self) -> GroupId {
         match self {
             Self::Start { group, .. }
             | Self::Commit { group, .. }
-            | Self::Visit { group, .. }
+            | Self::Callback { group, .. }
             | Self::Install { group, .. }
             | Self::Snapshotted { group, .. }
             | Self::Saved { group, .. }
-            | Self::Whole { group, .. }
-            | Self::Ended { group }
+            | Self::InstallComplete { group, .. }
+            | Self::Stopped { group }
             | Self::Remove { group, .. } => *group,
         }
     }
 }
 
-/// A fetched snapshot on its way to the disk.
-pub(crate) struct FetchedFile {
+/// A fetched snapshot that has not been saved yet.
+pub(crate) struct UnsavedSnapshot {
     pub(crate) ticket: Ticket,
     pub(crate) snapshot: SnapshotMeta,
     pub(crate) body: FetchedSnapshot,
 }
 
-/// A machine as its snapshot gives it.
-pub(crate) struct Restored {
+/// A state machine restored from its snapshot.
+pub(crate) struct RestoredMachine {
     pub(crate) machine: Arc<dyn AnyMachine>,
     pub(crate) applied: Index,
     pub(crate) term: Term,
     pub(crate) membership: Arc<Membership>,
-    /// Its snapshot is still being installed: entries that the machine reads are missing.
+    /// Set if the snapshot's retained entries are still being backfilled.
     pub(crate) installing: Option<Ticket>,
 }
 
-/// A command that is durable and applied, its reply not yet typed.
-pub(crate) struct AnyApplied {
-    pub(crate) index: Index,
-    pub(crate) reply: Box<dyn Any + Send>,
-}
-
-/// Whoever waits for an entry: this index, but only with this term.
+/// A proposer that waits for the entry with this index and term.
 pub(crate) struct Waiter {
     index: Index,
     term: Term,
@@ -138,7 +129,8 @@ pub(crate) struct Waiter {
 
 impl Waiter {
     pub(crate) fn new(
-        (index, term): (Index, Term),
+        index: Index,
+        term: Term,
         since: Instant,
         reply: ReplySender,
         trace: Option<TraceContext>,
@@ -147,29 +139,29 @@ impl Waiter {
     }
 }
 
-pub(crate) struct Apply {
+pub(crate) struct ApplyTask {
     wal: Wal,
     inbox: mpsc::Receiver<ApplyInput>,
     snapshotter: Snapshotter,
     snapshot_bytes: u64,
     snapshot_entries: u64,
     snapshot_interval: Duration,
-    /// More of them are rewritten.
+    /// The number of WAL segments above which the WAL rewrites old ones.
     hot_segments: u64,
     full_disk: FullDisk,
-    groups: BTreeMap<GroupId, Running>,
-    /// Groups with more to apply than one turn.
-    behind: VecDeque<GroupId>,
-    /// Groups whose snapshot waits for those of others.
-    due: VecDeque<GroupId>,
-    /// Groups that have ended while a snapshot of theirs was being written, and whether it is to
-    /// be deleted.
-    ended: BTreeMap<GroupId, bool>,
-    /// How long commands take, for those who wait here.
+    groups: BTreeMap<GroupId, GroupApplier>,
+    /// Groups that have more to apply than one turn allows.
+    lagging: VecDeque<GroupId>,
+    /// Groups whose snapshot waits for the concurrency limit.
+    snapshot_queue: VecDeque<GroupId>,
+    /// Groups that stopped while their snapshot was being written. The value is true if the file
+    /// must be deleted.
+    stopped: BTreeMap<GroupId, bool>,
+    /// Proposal latency.
     seconds: Histogram,
 }
 
-impl Apply {
+impl ApplyTask {
     pub(crate) fn new(
         config: &Config,
         wal: Wal,
@@ -187,9 +179,9 @@ impl Apply {
             hot_segments: config.wal.hot_segments as u64,
             full_disk: FullDisk::new(config),
             groups: BTreeMap::new(),
-            behind: VecDeque::new(),
-            due: VecDeque::new(),
-            ended: BTreeMap::new(),
+            lagging: VecDeque::new(),
+            snapshot_queue: VecDeque::new(),
+            stopped: BTreeMap::new(),
             seconds,
         }
     }
@@ -198,14 +190,15 @@ impl Apply {
         let first = Instant::now() + self.snapshot_interval;
         let mut interval = tokio::time::interval_at(first, self.snapshot_interval);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut look = tokio::time::interval_at(Instant::now() + PIN_PERIOD, PIN_PERIOD);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut disk_check =
+            tokio::time::interval_at(Instant::now() + DISK_CHECK_INTERVAL, DISK_CHECK_INTERVAL);
+        disk_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 _ = interval.tick() => self.snapshot_changed(),
-                _ = look.tick() => {
+                _ = disk_check.tick() => {
                     self.snapshot_pinning();
                     self.reclaim_space();
                 }
@@ -213,10 +206,10 @@ impl Apply {
                     Some(input) => self.handle(input).await,
                     None => return,
                 },
-                () = tokio::task::yield_now(), if !self.behind.is_empty() => {}
+                () = tokio::task::yield_now(), if !self.lagging.is_empty() => {}
             }
-            // Also while there is input all the time.
-            if let Some(group) = self.behind.pop_front() {
+            // Runs after every input, so that a busy inbox cannot starve these groups.
+            if let Some(group) = self.lagging.pop_front() {
                 self.advance(group).await;
             }
         }
@@ -225,24 +218,24 @@ impl Apply {
     async fn handle(&mut self, input: ApplyInput) {
         match input {
             ApplyInput::Start { group, machine, done } => {
-                let is_snapshotting = self.ended.remove(&group).is_some();
-                let running = Running::new(machine, is_snapshotting);
-                // The starter may have left; the group runs all the same.
-                let _ = done.send(running.published());
-                self.groups.insert(group, running);
+                let is_snapshotting = self.stopped.remove(&group).is_some();
+                let applier = GroupApplier::new(machine, is_snapshotting);
+                // The group runs even if the caller was cancelled.
+                let _ = done.send(applier.published());
+                self.groups.insert(group, applier);
             }
             ApplyInput::Commit { group, through, waiters } => {
-                // An unknown group drops them: nobody knows what became of their commands.
-                if let Some(running) = self.groups.get_mut(&group) {
-                    running.wait(waiters);
-                    running.commit(through);
+                // For an unknown group the waiters are dropped, which reports `Indeterminate`.
+                if let Some(applier) = self.groups.get_mut(&group) {
+                    applier.wait(waiters);
+                    applier.commit(through);
                     self.advance(group).await;
                 }
             }
-            ApplyInput::Visit { group, from, visits } => {
-                // An unknown group drops the visits, and with them the replies: `Stopped`.
-                if let Some(running) = self.groups.get_mut(&group) {
-                    running.visit(from, visits);
+            ApplyInput::Callback { group, from, callbacks } => {
+                // For an unknown group the callbacks are dropped, which reports `Stopped`.
+                if let Some(applier) = self.groups.get_mut(&group) {
+                    applier.schedule(from, callbacks);
                 }
             }
             ApplyInput::Install { group, file } => self.install(group, file),
@@ -250,15 +243,15 @@ impl Apply {
             ApplyInput::Saved { group, ticket, snapshot } => {
                 self.handle_saved(group, ticket, &snapshot);
             }
-            ApplyInput::Whole { group, ticket } => {
-                if let Some(running) = self.groups.get_mut(&group) {
-                    running.handle_whole(ticket);
+            ApplyInput::InstallComplete { group, ticket } => {
+                if let Some(applier) = self.groups.get_mut(&group) {
+                    applier.handle_complete(ticket);
                 }
             }
-            ApplyInput::Ended { group } => self.end(group),
+            ApplyInput::Stopped { group } => self.stop_group(group),
             ApplyInput::Remove { group, done } => {
-                self.end(group);
-                if let Some(is_removed) = self.ended.get_mut(&group) {
+                self.stop_group(group);
+                if let Some(is_removed) = self.stopped.get_mut(&group) {
                     *is_removed = true;
                 }
                 let _ = done.send(());
@@ -266,23 +259,24 @@ impl Apply {
         }
     }
 
-    fn end(&mut self, group: GroupId) {
-        let running = self.groups.remove(&group);
-        if running.is_some_and(|running| running.is_snapshotting()) {
-            self.ended.insert(group, false);
+    fn stop_group(&mut self, group: GroupId) {
+        let applier = self.groups.remove(&group);
+        if applier.is_some_and(|applier| applier.is_snapshotting()) {
+            self.stopped.insert(group, false);
         }
     }
 
-    /// A group that cannot go on here: the others must not wait for it.
-    fn give_up(&mut self, group: GroupId) {
-        self.end(group);
-        self.snapshotter.tell_broken(group);
+    /// Stops a group that cannot continue on this node, so that the other members do not wait for
+    /// it.
+    fn fail_group(&mut self, group: GroupId) {
+        self.stop_group(group);
+        self.snapshotter.notify_failed(group);
     }
 
-    /// Applies what is committed, but not more than one turn.
+    /// Applies up to [`TURN_BYTES`] of committed entries.
     async fn advance(&mut self, group: GroupId) {
-        let Some(running) = self.groups.get_mut(&group) else { return };
-        let Some(next) = running.next() else { return };
+        let Some(applier) = self.groups.get_mut(&group) else { return };
+        let Some(next) = applier.next() else { return };
         let entries = match self.wal.cached(group, next, TURN_BYTES) {
             Some(entries) => Ok(entries),
             None => read_back(&self.wal, group, next).await,
@@ -291,107 +285,108 @@ impl Apply {
             Ok(entries) => entries,
             Err(ReadError::Io { .. }) => Vec::new(),
             Err(ReadError::Corrupt { .. } | ReadError::UnknownGroup { .. }) => {
-                return self.give_up(group);
+                return self.fail_group(group);
             }
         };
-        let Some(running) = self.groups.get_mut(&group) else { return };
+        let Some(applier) = self.groups.get_mut(&group) else { return };
         if entries.first().is_none_or(|entry| entry.index != next) {
             tracing::error!(%group, %next, "Raft group stalled: cannot read a committed entry");
             return;
         }
-        running.apply(entries, &self.seconds);
-        if running.next().is_some() && !self.behind.contains(&group) {
-            self.behind.push_back(group);
+        applier.apply(entries, &self.seconds);
+        if applier.next().is_some() && !self.lagging.contains(&group) {
+            self.lagging.push_back(group);
         }
-        if running.is_due(self.snapshot_bytes, self.snapshot_entries) {
+        if applier.is_due(self.snapshot_bytes, self.snapshot_entries) {
             self.snapshot(group);
         }
     }
 
-    fn install(&mut self, group: GroupId, file: FetchedFile) {
-        let Some(running) = self.groups.get_mut(&group) else { return };
-        let trusted = running.trusted();
-        if let Err(error) = running.restore(&file.snapshot, file.body.data()) {
-            // The leader runs another program. Going on would give another state.
+    fn install(&mut self, group: GroupId, file: UnsavedSnapshot) {
+        let Some(applier) = self.groups.get_mut(&group) else { return };
+        let trusted = applier.trusted();
+        if let Err(error) = applier.restore(&file.snapshot, file.body.data()) {
+            // The leader runs an incompatible release. Continuing would make the replicas diverge.
             tracing::error!(%group, %error, "cannot install the leader's snapshot");
-            return self.give_up(group);
+            return self.fail_group(group);
         }
-        let reads = (running.retained(), file.snapshot.index);
-        let needs = Needs::of(&self.wal, group, reads, trusted);
-        running.install(file.ticket, trusted, needs);
-        running.keep(file, group, &self.snapshotter);
+        let retention =
+            RetainedEntries::of(&self.wal, group, applier.retained(), file.snapshot.index, trusted);
+        applier.install(file.ticket, trusted, retention);
+        applier.save_fetched(file, group, &self.snapshotter);
     }
 
     fn handle_saved(&mut self, group: GroupId, ticket: Ticket, snapshot: &SnapshotMeta) {
         match self.groups.get_mut(&group) {
-            Some(running) => {
-                running.handle_saved(snapshot.index, group, &self.snapshotter);
-                if let Some(needs) = running.needs(ticket) {
-                    self.snapshotter.tell_installed(group, ticket, snapshot, needs);
+            Some(applier) => {
+                applier.handle_saved(snapshot.index, group, &self.snapshotter);
+                if let Some(retention) = applier.retention(ticket) {
+                    self.snapshotter.notify_installed(group, ticket, snapshot, retention);
                 }
             }
-            None => self.handle_late(group),
+            None => self.handle_orphaned_snapshot(group),
         }
         self.handle_written(group);
     }
 
-    /// Groups in which little happens let the log go, too, when it is about to have too many
-    /// segments: else it would move their entries to others.
+    /// Snapshots idle groups that pin the oldest WAL segment when the WAL nears its segment limit.
+    /// Otherwise the WAL would have to rewrite their entries.
     fn snapshot_pinning(&mut self) {
         if self.wal.stats().hot_segments + 1 < self.hot_segments {
             return;
         }
         let pinning = self.wal.pinning(1).into_iter();
-        let changed = |group: &GroupId| self.groups.get(group).is_some_and(Running::has_changed);
+        let changed =
+            |group: &GroupId| self.groups.get(group).is_some_and(GroupApplier::has_changed);
         let changed: Vec<GroupId> = pinning.filter(changed).take(PIN_MAX).collect();
         changed.into_iter().for_each(|group| self.snapshot(group));
     }
 
     fn snapshot_changed(&mut self) {
-        let changed = self.groups.iter().filter(|(_, running)| running.has_changed());
+        let changed = self.groups.iter().filter(|(_, applier)| applier.has_changed());
         let changed: Vec<GroupId> = changed.map(|(group, _)| *group).collect();
         changed.into_iter().for_each(|group| self.snapshot(group));
     }
 
-    /// Begins a snapshot, or lets the group wait for its turn. While one of its own is written it
-    /// need not: that one's end looks again.
+    /// Starts a snapshot, or queues the group. A group that is already being snapshotted is checked
+    /// again when that finishes.
     fn snapshot(&mut self, group: GroupId) {
-        let Some(running) = self.groups.get_mut(&group) else { return };
-        if running.is_snapshotting() || running.snapshot(group, &self.snapshotter) {
+        let Some(applier) = self.groups.get_mut(&group) else { return };
+        if applier.is_snapshotting() || applier.snapshot(group, &self.snapshotter) {
             return;
         }
-        if !self.due.contains(&group) {
-            self.due.push_back(group);
+        if !self.snapshot_queue.contains(&group) {
+            self.snapshot_queue.push_back(group);
         }
     }
 
     fn handle_snapshotted(&mut self, group: GroupId, result: Result<(Index, u64), Index>) {
         match self.groups.get_mut(&group) {
-            Some(running) => running.handle_snapshotted(result, group, &self.snapshotter),
-            None => self.handle_late(group),
+            Some(applier) => applier.handle_snapshotted(result, group, &self.snapshotter),
+            None => self.handle_orphaned_snapshot(group),
         }
         self.handle_written(group);
     }
 
-    /// A file is written, so there is room for others. Without entries to come, those who wait and
-    /// a group that grew meanwhile would have no other occasion.
+    /// Starts the snapshots that became due while one was being written. Without new entries,
+    /// nothing else would trigger them.
     fn handle_written(&mut self, group: GroupId) {
-        for _ in 0..self.due.len() {
-            let Some(next) = self.due.pop_front() else { break };
-            if self.groups.get(&next).is_some_and(Running::has_grown) {
+        for _ in 0..self.snapshot_queue.len() {
+            let Some(next) = self.snapshot_queue.pop_front() else { break };
+            if self.groups.get(&next).is_some_and(GroupApplier::has_grown) {
                 self.snapshot(next);
             }
         }
         let (bytes, entries) = (self.snapshot_bytes, self.snapshot_entries);
-        if self.groups.get(&group).is_some_and(|running| running.is_due(bytes, entries)) {
+        if self.groups.get(&group).is_some_and(|applier| applier.is_due(bytes, entries)) {
             self.snapshot(group);
         }
     }
 
-    /// A group has ended while its snapshot was written. If it was removed, the file must not
-    /// outlive it; else it may be all that is left.
-    fn handle_late(&mut self, group: GroupId) {
-        if self.ended.remove(&group) == Some(true) {
+    /// Handles a snapshot that finished after its group stopped. The file is deleted only if the
+    /// group was removed; otherwise it may be the only copy of the state.
+    fn handle_orphaned_snapshot(&mut self, group: GroupId) {
+        if self.stopped.remove(&group) == Some(true) {
             self.snapshotter.discard(group);
         }
     }
@@ -400,7 +395,7 @@ impl Apply {
 async fn read_back(wal: &Wal, group: GroupId, from: Index) -> Result<Vec<Entry>, ReadError> {
     let wal = wal.clone();
     let read = tokio::task::spawn_blocking(move || wal.read(group, from, TURN_BYTES)).await;
-    // If there is no outcome, the process is stopping.
+    // The task fails only during shutdown.
     read.unwrap_or_else(|_stopping| Ok(Vec::new())).inspect_err(|error| {
         tracing::error!(%group, %error, "cannot read committed entries");
     })

@@ -1,36 +1,36 @@
-//! The settings by which nodes find each other, the same in every service.
+//! The `[cluster]` settings that the Raft-based services share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// How a cluster comes about, and how fast it notices silence. A directory that holds data takes
-/// its members from its log, and the names here must not contradict them.
+/// Cluster bootstrap and failure detection settings. A node with existing data takes the membership
+/// from its log, and the names here must not contradict it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cluster {
-    /// This node's name among the members; empty: `node`.
+    /// This node's member name. Defaults to `node` if empty.
     pub name: String,
-    /// Peer URL of each first member by name, this node too; empty: a cluster of this node alone.
+    /// Peer URL of each initial member by name, including this node. Empty for a standalone node.
     pub initial_peers: BTreeMap<String, String>,
-    /// `new`: found the cluster. `existing`: wait to be added to it.
+    /// `new` bootstraps a cluster; `existing` waits to be added to one.
     pub initial_state: InitialState,
-    /// Keeps nodes of different clusters apart that reach each other by mistake.
+    /// Prevents nodes of different clusters from connecting by accident.
     pub token: String,
-    /// How often a leader is heard from.
+    /// Heartbeat interval in milliseconds.
     pub heartbeat_ms: u64,
-    /// Silence after which another leads.
+    /// Election timeout in milliseconds.
     pub election_ms: u64,
 }
 
-/// Whether there is a cluster already.
+/// Selects between bootstrapping a cluster and joining one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum InitialState {
-    /// It is founded.
+    /// Bootstrap a new cluster.
     #[default]
     New,
-    /// Somebody has added this node to it.
+    /// Join a cluster to which an operator has added this node.
     Existing,
 }
 
@@ -48,11 +48,11 @@ impl Default for Cluster {
 }
 
 impl Cluster {
-    /// Says what cannot work. `node` is the name of a node that is given none for the cluster.
+    /// Validates the settings. `node` is the fallback for an empty [`name`](Self::name).
     ///
     /// # Errors
     ///
-    /// With the setting and what it has to be, for the one who made it.
+    /// Returns a message that names the invalid setting and its requirement.
     pub fn validate(&self, node: &str) -> Result<(), String> {
         self.validate_peer_urls()?;
         let name = self.name_or(node);
@@ -100,13 +100,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// What this node is called, if `node` is its name outside the cluster.
+    /// Returns this node's member name, or `node` if none is set.
     #[must_use]
     pub fn name_or<'a>(&'a self, node: &'a str) -> &'a str {
         if self.name.is_empty() { node } else { &self.name }
     }
 
-    /// FNV-1a of the token. Only keeps clusters apart that reach each other by mistake.
+    /// Returns the FNV-1a hash of the token. It prevents accidents and is not a credential.
     #[must_use]
     pub fn id(&self) -> u64 {
         fnv1a(self.token.bytes())
@@ -120,10 +120,10 @@ pub(crate) fn fnv1a(bytes: impl Iterator<Item = u8>) -> u64 {
     })
 }
 
-/// Peer URLs of all but `name`.
-pub(crate) fn others(peers: &BTreeMap<String, String>, name: &str) -> BTreeSet<String> {
-    let others = peers.iter().filter(|(other, _)| *other != name);
-    others.map(|(_, url)| url.clone()).collect()
+/// Returns the peer URLs of all members except `name`.
+pub(crate) fn other_urls(peers: &BTreeMap<String, String>, name: &str) -> BTreeSet<String> {
+    let urls = peers.iter().filter(|(other, _)| *other != name);
+    urls.map(|(_, url)| url.clone()).collect()
 }
 
 #[cfg(test)]
@@ -131,15 +131,15 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(change: impl Fn(&mut Cluster), complaint: &str) {
+    fn check(change: impl Fn(&mut Cluster), expected: &str) {
         let mut cluster = Cluster::default();
         change(&mut cluster);
-        let said = cluster.validate("n1").unwrap_err();
-        assert!(said.contains(complaint), "{said}");
+        let message = cluster.validate("n1").unwrap_err();
+        assert!(message.contains(expected), "{message}");
     }
 
     #[test]
-    fn what_cannot_work_is_named() {
+    fn invalid_setting_is_named_in_error() {
         check(|c| drop(c.initial_peers.insert("n1".into(), "n1:2380".into())), "must be a URL");
         check(
             |c| drop(c.initial_peers.insert("n2".into(), "http://n:1".into())),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_be_called_otherwise_in_its_cluster() {
+    fn member_name_overrides_node_name() {
         let mut cluster = Cluster { name: "a".into(), ..Cluster::default() };
         cluster.initial_peers.insert("a".into(), "https://a.example:2380".into());
         assert_eq!(cluster.validate("n1"), Ok(()));

@@ -1,4 +1,4 @@
-//! Settings of the host of groups.
+//! Settings of the Raft groups of one process.
 
 pub(crate) mod cluster;
 pub(crate) mod versions;
@@ -15,56 +15,54 @@ use crate::config::cluster::Cluster;
 use crate::config::versions::Commands;
 use crate::error::OpenError;
 
-/// What may have to go to the log together with a command.
+/// Bytes reserved for writes that enter the WAL together with a command.
 const COMMAND_OVERHEAD: usize = 4096;
 
-/// How a process keeps its groups. Every limit is named here.
+/// Storage, timing and size limits, shared by all groups of a process.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where the log (`wal/`) and the snapshots (`snapshots/`) live. Locked by one process.
+    /// Directory of the log (`wal/`) and the snapshots (`snapshots/`). One process locks it.
     pub data_dir: PathBuf,
-    /// The log's own settings.
+    /// WAL settings.
     pub wal: storage::Config,
-    /// The longest command, in bytes. A longer one is refused with `TooLarge`. At least 4 KiB less
-    /// than `wal.queue_bytes`.
+    /// Maximum command size in bytes; a larger command fails with `TooLarge`. Must be at least 4
+    /// KiB less than `wal.queue_bytes`.
     pub max_command_bytes: usize,
-    /// A group whose log grew by this many bytes since its last snapshot, and by as many as that
-    /// one has, takes a new one.
+    /// Log growth in bytes that triggers a snapshot. The log must also have grown by the size of
+    /// the previous snapshot.
     pub snapshot_bytes: u64,
-    /// The same after this many entries.
+    /// Log growth in entries that triggers a snapshot, under the same condition.
     pub snapshot_entries: u64,
-    /// A group that changed since its last snapshot takes a new one after this time, so that what
-    /// its machine let go leaves the disk also when little is written.
+    /// Interval at which changed groups are snapshotted, so that deleted data leaves the disk even
+    /// under a low write rate.
     pub snapshot_interval: Duration,
-    /// Which cluster this node belongs to: nodes of another one are refused. 0 for a node that has
-    /// no peers.
+    /// Cluster ID. Connections from other clusters are rejected. 0 for a node without peers.
     pub cluster_id: u64,
-    /// How often nodes tell each other that they live, in milliseconds.
+    /// Heartbeat interval in milliseconds.
     pub heartbeat_ms: u64,
-    /// A node that was not heard for so many milliseconds is down, and what it led is led by
-    /// another one soon after.
+    /// Election timeout in milliseconds. A node that is unresponsive for this long counts as down,
+    /// and its groups elect new leaders.
     pub election_ms: u64,
-    /// Members of a group that are to stay learners.
+    /// Maximum number of learners per group that are not promoted automatically.
     pub max_learners: usize,
-    /// How fast this node takes what brings its own copies of groups up, and how fast it gives others
-    /// what brings theirs up, in bytes per second, all groups together: snapshots, entries that
-    /// machines read, and those that a learner lacks and that are not in memory any more.
+    /// Bandwidth limit for replica catch-up in bytes per second, per direction, over all groups. It
+    /// covers snapshots, backfilled entries, and entries that are read from disk for a learner.
     pub copy_bytes_per_second: u64,
-    /// What a leader makes of a command that another node has passed on, before it gets its place.
-    /// Commands that carry the time get the leader's here.
+    /// Rewrites a forwarded command before the leader appends it, for example to set the leader's
+    /// timestamp.
     pub adopt: Adopt,
-    /// Whose word counts for who a peer on `https` is, and who this node is to it.
+    /// Trusted CAs and client certificate (mTLS) for `https` peers.
     pub trust: Arc<Trust>,
-    /// What the machines understand, in which all members have to agree.
+    /// Command versions that the state machines support.
     pub commands: Commands,
 }
 
-/// See [`Config::adopt`].
+/// Hook that rewrites a command on the leader. See [`Config::adopt`].
 #[derive(Clone)]
 pub struct Adopt(Arc<dyn Fn(Bytes) -> Bytes + Send + Sync>);
 
 impl Adopt {
-    /// Called by the driver: it has to be quick, and must not block.
+    /// Wraps `adopt`. The driver calls it, so it must be fast and must not block.
     pub fn new(adopt: impl Fn(Bytes) -> Bytes + Send + Sync + 'static) -> Self {
         Self(Arc::new(adopt))
     }
@@ -75,7 +73,7 @@ impl Adopt {
 }
 
 impl Default for Adopt {
-    /// Takes commands as they are.
+    /// Leaves commands unchanged.
     fn default() -> Self {
         Self::new(|command| command)
     }
@@ -88,22 +86,22 @@ impl fmt::Debug for Adopt {
 }
 
 impl Config {
-    /// Takes over what a cluster's members have in common.
+    /// Copies the cluster ID and the timing settings from `cluster`.
     pub fn join(&mut self, cluster: &Cluster) {
         self.cluster_id = cluster.id();
         self.heartbeat_ms = cluster.heartbeat_ms;
         self.election_ms = cluster.election_ms;
     }
 
-    /// Says what cannot work.
+    /// Fails if the largest command would not fit into the WAL queue.
     pub(crate) fn check(&self) -> Result<(), OpenError> {
         let max = self.max_command_bytes;
         let most = self.wal.queue_bytes.saturating_sub(COMMAND_OVERHEAD);
-        if most < max { Err(OpenError::Commands { max, most }) } else { Ok(()) }
+        if max > most { Err(OpenError::Commands { max, most }) } else { Ok(()) }
     }
 
-    /// The defaults over a data directory: commands up to 15 MiB, a snapshot every 16 MiB of log,
-    /// 100,000 entries or five minutes; copies as fast as they go.
+    /// Returns the defaults for `data_dir`: commands up to 15 MiB, a snapshot every 16 MiB of log,
+    /// 100,000 entries or 5 minutes, and no bandwidth limit.
     #[must_use]
     pub fn new(data_dir: PathBuf) -> Self {
         Self {

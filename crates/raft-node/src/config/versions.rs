@@ -1,10 +1,9 @@
-//! Which commands all members can apply.
+//! Command version gating for rolling upgrades.
 //!
-//! A machine that is given a command it does not know fails or passes over it, and is another from then
-//! on than those that know it. So a command has the version in which it came to be, each member says up
-//! to which version it applies them, as part of its [`MemberInfo`], and what one of them does not know
-//! yet is refused where it is proposed: a cluster is upgraded member by member, and what is new works
-//! when the last one is.
+//! A state machine that fails on or skips an unknown command diverges from the others. Each command
+//! therefore has a version, and each member announces the newest version that it supports in its
+//! [`MemberInfo`]. A command that any member does not support is rejected when it is proposed, so a
+//! new feature becomes available once the last member is upgraded.
 
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
@@ -12,19 +11,19 @@ use std::sync::{Mutex, PoisonError};
 use consensus::{Membership, NodeId};
 
 use crate::error::ProposeError;
-use crate::membership::info::MemberInfo;
+use crate::membership::MemberInfo;
 
-/// What the machines of a service understand.
+/// The command versions of a service's state machines.
 #[derive(Clone, Copy)]
 pub struct Commands {
-    /// The newest version that they apply.
+    /// The newest version that this release can apply.
     pub newest: u32,
-    /// The version that a command needs. 0: every release applies it.
+    /// Returns the version that a command requires. Every release can apply version 0.
     pub needed: fn(&[u8]) -> u32,
 }
 
 impl Default for Commands {
-    /// There was never but one version.
+    /// For a service with a single command version.
     fn default() -> Self {
         Self { newest: 0, needed: |_| 0 }
     }
@@ -36,49 +35,49 @@ impl fmt::Debug for Commands {
     }
 }
 
-/// What the members of this process's cluster understand.
+/// Tracks the command version that the whole cluster supports.
 #[derive(Debug, Default)]
 pub(crate) struct Versions {
     commands: Commands,
-    /// Who understands least of the others, once somebody has looked.
-    least: Mutex<Option<(u32, NodeId)>>,
+    /// The lowest version among the other members, and a member that has it. `None` before the
+    /// first update.
+    lowest: Mutex<Option<(u32, NodeId)>>,
 }
 
 impl Versions {
     pub(crate) fn new(commands: Commands) -> Self {
-        Self { commands, least: Mutex::default() }
+        Self { commands, lowest: Mutex::default() }
     }
 
-    /// With what this node applies: as it tells the others about itself, from the beginning on.
-    pub(crate) fn told_by(&self, own: MemberInfo) -> MemberInfo {
+    /// Adds this node's command version to `own`.
+    pub(crate) fn with_version(&self, own: MemberInfo) -> MemberInfo {
         MemberInfo { commands: self.commands.newest, ..own }
     }
 
-    /// Looks at what the members say about themselves. Who was added and has not come yet holds nobody
-    /// back.
-    pub(crate) fn look(&self, me: NodeId, membership: &Membership) {
-        let told = |node: &NodeId| {
+    /// Recomputes the lowest version. Members that have not joined yet are ignored.
+    pub(crate) fn update(&self, me: NodeId, membership: &Membership) {
+        let info_of = |node: &NodeId| {
             let (_, info) = membership.info.iter().find(|(of, _)| of == node)?;
             MemberInfo::decode(info)
         };
         let others = membership.members().into_iter().filter(|node| *node != me);
-        let others = others.map(|node| (told(&node).unwrap_or_default(), node));
-        let least =
+        let others = others.map(|node| (info_of(&node).unwrap_or_default(), node));
+        let lowest =
             others.filter(|(info, _)| !info.is_awaited).map(|(info, node)| (info.commands, node));
-        let least = least.min().unwrap_or((self.commands.newest, me));
-        *self.least.lock().unwrap_or_else(PoisonError::into_inner) = Some(least);
+        let lowest = lowest.min().unwrap_or((self.commands.newest, me));
+        *self.lowest.lock().unwrap_or_else(PoisonError::into_inner) = Some(lowest);
     }
 
-    /// Refuses what somebody does not understand.
+    /// Rejects a command that some member cannot apply.
     pub(crate) fn check(&self, command: &[u8]) -> Result<(), ProposeError> {
         let needed = (self.commands.needed)(command);
         if needed == 0 {
             return Ok(());
         }
-        match *self.least.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some((least, member)) if least < needed => Err(ProposeError::Outdated { member }),
+        match *self.lowest.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some((lowest, member)) if lowest < needed => Err(ProposeError::Outdated { member }),
             Some(_) => Ok(()),
-            // Just started: known in a moment, and tried again.
+            // The node has just started. This error makes the caller retry.
             None => Err(ProposeError::NotLeader { leader: None }),
         }
     }
@@ -104,18 +103,18 @@ mod tests {
     }
 
     #[test]
-    fn what_one_member_does_not_know_is_refused_by_its_name() {
+    fn unsupported_command_is_rejected_and_names_oldest_member() {
         let needed = |command: &[u8]| u32::from(command[0]);
         let versions = Versions::new(Commands { newest: 3, needed });
         assert_eq!(versions.check(&[0]), Ok(()));
         assert_eq!(versions.check(&[1]), Err(ProposeError::NotLeader { leader: None }));
-        versions.look(ME, &membership(&[]));
-        assert_eq!(versions.check(&[3]), Ok(()), "whoever is alone knows what it proposes");
-        versions.look(ME, &membership(&[(2, 3, false), (3, 2, false), (4, 0, true)]));
+        versions.update(ME, &membership(&[]));
+        assert_eq!(versions.check(&[3]), Ok(()), "a sole member supports its own version");
+        versions.update(ME, &membership(&[(2, 3, false), (3, 2, false), (4, 0, true)]));
         assert_eq!(versions.check(&[2]), Ok(()));
         let member = NodeId(3);
         assert_eq!(versions.check(&[3]), Err(ProposeError::Outdated { member }));
-        versions.look(ME, &membership(&[(2, 3, false), (3, 3, false)]));
+        versions.update(ME, &membership(&[(2, 3, false), (3, 3, false)]));
         assert_eq!(versions.check(&[3]), Ok(()));
     }
 }

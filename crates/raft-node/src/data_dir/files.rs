@@ -12,22 +12,12 @@ use storage::{FileSystem as _, RealFileSystem};
 
 use super::DirectoryError;
 use crate::membership::info_of;
+use crate::transport::history::RecordedMember;
 use crate::transport::{Conflict, Watermark};
 
 const MEMBERSHIP: &str = "membership.json";
 const WATERMARKS: &str = "watermarks.json";
 const VERSION: u32 = 1;
-
-/// A member of the group that all nodes share.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RecordedMember {
-    pub(super) node: NodeId,
-    /// Empty until the member has announced it.
-    pub(super) name: String,
-    pub(super) peer_url: String,
-    /// The member was added and has not joined yet.
-    pub(super) is_awaited: bool,
-}
 
 /// The contents of `membership.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,7 +93,7 @@ impl MembershipRecord {
     }
 }
 
-/// Reads the peers' watermarks. A file that a power loss has damaged counts as empty.
+/// Reads the peers' watermarks. A file that a power loss has corrupted counts as empty.
 pub(super) fn load_watermarks(dir: &Path) -> BTreeMap<NodeId, Watermark> {
     let bytes = std::fs::read(dir.join(WATERMARKS)).unwrap_or_default();
     match serde_json::from_slice::<Versioned<WatermarkList>>(&bytes) {
@@ -174,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_membership_record_is_an_error() {
+    fn newer_membership_record_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(MEMBERSHIP), r#"{"version": 2}"#).unwrap();
         let loaded = MembershipRecord::load(dir.path());

@@ -26,7 +26,7 @@ impl DataDirGuard {
             state.record.is_rolled_back = false;
             state.record.contested_by = None;
         });
-        self.set_cluster_id(&identity::draw().0.to_string());
+        self.set_cluster_id(&identity::random_node_id().0.to_string());
         self.store_record().await
     }
 }

@@ -30,12 +30,12 @@ use storage::data_dir::Manifest;
 
 use crate::config::cluster::Cluster;
 use crate::groups::Groups;
-use crate::membership::info::MemberInfo;
+use crate::membership::MemberInfo;
 use crate::transport::Watermark;
+use crate::transport::history::Summary;
 pub use error::DirectoryError;
 use files::MembershipRecord;
 pub use monitor::ClusterIdSource;
-pub(crate) use report::{GroupPosition, Query, Report, Summary, serve};
 
 /// The service that owns a data directory.
 #[derive(Clone, Copy, Debug)]

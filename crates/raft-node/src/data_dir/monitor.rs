@@ -24,7 +24,7 @@ const WATERMARK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a node without a leader queries its peers.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Where the identity of a cluster comes from.
+/// The source of a cluster's identity.
 pub enum ClusterIdSource {
     /// A hash of the random node IDs at the time the cluster first needs an identity. Every member
     /// stores it and follows the leader's. It is not in the log, so that older releases can still
@@ -214,7 +214,7 @@ impl Monitor {
             // A node that is catching up may not know yet that a connected peer is a member.
             let is_member = |node: &NodeId| state.record.members.iter().any(|it| it.node == *node);
             let transport = self.guard.shared.groups.transport();
-            peers.retain(|node, _| is_member(node) || transport.is_heard(*node));
+            peers.retain(|node, _| is_member(node) || transport.has_inbound_stream(*node));
             peers.clone()
         };
         if watermarks != self.watermarks {

@@ -8,7 +8,7 @@ use storage::data_dir::DataDirError;
 
 use super::files::io_error;
 use super::{DataDir, DirectoryError};
-use crate::from_backup::Seed;
+use crate::from_backup::StagedRestore;
 
 pub(super) const WAL: &str = "wal";
 pub(super) const NODE_ID: &str = "node.json";
@@ -31,9 +31,9 @@ impl DataDir {
         if let Some(segment) = wal.missing_newest {
             return Err(self.missing(&format!("{WAL}/{segment}")));
         }
-        // A restored directory has a node ID and gets its log when the members have met.
-        if let Ok(Some(seed)) = Seed::of(&self.path) {
-            let members: BTreeSet<String> = seed.founders.into_keys().collect();
+        // A staged restore has a node ID, but gets its log only after the bootstrap.
+        if let Ok(Some(staged)) = StagedRestore::of(&self.path) {
+            let members: BTreeSet<String> = staged.founders.into_keys().collect();
             let unknown = &self.configured_peers() - &members;
             if !unknown.is_empty() {
                 return Err(self.other_members(members, &unknown));
@@ -68,8 +68,8 @@ impl DataDir {
         Err(DataDirError::OtherService { dir: self.path.clone(), recorded, configured }.into())
     }
 
-    /// Checks the token, and the members of a cluster of one. A member of a larger cluster may have
-    /// missed an addition, so it asks its peers first.
+    /// Checks the token, and the members of a single-member cluster. A member of a larger cluster
+    /// may have missed an addition, so it queries its peers first.
     pub(super) fn check_record(&self) -> Result<(), DirectoryError> {
         let Some(record) = &self.record else { return Ok(()) };
         if record.token.as_ref().is_some_and(|token| *token != self.token) {

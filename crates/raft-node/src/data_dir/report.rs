@@ -1,130 +1,20 @@
-//! `POST /peer/v1/history`: what a peer knows about this node and its cluster.
+//! Queries the peers about this node's history and its cluster (`POST /peer/v1/history`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use api::problem::Code;
-use consensus::{GroupId, Index, NodeId, Raft, Term};
 use futures_util::future::join_all;
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
-use storage::Wal;
-use tokio::sync::oneshot;
 
-use super::files::RecordedMember;
 use super::{DataDirGuard, DirectoryError};
-use crate::driver::Input;
-use crate::groups;
-use crate::membership::{Asked, address};
-use crate::transport::{CallError, Conflict, Watermark, json, problem};
+use crate::membership::address;
+use crate::transport::history::{Query, RecordedMember, Report};
+use crate::transport::{CallError, Conflict, Watermark};
 
 /// Time that a peer has to respond. An unresponsive peer delays a start by this much.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for a response that lists all groups.
 const POSITIONS_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The request body.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Query {
-    /// The caller.
-    node: NodeId,
-    /// The caller was rolled back and needs the positions of all groups.
-    is_rolled_back: bool,
-}
-
-/// The part of a report that is the same for every caller.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Summary {
-    /// Random ID of the process.
-    pub(super) epoch: u64,
-    pub(super) cluster_id: Option<String>,
-    pub(super) members: Vec<RecordedMember>,
-    pub(super) has_leader: bool,
-    /// The node has passed its own startup checks.
-    pub(super) is_verified: bool,
-}
-
-/// The response body.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Report {
-    pub(super) node: NodeId,
-    pub(super) summary: Summary,
-    /// The caller's watermark.
-    pub(super) watermark: Option<Watermark>,
-    /// Empty unless the caller was rolled back.
-    pub(super) groups: Vec<GroupPosition>,
-}
-
-/// The end of a group's log on one node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct GroupPosition {
-    pub(super) group: GroupId,
-    /// The node's current term.
-    pub(super) term: Term,
-    /// Term and index of the last entry.
-    pub(super) last: (Term, Index),
-    /// The voters, and the outgoing voters of a joint configuration. Empty if the group is not
-    /// running or has no membership yet.
-    pub(super) voter_sets: Vec<Vec<NodeId>>,
-    pub(super) learners: Vec<NodeId>,
-}
-
-impl GroupPosition {
-    pub(crate) fn of_running(group: GroupId, raft: &Raft) -> Self {
-        let status = raft.status();
-        let membership = &status.membership;
-        let sets = [&membership.voters, &membership.outgoing].into_iter();
-        let sets = sets.filter(|set| !set.is_empty()).map(|set| set.iter().copied().collect());
-        Self {
-            group,
-            term: status.term,
-            last: (raft.term_at(status.last).unwrap_or_default(), status.last),
-            voter_sets: sets.collect(),
-            learners: membership.learners.iter().copied().collect(),
-        }
-    }
-
-    pub(super) fn of_stored(group: GroupId, wal: &Wal) -> Option<Self> {
-        let state = wal.group(group)?;
-        let (term, last) = (state.hard_state.term, (state.last_term, state.last));
-        Some(Self { group, term, last, ..Self::default() })
-    }
-}
-
-/// Returns the handler of the endpoint.
-pub(crate) fn serve(shared: Arc<groups::Shared>) -> Asked {
-    Arc::new(move |body| {
-        let shared = shared.clone();
-        Box::pin(async move {
-            let query = match serde_json::from_slice(&body) {
-                Ok(query) => query,
-                Err(error) => return problem(Code::InvalidJson, format!("invalid query: {error}")),
-            };
-            match report(&shared, query).await {
-                Some(report) => {
-                    json(&serde_json::to_value(report).expect("a report is always serializable"))
-                }
-                None => problem(Code::NotFound, "this node is stopping or keeps no history"),
-            }
-        })
-    })
-}
-
-async fn report(shared: &groups::Shared, query: Query) -> Option<Report> {
-    let summary = Summary::clone(&*shared.summary.load_full()?);
-    let watermark = shared.transport.watermarks().peers().get(&query.node).copied();
-    let mut groups = Vec::new();
-    if query.is_rolled_back {
-        let (done, positions) = oneshot::channel();
-        shared.driver.send(Input::Positions { node: query.node, done }).await.ok()?;
-        groups = positions.await.ok()?;
-        let running: BTreeSet<GroupId> = groups.iter().map(|position| position.group).collect();
-        let stopped = shared.wal.groups().into_iter().filter(|group| !running.contains(group));
-        groups.extend(stopped.filter_map(|group| GroupPosition::of_stored(group, &shared.wal)));
-    }
-    Some(Report { node: shared.node, summary, watermark, groups })
-}
 
 /// The result of querying the peers.
 #[derive(Default)]

@@ -17,9 +17,10 @@ use consensus::{GroupId, HardState, Index, NodeId, Term, majority};
 use storage::{SubmitError, Write};
 
 use super::files::io_error;
-use super::report::{GroupPosition, Report, Survey};
+use super::report::Survey;
 use super::{DataDirGuard, DirectoryError};
 use crate::error::StartError;
+use crate::transport::history::{GroupPosition, Report};
 
 /// File by which the operator accepts the loss of data that had no other replica.
 pub(super) const ACCEPT_DATA_LOSS: &str = "accept-data-loss";
@@ -92,7 +93,10 @@ fn fences(node: NodeId, reports: &BTreeMap<String, Report>) -> BTreeMap<GroupId,
 
 impl DataDirGuard {
     /// Waits for enough peers, stores the fences, and starts a new generation.
-    pub(super) async fn recover(&self, mut waits: impl FnMut(&str)) -> Result<(), DirectoryError> {
+    pub(super) async fn recover(
+        &self,
+        mut on_wait: impl FnMut(&str),
+    ) -> Result<(), DirectoryError> {
         tracing::error!(
             data_dir = %self.path().display(),
             "the data directory is an older copy; this node catches up before it votes again"
@@ -116,7 +120,7 @@ impl DataDirGuard {
                 break (survey, fences);
             }
             if missing != reported {
-                waits(&format!(
+                on_wait(&format!(
                     "members [{missing}] to run this release and respond: the data directory is \
                      an older copy, and only they can tell what this node has acknowledged"
                 ));

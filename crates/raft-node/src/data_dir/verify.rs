@@ -9,7 +9,7 @@ use super::preflight::{SNAPSHOTS, WAL, has_files};
 use super::report::Survey;
 use super::{DataDirGuard, DirectoryError};
 use crate::error::StartError;
-use crate::groups::initial_membership::Beginning;
+use crate::groups::InitialMembership;
 use crate::membership::info_of;
 use crate::snapshots::load;
 
@@ -22,20 +22,20 @@ impl DataDirGuard {
     /// Fails if the node must not run on this directory.
     pub async fn verify(
         &self,
-        beginning: &Beginning,
-        waits: impl FnMut(&str),
+        initial: &InitialMembership,
+        on_wait: impl FnMut(&str),
     ) -> Result<(), DirectoryError> {
-        if let Beginning::Met(founders) = beginning {
-            self.update(|state| state.record.set_members(founders));
+        if let InitialMembership::Met(membership) = initial {
+            self.update(|state| state.record.set_members(membership));
         } else {
             let survey = self.survey(&[]).await?;
             self.check_members(&survey)?;
             let start = self.state().start;
             if survey.witness(&start).is_some() || self.state().record.is_rolled_back {
-                self.recover(waits).await?;
+                self.recover(on_wait).await?;
             }
-            let known = survey.reports.values().find_map(|it| it.summary.cluster_id.as_ref());
-            if let (None, Some(id)) = (self.cluster_id(), known) {
+            let peer_id = survey.reports.values().find_map(|it| it.summary.cluster_id.as_ref());
+            if let (None, Some(id)) = (self.cluster_id(), peer_id) {
                 self.set_cluster_id(id);
             }
         }
@@ -54,7 +54,7 @@ impl DataDirGuard {
             move || load::load(groups.wal(), groups.snapshots(), group, &Membership::default());
         match tokio::task::spawn_blocking(load).await.unwrap_or(Err(StartError::Stopped)) {
             Ok(stored) => Ok(Some(stored.raft)),
-            Err(error) if error.is_damage() => Ok(None),
+            Err(error) if error.is_corruption() => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
@@ -87,7 +87,7 @@ impl DataDirGuard {
     fn check_owner(&self, membership: &Membership) -> Result<(), DirectoryError> {
         let dir = &self.shared.dir;
         let info = info_of(membership, self.node());
-        let newest = self.shared.groups.told_by(self.shared.own.clone()).commands;
+        let newest = self.shared.groups.with_version(self.shared.own.clone()).commands;
         let is_foreign =
             info.commands != 0 && !(dir.owner.oldest_commands..=newest).contains(&info.commands);
         if is_foreign && dir.manifest.is_none() {

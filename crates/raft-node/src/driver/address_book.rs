@@ -1,8 +1,9 @@
-//! Where other nodes are reached: as the service says ([`Groups::know`](crate::Groups::know)), as
-//! memberships say that carry addresses, or as they say themselves.
+//! The peer address book. URLs come from the service
+//! ([`Groups::set_peer_urls`](crate::Groups::set_peer_urls)), from memberships that contain
+//! addresses, and from the peers' own hello frames.
 //!
-//! Groups whose members are named by the service's book say nothing here, so that a change of one
-//! of many thousand groups costs nothing.
+//! Groups whose memberships have no addresses are not tracked, so a membership change in one of
+//! thousands of such groups costs nothing.
 
 use std::collections::BTreeMap;
 
@@ -10,95 +11,97 @@ use consensus::{GroupId, Membership, NodeId};
 use tokio::time::{Duration, Instant};
 
 use super::Driver;
-use crate::membership::info::MemberInfo;
+use crate::membership::MemberInfo;
 
-/// Nodes that are remembered without being members of anything here.
-const STRANGERS_MAX: usize = 16;
-/// So long after that.
-const LEFT_LIFE: Duration = Duration::from_secs(30);
+/// Maximum number of remembered nodes that are not members of any local group.
+const NON_MEMBERS_MAX: usize = 16;
+/// Time for which the address of a former member is kept.
+const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Base URLs of other nodes.
+/// Peer URLs by source.
 #[derive(Default)]
-pub(super) struct Contacts {
-    /// As the service says: it goes before the others.
-    book: BTreeMap<NodeId, String>,
-    /// Of the members of groups whose memberships carry addresses.
+pub(super) struct AddressBook {
+    /// URLs from the service. They take precedence.
+    configured: BTreeMap<NodeId, String>,
+    /// URLs from the membership of each group.
     by_group: BTreeMap<GroupId, BTreeMap<NodeId, String>>,
-    /// Of nodes that have opened a stream and are members of nothing here, or not any more.
-    strangers: BTreeMap<NodeId, Stranger>,
-    /// Something may have changed: looked at once, however many groups it concerns.
-    is_due: bool,
+    /// Former members, and unknown nodes that have opened a stream.
+    non_members: BTreeMap<NodeId, NonMember>,
+    /// The set of peers must be recomputed. This happens at most once per flush.
+    is_dirty: bool,
 }
 
-struct Stranger {
+struct NonMember {
     url: String,
-    /// Of one that has left: else it would be looked for whenever a group has no leader.
+    /// Expiry for a former member, which would otherwise be dialed whenever a group has no leader.
     until: Option<Instant>,
 }
 
-impl Contacts {
-    /// Whom to be connected with is looked at once more.
+impl AddressBook {
+    /// Forces the set of peers to be recomputed.
     pub(super) fn touch(&mut self) {
-        self.is_due = true;
+        self.is_dirty = true;
     }
 
-    /// Who leads matters for strangers.
+    /// A leader change affects which non-members are dialed.
     pub(super) fn note_leader(&mut self) {
-        self.is_due |= !self.strangers.is_empty();
+        self.is_dirty |= !self.non_members.is_empty();
     }
 
-    /// A leader that leaves needs the answers of the others until its own removal is committed.
-    fn note_left(&mut self, node: NodeId, url: String) {
-        self.remember(node, Stranger { url, until: Some(Instant::now() + LEFT_LIFE) });
+    /// Keeps a former member's address: a leader that removes itself needs its followers' replies
+    /// until the removal is committed.
+    fn note_former_member(&mut self, node: NodeId, url: String) {
+        self.remember(node, NonMember { url, until: Some(Instant::now() + FORMER_MEMBER_TIMEOUT) });
     }
 
-    /// A node that this one does not know talks to it, and says where it is reached. It may be the
-    /// leader of a group whose membership is still to come.
-    pub(super) fn note_met(&mut self, node: NodeId, url: String) {
-        if self.strangers.get(&node).is_none_or(|known| known.url != url) {
-            self.remember(node, Stranger { url, until: None });
+    /// Records the URL that a node has advertised. It may be the leader of a group whose membership
+    /// has not arrived yet.
+    pub(super) fn note_advertised(&mut self, node: NodeId, url: String) {
+        if self.non_members.get(&node).is_none_or(|stored| stored.url != url) {
+            self.remember(node, NonMember { url, until: None });
         }
     }
 
-    fn remember(&mut self, node: NodeId, stranger: Stranger) {
-        if self.strangers.len() == STRANGERS_MAX {
-            self.strangers.pop_first();
+    fn remember(&mut self, node: NodeId, non_member: NonMember) {
+        if self.non_members.len() == NON_MEMBERS_MAX {
+            self.non_members.pop_first();
         }
-        self.strangers.insert(node, stranger);
-        self.is_due = true;
+        self.non_members.insert(node, non_member);
+        self.is_dirty = true;
     }
 
-    fn forget_left(&mut self, now: Instant) {
-        let before = self.strangers.len();
-        self.strangers.retain(|_, stranger| stranger.until.is_none_or(|until| now < until));
-        self.is_due |= self.strangers.len() < before;
+    fn expire_former_members(&mut self, now: Instant) {
+        let before = self.non_members.len();
+        self.non_members.retain(|_, non_member| non_member.until.is_none_or(|until| now < until));
+        self.is_dirty |= self.non_members.len() < before;
     }
 
-    /// A group has ended here.
+    /// Drops the addresses of a removed group.
     pub(super) fn forget(&mut self, group: GroupId) {
-        self.is_due |= self.by_group.remove(&group).is_some();
+        self.is_dirty |= self.by_group.remove(&group).is_some();
     }
 
     fn is_known(&self, node: NodeId) -> bool {
-        self.book.contains_key(&node) || self.by_group.values().any(|all| all.contains_key(&node))
+        self.configured.contains_key(&node)
+            || self.by_group.values().any(|all| all.contains_key(&node))
     }
 }
 
 impl Driver {
-    /// The service says where nodes are reached.
-    pub(super) fn know(&mut self, mut nodes: BTreeMap<NodeId, String>) {
+    /// Replaces the URLs from the service.
+    pub(super) fn set_peer_urls(&mut self, mut nodes: BTreeMap<NodeId, String>) {
         nodes.remove(&self.multi.node());
         nodes.retain(|_, url| !url.is_empty());
-        let before = std::mem::replace(&mut self.contacts.book, nodes);
-        self.note_gone(before);
-        self.contacts.is_due = true;
+        let before = std::mem::replace(&mut self.addresses.configured, nodes);
+        self.retire_addresses(before);
+        self.addresses.is_dirty = true;
     }
 
-    /// Learns where members are reached.
+    /// Updates the addresses and the published identity after a membership change.
     pub(super) fn note_members(&mut self, group: GroupId, membership: &Membership) {
         if membership.info.iter().all(|(_, info)| info.is_empty()) {
-            let before = self.contacts.by_group.remove(&group).unwrap_or_default();
-            return self.note_gone(before);
+            let before = self.addresses.by_group.remove(&group).unwrap_or_default();
+            return self.retire_addresses(before);
         }
         let names = membership.info.iter().filter_map(|(node, info)| {
             Some((*node, MemberInfo::decode(info)?.name)).filter(|(_, name)| !name.is_empty())
@@ -113,44 +116,43 @@ impl Driver {
             // A restored snapshot has no URL, which must not hide the one that the node reports.
             .filter(|(_, url)| !url.is_empty())
             .collect();
-        let before = self.contacts.by_group.insert(group, addresses).unwrap_or_default();
-        self.note_gone(before);
-        self.contacts.is_due = true;
-        self.card.set_members(group, &membership.members());
-        self.transport.set_identity(self.card.to_json());
+        let before = self.addresses.by_group.insert(group, addresses).unwrap_or_default();
+        self.retire_addresses(before);
+        self.addresses.is_dirty = true;
+        self.descriptor.set_members(group, &membership.members());
+        self.transport.set_identity(self.descriptor.to_json());
     }
 
-    fn note_gone(&mut self, before: BTreeMap<NodeId, String>) {
+    fn retire_addresses(&mut self, before: BTreeMap<NodeId, String>) {
         for (node, url) in before {
-            if !self.contacts.is_known(node) {
-                self.contacts.note_left(node, url);
+            if !self.addresses.is_known(node) {
+                self.addresses.note_former_member(node, url);
             }
         }
-        let mut strangers = std::mem::take(&mut self.contacts.strangers);
-        strangers.retain(|node, _| !self.contacts.is_known(*node));
-        self.contacts.strangers = strangers;
+        let mut non_members = std::mem::take(&mut self.addresses.non_members);
+        non_members.retain(|node, _| !self.addresses.is_known(*node));
+        self.addresses.non_members = non_members;
     }
 
-    /// The nodes to be connected with, at their newest addresses: those in the book, the members of
-    /// groups that say where they are; and, where a group has no leader or a stranger for one, the
-    /// strangers. Others are not answered: who was removed shall not take the answers of its former
-    /// peers for a sign that it still belongs.
+    /// Updates the transport's peers: all configured nodes and members, plus the non-members that
+    /// may lead a local group. Other non-members get no replies, so that a removed node cannot
+    /// conclude that it is still a member.
     pub(super) fn connect(&mut self) {
-        self.contacts.forget_left(Instant::now());
-        if !std::mem::take(&mut self.contacts.is_due) {
+        self.addresses.expire_former_members(Instant::now());
+        if !std::mem::take(&mut self.addresses.is_dirty) {
             return;
         }
-        let Contacts { book, by_group, strangers, .. } = &self.contacts;
+        let AddressBook { configured, by_group, non_members, .. } = &self.addresses;
         let of_groups = by_group.values().flatten();
         let mut all: BTreeMap<NodeId, String> =
-            of_groups.chain(book).map(|(node, url)| (*node, url.clone())).collect();
-        for (node, Stranger { url, .. }) in strangers {
+            of_groups.chain(configured).map(|(node, url)| (*node, url.clone())).collect();
+        for (node, NonMember { url, .. }) in non_members {
             let may_lead = |leader: Option<NodeId>| leader.is_none() || leader == Some(*node);
             if self.multi.groups().any(|(_, raft)| may_lead(raft.leader())) {
                 all.entry(*node).or_insert_with(|| url.clone());
             }
         }
-        self.observed.set_peers(all.keys().copied());
+        self.driver_metrics.set_peers(all.keys().copied());
         self.transport.set_peers(all);
     }
 }
@@ -160,19 +162,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_left_is_not_looked_for_for_ever() {
-        let mut contacts = Contacts::default();
-        let [member, stranger] = [1, 2].map(NodeId);
+    fn former_member_address_expires() {
+        let mut addresses = AddressBook::default();
+        let [member, non_member] = [1, 2].map(NodeId);
         let url = |node: NodeId| format!("http://{node}");
-        contacts.note_left(member, url(member));
-        contacts.note_met(stranger, url(stranger));
-        // Its process has not ended yet.
-        contacts.note_met(member, url(member));
-        contacts.forget_left(Instant::now());
-        assert!(contacts.strangers.keys().eq(&[member, stranger]));
-        contacts.is_due = false;
-        contacts.forget_left(Instant::now() + LEFT_LIFE);
-        assert!(contacts.strangers.keys().eq(&[stranger]));
-        assert!(contacts.is_due, "whom to be connected with is another question now");
+        addresses.note_former_member(member, url(member));
+        addresses.note_advertised(non_member, url(non_member));
+        // The former member's process is still running.
+        addresses.note_advertised(member, url(member));
+        addresses.expire_former_members(Instant::now());
+        assert!(addresses.non_members.keys().eq(&[member, non_member]));
+        addresses.is_dirty = false;
+        addresses.expire_former_members(Instant::now() + FORMER_MEMBER_TIMEOUT);
+        assert!(addresses.non_members.keys().eq(&[non_member]));
+        assert!(addresses.is_dirty, "the expiry changes the set of peers");
     }
 }

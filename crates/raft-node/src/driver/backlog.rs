@@ -1,4 +1,4 @@
-//! What the apply task had no room for, in order.
+//! Overflow queue for inputs that did not fit into the apply task's inbox.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,13 +6,14 @@ use consensus::GroupId;
 
 use crate::apply::ApplyInput;
 
-/// Commits of a group become one, so there is no more of them than there are groups.
+/// A FIFO queue that merges the commits of each group, so that their number is bounded by the
+/// number of groups.
 #[derive(Default)]
 pub(super) struct Backlog {
     inputs: VecDeque<ApplyInput>,
-    /// How many have left: the number of the first that waits.
-    gone: usize,
-    /// The number of the commit that a later one of its group joins.
+    /// The number of inputs popped so far, which is the sequence number of the first queued one.
+    popped_count: usize,
+    /// The sequence number of each group's mergeable commit.
     commits: BTreeMap<GroupId, usize>,
 }
 
@@ -22,23 +23,23 @@ impl Backlog {
     }
 
     pub(super) fn push(&mut self, input: ApplyInput) {
-        let number = self.gone + self.inputs.len();
+        let number = self.popped_count + self.inputs.len();
         match input {
             ApplyInput::Commit { group, through, mut waiters } => {
-                let at = self.commits.get(&group).map(|number| number - self.gone);
-                if let Some(ApplyInput::Commit { through: known, waiters: others, .. }) =
+                let at = self.commits.get(&group).map(|number| number - self.popped_count);
+                if let Some(ApplyInput::Commit { through: queued, waiters: others, .. }) =
                     at.and_then(|at| self.inputs.get_mut(at))
                 {
-                    *known = through;
+                    *queued = through;
                     others.append(&mut waiters);
                     return;
                 }
                 self.commits.insert(group, number);
                 self.inputs.push_back(ApplyInput::Commit { group, through, waiters });
             }
-            // A read that waits sees what is committed later, too.
-            ApplyInput::Visit { .. } => self.inputs.push_back(input),
-            // What is committed behind a snapshot must not come before it.
+            // Later commits may overtake a read, which then only sees newer state.
+            ApplyInput::Callback { .. } => self.inputs.push_back(input),
+            // A commit must not overtake a snapshot installation.
             other => {
                 self.commits.remove(&other.group());
                 self.inputs.push_back(other);
@@ -48,10 +49,10 @@ impl Backlog {
 
     pub(super) fn pop(&mut self) -> Option<ApplyInput> {
         let input = self.inputs.pop_front()?;
-        if self.commits.get(&input.group()) == Some(&self.gone) {
+        if self.commits.get(&input.group()) == Some(&self.popped_count) {
             self.commits.remove(&input.group());
         }
-        self.gone += 1;
+        self.popped_count += 1;
         Some(input)
     }
 }
@@ -62,16 +63,16 @@ mod tests {
     use consensus::{Index, SnapshotMeta, Ticket};
 
     use super::*;
-    use crate::apply::FetchedFile;
-    use crate::state_machine::snapshot_data::FetchedSnapshot;
+    use crate::apply::UnsavedSnapshot;
+    use crate::state_machine::FetchedSnapshot;
 
     fn commit(group: u64, through: u64) -> ApplyInput {
         let (group, through) = (GroupId(group), Index(through));
         ApplyInput::Commit { group, through, waiters: Vec::new() }
     }
 
-    fn visit(group: u64) -> ApplyInput {
-        ApplyInput::Visit { group: GroupId(group), from: Index(1), visits: Vec::new() }
+    fn callback(group: u64) -> ApplyInput {
+        ApplyInput::Callback { group: GroupId(group), from: Index(1), callbacks: Vec::new() }
     }
 
     fn install(group: u64) -> ApplyInput {
@@ -80,7 +81,7 @@ mod tests {
             term: consensus::Term(1),
             membership: std::sync::Arc::default(),
         };
-        let file = FetchedFile {
+        let file = UnsavedSnapshot {
             ticket: Ticket(1),
             snapshot,
             body: FetchedSnapshot::Memory(Bytes::new()),
@@ -91,7 +92,7 @@ mod tests {
     fn popped(backlog: &mut Backlog) -> Option<(u64, &'static str, u64)> {
         Some(match backlog.pop()? {
             ApplyInput::Commit { group, through, .. } => (group.0, "commit", through.0),
-            ApplyInput::Visit { group, .. } => (group.0, "visit", 0),
+            ApplyInput::Callback { group, .. } => (group.0, "callback", 0),
             other => (other.group().0, "other", 0),
         })
     }
@@ -101,20 +102,20 @@ mod tests {
     }
 
     #[test]
-    fn commits_of_a_group_become_one_whatever_stands_between_them() {
+    fn commits_of_one_group_merge_across_other_inputs() {
         let mut backlog = Backlog::default();
         for through in 1..=100 {
             (1..=3).for_each(|group| backlog.push(commit(group, through)));
         }
-        backlog.push(visit(1));
+        backlog.push(callback(1));
         backlog.push(commit(1, 101));
         let expected =
-            [(1, "commit", 101), (2, "commit", 100), (3, "commit", 100), (1, "visit", 0)];
+            [(1, "commit", 101), (2, "commit", 100), (3, "commit", 100), (1, "callback", 0)];
         assert_eq!(all(&mut backlog), expected);
     }
 
     #[test]
-    fn no_commit_overtakes_a_snapshot() {
+    fn commit_does_not_overtake_snapshot() {
         let mut backlog = Backlog::default();
         [commit(1, 5), install(1), commit(2, 1), commit(1, 10), commit(1, 11), commit(2, 2)]
             .into_iter()
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_left_is_joined_by_nothing() {
+    fn commit_does_not_merge_into_popped_commit() {
         let mut backlog = Backlog::default();
         backlog.push(commit(1, 1));
         backlog.push(commit(2, 1));

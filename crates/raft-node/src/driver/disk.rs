@@ -1,8 +1,8 @@
-//! The log, as the driver uses it: everything of one flush in one submission, in order, and again
-//! later where the log had no room.
+//! The driver's WAL writer. It submits the writes of one flush together and in order, and retries
+//! them if the WAL has no capacity.
 //!
-//! What is new is refused early, when the log says that it is full or busy; what was promised goes
-//! to the log in any case, out of the reserve if need be.
+//! New proposals are rejected early when the WAL is full or busy. Writes that Raft has already
+//! accepted are always submitted, using the disk reserve if necessary.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -13,57 +13,57 @@ use telemetry::metrics::Histogram;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::propose::Placing;
+use super::propose::PendingCommand;
 use crate::error::{ProposeError, RemoveError};
 
-/// Bytes of entries in one write: more is split, for a submission has to fit the log's queue.
+/// Maximum bytes per submission, which must fit into the WAL queue.
 const WRITE_BYTES: usize = 4 << 20;
 
 pub(super) struct Disk {
     wal: Wal,
-    /// How long writes take.
+    /// Write latency.
     seconds: Histogram,
-    /// Submitted, in order, and when.
-    in_flight: VecDeque<(IoToken, Instant, Done)>,
-    /// Collected by this flush, and what the log had no room for before.
+    /// Submitted chunks in order, with their submission times.
+    in_flight: VecDeque<(IoToken, Instant, Completions)>,
+    /// Chunks from this flush, and earlier ones that the WAL rejected.
     waiting: VecDeque<Chunk>,
-    /// Groups that wait for a snapshot to be written.
-    installing: BTreeMap<GroupId, Hold>,
+    /// Groups whose writes are blocked by a snapshot installation.
+    installing: BTreeMap<GroupId, BlockedWrites>,
     poisoned: BTreeSet<GroupId>,
-    is_refused: bool,
+    has_rejected: bool,
 }
 
-/// A group whose log waits for a snapshot.
-struct Hold {
-    /// Of the newest snapshot: an older one does not count any more.
+/// The writes of a group that wait for a snapshot installation.
+struct BlockedWrites {
+    /// The ticket of the newest snapshot, which supersedes older ones.
     ticket: Ticket,
-    /// What was promised since an older one.
-    promise: Option<HardState>,
-    /// What comes behind the snapshot.
-    behind: Vec<Persist>,
+    /// The newest hard state that was queued behind a superseded snapshot.
+    hard_state: Option<HardState>,
+    /// The writes that follow the snapshot.
+    writes: Vec<Persist>,
 }
 
-/// How the log goes on behind a snapshot that is on disk.
-pub(super) struct Installed {
+/// The parameters for resetting a log to continue after a saved snapshot.
+pub(super) struct LogReset {
     pub(super) next: Index,
     pub(super) term: Term,
-    /// Entries below it that stay.
+    /// Retained entries below the snapshot.
     pub(super) keep: Vec<RangeInclusive<Index>>,
-    /// Nothing has to be filled in.
-    pub(super) is_whole: bool,
+    /// No backfill is needed.
+    pub(super) is_complete: bool,
 }
 
-/// Writes that go together, and what is durable with them.
+/// The writes of one WAL submission.
 #[derive(Default)]
 struct Chunk {
     writes: Vec<Write>,
     bytes: usize,
-    done: Done,
+    done: Completions,
 }
 
-/// Who is told when a chunk is durable.
+/// The notifications to send when a chunk is durable.
 #[derive(Default)]
-pub(super) struct Done {
+pub(super) struct Completions {
     pub(super) tickets: Vec<(GroupId, Ticket)>,
     removed: Vec<oneshot::Sender<Result<(), RemoveError>>>,
 }
@@ -77,7 +77,7 @@ impl Disk {
             waiting: VecDeque::new(),
             installing: BTreeMap::new(),
             poisoned: BTreeSet::new(),
-            is_refused: false,
+            has_rejected: false,
         }
     }
 
@@ -89,58 +89,58 @@ impl Disk {
         self.wal.durable()
     }
 
-    /// Since when the oldest write has been waiting to be durable.
+    /// Returns the submission time of the oldest write that is not durable yet.
     pub(super) fn oldest(&self) -> Option<Instant> {
         self.in_flight.front().map(|(_, since, _)| *since)
     }
 
-    /// Something is on its way to the disk.
+    /// Returns true if a write is in flight.
     pub(super) fn is_writing(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
-    /// The last that is on its way.
+    /// Returns the token of the newest write in flight.
     pub(super) fn newest(&self) -> Option<IoToken> {
         self.in_flight.back().map(|(token, _, _)| *token)
     }
 
-    /// It is not durable yet.
+    /// Returns true if `token` is not durable yet.
     pub(super) fn awaits(&self, token: IoToken) -> bool {
         self.in_flight.front().is_some_and(|(oldest, _, _)| *oldest <= token)
     }
 
-    /// The log had no room for something: it has to be tried again, before anything new.
-    pub(super) fn is_behind(&self) -> bool {
-        self.is_refused
+    /// Returns true if rejected writes must be retried before new ones are admitted.
+    pub(super) fn has_rejected_writes(&self) -> bool {
+        self.has_rejected
     }
 
-    /// There is no room for so much now, and there will be.
-    pub(super) fn is_crowded(&self, bytes: usize) -> bool {
-        matches!(self.room(bytes, false), Err(ProposeError::Overloaded))
+    /// Returns true if the WAL temporarily has no capacity for `bytes`.
+    pub(super) fn is_congested(&self, bytes: usize) -> bool {
+        matches!(self.check_capacity(bytes, false), Err(ProposeError::Overloaded))
     }
 
-    /// Splits commands into those that the log has room for, and the others with the reason.
+    /// Splits commands into those that the WAL has capacity for and those that are rejected.
     pub(super) fn admit(
         &self,
-        commands: Vec<Placing>,
-    ) -> (Vec<Placing>, Vec<(Placing, ProposeError)>) {
-        let (mut taken, mut refused) = (Vec::with_capacity(commands.len()), Vec::new());
+        commands: Vec<PendingCommand>,
+    ) -> (Vec<PendingCommand>, Vec<(PendingCommand, ProposeError)>) {
+        let (mut admitted, mut rejected) = (Vec::with_capacity(commands.len()), Vec::new());
         let mut bytes = 0;
-        for placing in commands {
-            let with_it = bytes + placing.cost();
-            match self.room(with_it, placing.is_freeing()) {
+        for item in commands {
+            let total = bytes + item.cost();
+            match self.check_capacity(total, item.is_freeing()) {
                 Ok(()) => {
-                    bytes = with_it;
-                    taken.push(placing);
+                    bytes = total;
+                    admitted.push(item);
                 }
-                Err(error) => refused.push((placing, error)),
+                Err(error) => rejected.push((item, error)),
             }
         }
-        (taken, refused)
+        (admitted, rejected)
     }
 
-    fn room(&self, bytes: usize, freeing: bool) -> Result<(), ProposeError> {
-        if self.is_behind() {
+    fn check_capacity(&self, bytes: usize, freeing: bool) -> Result<(), ProposeError> {
+        if self.has_rejected_writes() {
             return Err(ProposeError::Overloaded);
         }
         self.wal.room_for(bytes, freeing).map_err(|error| match error {
@@ -150,20 +150,20 @@ impl Disk {
         })
     }
 
-    /// Entries that this node has no room for are left to be sent again; the leader waits.
-    pub(super) fn takes(&self, message: &Message) -> bool {
+    /// Returns false for an append that the WAL has no capacity for. The leader resends it.
+    pub(super) fn has_capacity_for(&self, message: &Message) -> bool {
         match message {
             Message::Append(append) if !append.entries.is_empty() => {
                 let bytes = append.entries.iter().map(Entry::cost).sum();
-                self.room(bytes, true).is_ok()
+                self.check_capacity(bytes, true).is_ok()
             }
             _ => true,
         }
     }
 
     pub(super) fn persist(&mut self, group: GroupId, persist: Persist) {
-        if let Some(hold) = self.installing.get_mut(&group) {
-            return hold.behind.push(persist);
+        if let Some(blocked) = self.installing.get_mut(&group) {
+            return blocked.writes.push(persist);
         }
         let Persist { ticket, hard_state, truncate_from, entries } = persist;
         if let Some(hard_state) = hard_state {
@@ -175,11 +175,11 @@ impl Disk {
         for (entries, bytes) in split(entries) {
             self.collect(Write::Append { group, entries }, bytes);
         }
-        // Durable with its last write.
+        // The ticket completes with its last write.
         self.chunk().done.tickets.push((group, ticket));
     }
 
-    /// Adds a write that is not a persist: nobody waits for it.
+    /// Queues a write for the next submission.
     pub(super) fn collect(&mut self, write: Write, bytes: usize) {
         if self.waiting.back().is_some_and(|chunk| chunk.bytes + bytes > WRITE_BYTES) {
             self.waiting.push_back(Chunk::default());
@@ -196,59 +196,58 @@ impl Disk {
         self.waiting.back_mut().expect("a chunk was just pushed")
     }
 
-    /// From here on the group's log waits for its snapshot. If it waits for an older one, the
-    /// entries behind that are not needed any more, but what was promised is.
-    pub(super) fn hold(&mut self, group: GroupId, ticket: Ticket) {
+    /// Blocks a group's writes until its snapshot is installed. Entries queued behind an older
+    /// snapshot are dropped, but their hard state is kept.
+    pub(super) fn block_writes(&mut self, group: GroupId, ticket: Ticket) {
         let older = self.installing.remove(&group);
-        let promise = older.and_then(|hold| {
-            let newest = hold.behind.iter().rev().find_map(|persist| persist.hard_state);
-            newest.or(hold.promise)
+        let hard_state = older.and_then(|blocked| {
+            let newest = blocked.writes.iter().rev().find_map(|persist| persist.hard_state);
+            newest.or(blocked.hard_state)
         });
-        self.installing.insert(group, Hold { ticket, promise, behind: Vec::new() });
+        self.installing.insert(group, BlockedWrites { ticket, hard_state, writes: Vec::new() });
     }
 
-    /// The snapshot is on disk: the log goes on behind it, unless it waits for a newer one; then
-    /// this is false. If something has to be filled in first, what comes behind goes on waiting.
+    /// Resets the log after a saved snapshot. Later writes stay blocked if a backfill is needed.
+    /// Returns false if a newer snapshot has superseded `ticket`.
     pub(super) fn handle_installed(
         &mut self,
         group: GroupId,
         ticket: Ticket,
-        installed: Installed,
+        installed: LogReset,
     ) -> bool {
-        let Installed { next, term, keep, is_whole } = installed;
-        let hold = self.installing.get_mut(&group).filter(|hold| hold.ticket == ticket);
-        let Some(hold) = hold else { return false };
-        if let Some(hard_state) = hold.promise.take() {
+        let LogReset { next, term, keep, is_complete } = installed;
+        let blocked = self.installing.get_mut(&group).filter(|blocked| blocked.ticket == ticket);
+        let Some(blocked) = blocked else { return false };
+        if let Some(hard_state) = blocked.hard_state.take() {
             self.collect(Write::HardState { group, hard_state }, 64);
         }
-        let (bytes, filling) = (64 + 20 * keep.len(), !is_whole);
+        let (bytes, filling) = (64 + 20 * keep.len(), !is_complete);
         self.collect(Write::Reset { group, next, term, keep, filling }, bytes);
-        if is_whole {
-            self.go_on(group, ticket);
+        if is_complete {
+            self.unblock(group, ticket);
         }
         true
     }
 
-    /// Nothing is missing any more below the snapshot with this ticket. False if the group waits for
-    /// a newer one.
-    pub(super) fn handle_filled(&mut self, group: GroupId, ticket: Ticket) -> bool {
-        if self.installing.get(&group).is_none_or(|hold| hold.ticket != ticket) {
+    /// Completes a backfill. Returns false if a newer snapshot has superseded `ticket`.
+    pub(super) fn handle_backfilled(&mut self, group: GroupId, ticket: Ticket) -> bool {
+        if self.installing.get(&group).is_none_or(|blocked| blocked.ticket != ticket) {
             return false;
         }
         self.collect(Write::Filled { group }, 64);
-        self.go_on(group, ticket);
+        self.unblock(group, ticket);
         true
     }
 
-    /// What waited for the snapshot goes behind it.
-    fn go_on(&mut self, group: GroupId, ticket: Ticket) {
+    /// Queues the writes that waited for the snapshot.
+    fn unblock(&mut self, group: GroupId, ticket: Ticket) {
         self.chunk().done.tickets.push((group, ticket));
-        let hold = self.installing.remove(&group);
-        let behind = hold.map(|hold| hold.behind).unwrap_or_default();
-        behind.into_iter().for_each(|persist| self.persist(group, persist));
+        let blocked = self.installing.remove(&group);
+        let writes = blocked.map(|blocked| blocked.writes).unwrap_or_default();
+        writes.into_iter().for_each(|persist| self.persist(group, persist));
     }
 
-    /// Forgets a group.
+    /// Deletes a group's log and hard state.
     pub(super) fn remove(
         &mut self,
         group: GroupId,
@@ -259,33 +258,35 @@ impl Disk {
         self.chunk().done.removed.push(done);
     }
 
-    /// Lets the entries of a group go and keeps what was promised, and how far its log had come.
-    /// What is not durable yet was promised to nobody. `renewed`: this node, and by which
-    /// entry, or (0, 0).
+    /// Deletes a group's entries, but keeps its hard state and its last log position. Writes that
+    /// are not durable yet were never acknowledged, so they are dropped. `term` and `index` locate
+    /// the entry that demoted `node` for a rebuild, and are zero otherwise.
     pub(super) fn leave(
         &mut self,
         group: GroupId,
-        renewed: (NodeId, (Term, Index)),
+        node: NodeId,
+        term: Term,
+        index: Index,
         done: oneshot::Sender<Result<(), RemoveError>>,
     ) {
         self.forget(group);
-        let (node, by) = renewed;
+
         let left = self
             .wal
             .group(group)
             .map(|GroupState { hard_state, last, last_term, .. }| hard_state.left(last_term, last));
-        // One of which nothing is left at all has promised something as well.
-        if let Some(left) = left.or_else(|| (by.0 != Term(0)).then(HardState::default)) {
-            let hard_state = left.renewed(by, node);
+        // A replica that is rebuilt may have voted, even if none of its state survives.
+        if let Some(left) = left.or_else(|| (term != Term(0)).then(HardState::default)) {
+            let hard_state = left.renewed((term, index), node);
             self.collect(Write::reset(group, Index(1), Term(0)), 64);
             self.collect(Write::HardState { group, hard_state }, 64);
         }
         self.chunk().done.removed.push(done);
     }
 
-    /// Hands over what was collected, as far as the log takes it.
+    /// Submits the queued chunks until the WAL rejects one.
     pub(super) fn submit(&mut self) {
-        self.is_refused = false;
+        self.has_rejected = false;
         while let Some(chunk) = self.waiting.pop_front() {
             if chunk.writes.is_empty() {
                 chunk.done.removed.into_iter().for_each(|done| drop(done.send(Ok(()))));
@@ -304,7 +305,7 @@ impl Disk {
                     self.poison(group);
                     self.waiting.push_front(chunk.without(group));
                 }
-                // It will never fit, however often it is tried.
+                // A retry can never succeed.
                 Err(SubmitError::TooLarge { bytes, max }) => {
                     for write in &chunk.writes {
                         let group = write.group();
@@ -313,17 +314,17 @@ impl Disk {
                         self.poison(group);
                     }
                 }
-                // No room, or the end: then the driver ends too.
+                // Retry later. If the WAL has failed, the driver exits first.
                 Err(SubmitError::QueueFull | SubmitError::DiskFull | SubmitError::Failed) => {
                     self.waiting.push_front(chunk);
-                    self.is_refused = true;
+                    self.has_rejected = true;
                     return;
                 }
             }
         }
     }
 
-    /// What a group still had to write is not written any more.
+    /// Drops a group's unsubmitted writes.
     pub(super) fn forget(&mut self, group: GroupId) {
         self.installing.remove(&group);
         let waiting = std::mem::take(&mut self.waiting);
@@ -339,11 +340,11 @@ impl Disk {
         std::mem::take(&mut self.poisoned)
     }
 
-    /// Tokens are durable in order, so this one stands for all before it.
+    /// Completes all chunks up to `token`, since writes become durable in order.
     pub(super) fn finished(&mut self, token: IoToken) -> Vec<(GroupId, Ticket)> {
         let mut tickets = Vec::new();
         while let Some((_, since, done)) =
-            self.in_flight.pop_front_if(|(waits, _, _)| *waits <= token)
+            self.in_flight.pop_front_if(|(submitted, _, _)| *submitted <= token)
         {
             self.seconds.observe(since.elapsed().as_secs_f64());
             tickets.extend(done.tickets);
@@ -363,20 +364,20 @@ impl Chunk {
     }
 }
 
-/// Entries in pieces that the log takes, with their sizes.
+/// Splits entries into chunks of at most [`WRITE_BYTES`], and returns each with its size.
 fn split(entries: Vec<Entry>) -> Vec<(Vec<Entry>, usize)> {
-    let mut pieces: Vec<(Vec<Entry>, usize)> = Vec::new();
+    let mut chunks: Vec<(Vec<Entry>, usize)> = Vec::new();
     for entry in entries {
         let cost = entry.cost();
-        match pieces.last_mut() {
-            Some((piece, bytes)) if *bytes + cost <= WRITE_BYTES => {
+        match chunks.last_mut() {
+            Some((chunk, bytes)) if *bytes + cost <= WRITE_BYTES => {
                 *bytes += cost;
-                piece.push(entry);
+                chunk.push(entry);
             }
-            _ => pieces.push((vec![entry], cost)),
+            _ => chunks.push((vec![entry], cost)),
         }
     }
-    pieces
+    chunks
 }
 
 #[cfg(test)]
@@ -400,44 +401,44 @@ mod tests {
     }
 
     fn persist(ticket: u64, term: Option<u64>, indexes: RangeInclusive<u64>) -> Persist {
-        let promise = |term| HardState { term: Term(term), ..HardState::default() };
+        let with_term = |term| HardState { term: Term(term), ..HardState::default() };
         let entry = |index| Entry::command(Term(1), Index(index), Bytes::from_static(b"x"));
         Persist {
             ticket: Ticket(ticket),
-            hard_state: term.map(promise),
+            hard_state: term.map(with_term),
             truncate_from: None,
             entries: indexes.map(entry).collect(),
         }
     }
 
-    fn installed(next: u64) -> Installed {
-        Installed { next: Index(next), term: Term(1), keep: Vec::new(), is_whole: true }
+    fn installed(next: u64) -> LogReset {
+        LogReset { next: Index(next), term: Term(1), keep: Vec::new(), is_complete: true }
     }
 
     #[tokio::test]
-    async fn nothing_is_confirmed_while_entries_are_missing_below_a_snapshot() {
+    async fn snapshot_is_not_acknowledged_until_backfill_completes() {
         let dir = tempfile::tempdir().unwrap();
         let mut disk = disk(&dir);
         disk.persist(GROUP, persist(1, Some(2), 1..=9));
-        disk.hold(GROUP, Ticket(2));
+        disk.block_writes(GROUP, Ticket(2));
         disk.persist(GROUP, persist(3, Some(5), 21..=22));
         let keep = vec![Index(2)..=Index(3)];
-        let filling = Installed { keep, is_whole: false, ..installed(21) };
+        let filling = LogReset { keep, is_complete: false, ..installed(21) };
         assert!(disk.handle_installed(GROUP, Ticket(2), filling));
-        assert_eq!(settled(&mut disk).await, [Ticket(1)]);
+        assert_eq!(flush(&mut disk).await, [Ticket(1)]);
         let group = disk.wal().group(GROUP).unwrap();
         assert!(group.filling && group.last == Index(20) && group.hard_state.term == Term(2));
         assert_eq!(group.retained, [Index(2)..=Index(3)]);
 
-        assert!(!disk.handle_filled(GROUP, Ticket(1)));
-        assert!(disk.handle_filled(GROUP, Ticket(2)));
-        assert_eq!(settled(&mut disk).await, [Ticket(2), Ticket(3)]);
+        assert!(!disk.handle_backfilled(GROUP, Ticket(1)));
+        assert!(disk.handle_backfilled(GROUP, Ticket(2)));
+        assert_eq!(flush(&mut disk).await, [Ticket(2), Ticket(3)]);
         let group = disk.wal().group(GROUP).unwrap();
         assert!(!group.filling && group.last == Index(22) && group.hard_state.term == Term(5));
     }
 
-    /// What is durable when all that the log was handed is.
-    async fn settled(disk: &mut Disk) -> Vec<Ticket> {
+    /// Submits all writes and returns their tickets once they are durable.
+    async fn flush(disk: &mut Disk) -> Vec<Ticket> {
         disk.submit();
         let Some(last) = disk.in_flight.back().map(|(token, _, _)| *token) else {
             return Vec::new();
@@ -446,41 +447,41 @@ mod tests {
         disk.finished(now).into_iter().map(|(_, ticket)| ticket).collect()
     }
 
-    /// Else every group would be told for ever that too much waits.
+    /// Otherwise every group would stay `Overloaded` forever.
     #[tokio::test]
-    async fn what_never_fits_ends_its_group_and_holds_up_no_other() {
+    async fn oversized_write_stops_its_group_without_blocking_others() {
         let dir = tempfile::tempdir().unwrap();
         let mut disk = disk(&dir);
         let mut huge = persist(1, Some(2), 1..=1);
         huge.entries[0].payload = vec![0; storage::Config::default().queue_bytes].into();
         disk.persist(GROUP, huge);
         disk.persist(GroupId(2), persist(1, Some(2), 1..=1));
-        assert_eq!(settled(&mut disk).await, [Ticket(1)]);
-        assert!(!disk.is_behind());
+        assert_eq!(flush(&mut disk).await, [Ticket(1)]);
+        assert!(!disk.has_rejected_writes());
         assert_eq!(disk.take_poisoned(), BTreeSet::from([GROUP]));
         assert!(disk.wal().group(GROUP).is_none_or(|group| group.last == Index::ZERO));
     }
 
     #[tokio::test]
-    async fn a_log_that_waits_for_a_newer_snapshot_does_not_go_on_behind_an_older_one() {
+    async fn superseded_snapshot_does_not_reset_log() {
         let dir = tempfile::tempdir().unwrap();
         let mut disk = disk(&dir);
         disk.persist(GROUP, persist(1, Some(2), 1..=3));
-        disk.hold(GROUP, Ticket(2));
+        disk.block_writes(GROUP, Ticket(2));
         disk.persist(GROUP, persist(3, Some(5), 11..=12));
         disk.persist(GROUP, persist(4, None, 13..=14));
-        disk.hold(GROUP, Ticket(5));
+        disk.block_writes(GROUP, Ticket(5));
         disk.persist(GROUP, persist(6, None, 21..=22));
-        assert_eq!(settled(&mut disk).await, [Ticket(1)]);
+        assert_eq!(flush(&mut disk).await, [Ticket(1)]);
 
         assert!(!disk.handle_installed(GROUP, Ticket(2), installed(11)));
         disk.persist(GROUP, persist(7, None, 23..=23));
-        assert_eq!(settled(&mut disk).await, [], "the newer one is on no disk");
+        assert_eq!(flush(&mut disk).await, [], "the newer snapshot is not saved yet");
 
         assert!(disk.handle_installed(GROUP, Ticket(5), installed(21)));
-        assert_eq!(settled(&mut disk).await, [Ticket(5), Ticket(6), Ticket(7)]);
+        assert_eq!(flush(&mut disk).await, [Ticket(5), Ticket(6), Ticket(7)]);
         let group = disk.wal().group(GROUP).unwrap();
         assert_eq!((group.first, group.last), (Index(21), Index(23)));
-        assert_eq!(group.hard_state.term, Term(5), "what was promised meanwhile");
+        assert_eq!(group.hard_state.term, Term(5), "the hard state is kept");
     }
 }

@@ -1,4 +1,4 @@
-//! Carries out what the groups want done.
+//! Executes the effects that the Raft groups emit.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,33 +7,33 @@ use consensus::{Effect, GroupEffect, GroupId, Message, NodeId, Output, StepDown,
 use super::Driver;
 use crate::apply::ApplyInput;
 use crate::error::ProposeError;
-use crate::groups::group::Leadership;
+use crate::inbox::Leadership;
 use crate::transport::PeerFrame;
 
-/// Groups that have ended here and are remembered.
-const ENDED_MAX: usize = 4096;
+/// Maximum number of stopped groups that are remembered.
+const STOPPED_MAX: usize = 4096;
 
-/// Groups that have ended here, and their terms then: the newest. Who follows this node in another
-/// one finds that out when its process ends, or when somebody campaigns.
+/// The last terms of recently stopped groups, for notifying their followers. The followers of an
+/// evicted group find out when this process exits or when an election starts.
 #[derive(Default)]
-pub(super) struct Ended {
+pub(super) struct StoppedGroups {
     terms: BTreeMap<GroupId, Term>,
     order: VecDeque<GroupId>,
 }
 
-impl Ended {
+impl StoppedGroups {
     fn insert(&mut self, group: GroupId, term: Term) {
         if self.terms.insert(group, term).is_none() {
             self.order.push_back(group);
         }
-        if self.order.len() > ENDED_MAX
+        if self.order.len() > STOPPED_MAX
             && let Some(oldest) = self.order.pop_front()
         {
             self.terms.remove(&oldest);
         }
     }
 
-    /// It runs again.
+    /// Forgets a group that has been started again.
     pub(super) fn remove(&mut self, group: GroupId) {
         if self.terms.remove(&group).is_some() {
             self.order.retain(|other| *other != group);
@@ -46,9 +46,9 @@ impl Ended {
 }
 
 impl Driver {
-    pub(super) fn carry_out(&mut self, output: &mut Output) {
+    pub(super) fn execute_all(&mut self, output: &mut Output) {
         for GroupEffect { group, effect } in output.effects.drain(..) {
-            self.carry(group, effect);
+            self.execute(group, effect);
         }
         for (to, heartbeat) in output.heartbeats.drain(..) {
             self.frame_for(to).heartbeat = Some(heartbeat);
@@ -58,17 +58,17 @@ impl Driver {
         self.send_frames();
     }
 
-    fn carry(&mut self, group: GroupId, effect: Effect) {
+    fn execute(&mut self, group: GroupId, effect: Effect) {
         match effect {
             Effect::Persist(persist) => self.disk.persist(group, persist),
             Effect::Send { to, message } => {
-                self.observed.note_sent(to, group, &message);
+                self.driver_metrics.note_sent(to, group, &message);
                 self.frame_for(to).messages.push((group, message));
             }
             Effect::Commit { through } => {
                 self.spans.note_committed(group, through);
                 let waiters = self.waiters.remove(&group).unwrap_or_default();
-                self.hand_to_apply(ApplyInput::Commit { group, through, waiters });
+                self.send_to_apply(ApplyInput::Commit { group, through, waiters });
             }
             Effect::ReadReady { reads, index } => self.serve_reads(group, &reads, index),
             Effect::ReadFailed { reads } => self.fail_reads(group, &reads),
@@ -80,32 +80,32 @@ impl Driver {
             Effect::Leader { term, leader } => {
                 let is_here = leader == Some(self.multi.node());
                 self.spans.note_leadership(group, is_here.then_some(term));
-                self.give_up_forwards(group, leader);
+                self.fail_forwards_to_old_leader(group, leader);
                 if let Some(leadership) = self.leadership.get(&group) {
                     let before = leadership.send_replace(Leadership { term, leader, is_here });
                     let is_new = leader.is_some() && leader != before.leader;
-                    self.observed.note_leader(term, is_new);
+                    self.driver_metrics.note_leader(term, is_new);
                     tracing::debug!(%group, term = term.0, ?leader, "Raft group leadership \
                         changed");
                 }
-                self.contacts.note_leader();
+                self.addresses.note_leader();
             }
             Effect::Membership { membership, .. } => self.note_members(group, &membership),
             Effect::Poison { reason } => {
                 tracing::error!(%group, reason, "Raft group stopped: safety invariant violated");
-                self.end(group);
+                self.stop_group(group);
             }
         }
     }
 
-    /// What goes to a peer with this flush.
+    /// Returns the frame that the next flush sends to `to`.
     pub(super) fn frame_for(&mut self, to: NodeId) -> &mut PeerFrame {
         self.frames.entry(to).or_default()
     }
 
     pub(super) fn send_frames(&mut self) {
         for (to, frame) in std::mem::take(&mut self.frames) {
-            // Messages may be lost.
+            // Raft tolerates lost messages, but unsent forwards must be failed.
             let unsent = self.transport.send(to, frame);
             let error = match unsent.is_unconnected {
                 true => ProposeError::NotLeader { leader: None },
@@ -117,19 +117,19 @@ impl Driver {
         }
     }
 
-    /// A group takes part no more, and who waits for it is told. What it has on disk stays.
-    pub(super) fn end(&mut self, group: GroupId) {
+    /// Stops a group on this node and fails its pending requests. Its files stay.
+    pub(super) fn stop_group(&mut self, group: GroupId) {
         self.disk.forget(group);
-        self.let_go(group);
-        self.hand_to_apply(ApplyInput::Ended { group });
+        self.deregister(group);
+        self.send_to_apply(ApplyInput::Stopped { group });
     }
 
-    /// Whoever follows looks for another leader, and whoever waits here learns that in vain.
-    pub(super) fn let_go(&mut self, group: GroupId) {
+    /// Removes a group from the driver, notifies its followers, and fails its pending requests.
+    pub(super) fn deregister(&mut self, group: GroupId) {
         if let Some(raft) = self.multi.remove(group) {
             let term = raft.term();
             if raft.membership().members().len() > 1 {
-                self.ended.insert(group, term);
+                self.stopped.insert(group, term);
             }
             for (to, message) in raft.end() {
                 self.frame_for(to).messages.push((group, message));
@@ -141,14 +141,14 @@ impl Driver {
         self.spans.note_leadership(group, None);
         self.waiters.remove(&group);
         self.applied.remove(&group);
-        self.filling.remove(&group);
-        self.give_up_forwards(group, None);
-        self.end_reads(group);
+        self.backfills.remove(&group);
+        self.fail_forwards_to_old_leader(group, None);
+        self.fail_group_reads(group);
     }
 
-    /// Somebody takes this node for the leader of a group that has ended here.
-    pub(super) fn refer(&mut self, from: NodeId, group: GroupId) {
-        if let Some(term) = self.ended.term(group) {
+    /// Sends `StepDown` to a peer that still treats this node as the leader of a stopped group.
+    pub(super) fn notify_if_stopped(&mut self, from: NodeId, group: GroupId) {
+        if let Some(term) = self.stopped.term(group) {
             let message = Message::StepDown(StepDown { term });
             self.frame_for(from).messages.push((group, message));
         }

@@ -1,48 +1,47 @@
-//! Commands passed on to the leader.
+//! Proposal forwarding from a follower to the leader.
 //!
-//! The leader answers only where it has placed a command. Whether and with which reply it was
-//! applied, this node sees by itself: its own machine applies the same entry. So no reply is ever
-//! encoded, and whoever is answered here can read here what he wrote.
+//! The leader replies only with the command's index and term. The follower gets the result by
+//! applying that entry to its own state machine. Replies are therefore never serialized, and a
+//! client can read its own write on the same node.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use consensus::{GroupId, NodeId};
 
-use super::propose::{Placing, refuse};
+use super::propose::{PendingCommand, reject_all};
 use super::{Driver, Proposal};
 use crate::apply::Waiter;
 use crate::error::ProposeError;
 use crate::transport::{Forward, ForwardOutcome, ForwardReply};
 
-/// Commands that may be on their way to leaders.
-const MAX: usize = 16 << 10;
+/// Maximum number of forwarded proposals in flight.
+const IN_FLIGHT_MAX: usize = 16 << 10;
 
 pub(super) struct Forwards {
     next: u64,
-    open: BTreeMap<u64, (NodeId, Proposal)>,
+    in_flight: BTreeMap<u64, (NodeId, Proposal)>,
 }
 
 impl Forwards {
     pub(super) fn new() -> Self {
-        Self { next: 0, open: BTreeMap::new() }
+        Self { next: 0, in_flight: BTreeMap::new() }
     }
 
-    /// Nothing is under way.
     pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty()
+        self.in_flight.is_empty()
     }
 }
 
 impl Driver {
-    /// Passes a command on with the next frame.
+    /// Forwards a proposal to `leader` in the next frame.
     pub(super) fn forward(&mut self, leader: NodeId, proposal: Proposal) {
-        if self.forwards.open.len() >= MAX {
-            // Who asked may have left.
-            self.forwards.open.retain(|_, (_, proposal)| !proposal.reply.is_closed());
+        if self.forwards.in_flight.len() >= IN_FLIGHT_MAX {
+            // Evict proposals whose callers were cancelled.
+            self.forwards.in_flight.retain(|_, (_, proposal)| !proposal.reply.is_closed());
         }
-        if self.forwards.open.len() >= MAX {
-            return refuse(vec![proposal], &ProposeError::Overloaded);
+        if self.forwards.in_flight.len() >= IN_FLIGHT_MAX {
+            return reject_all(vec![proposal], &ProposeError::Overloaded);
         }
         self.forwards.next += 1;
         let id = self.forwards.next;
@@ -55,37 +54,37 @@ impl Driver {
             trace: trace.map_or_else(Bytes::new, Bytes::from),
         };
         self.frame_for(leader).forwards.push(forward);
-        self.forwards.open.insert(id, (leader, proposal));
+        self.forwards.in_flight.insert(id, (leader, proposal));
     }
 
     pub(super) fn fail_forward(&mut self, id: u64, error: ProposeError) {
-        if let Some((_, proposal)) = self.forwards.open.remove(&id) {
+        if let Some((_, proposal)) = self.forwards.in_flight.remove(&id) {
             let _ = proposal.reply.send(Err(error));
         }
     }
 
-    /// A follower passes a command on.
+    /// Handles a proposal from a follower.
     pub(super) fn handle_forward(&mut self, from: NodeId, forward: Forward) {
-        self.refer(from, forward.group);
+        self.notify_if_stopped(from, forward.group);
         let (len, max) = (forward.command.len(), self.max_command_bytes);
-        let (group, placing) = (forward.group, Placing::Forwarded { from, forward });
+        let (group, item) = (forward.group, PendingCommand::Forwarded { from, forward });
         match len <= max {
-            true => self.hold(group, placing),
-            // The nodes have different settings.
-            false => self.decline(placing, &ProposeError::TooLarge { len, max }),
+            true => self.buffer_command(group, item),
+            // The follower has a higher size limit.
+            false => self.reject(item, &ProposeError::TooLarge { len, max }),
         }
     }
 
     pub(super) fn handle_forward_reply(&mut self, reply: ForwardReply) {
-        let Some((_, proposal)) = self.forwards.open.remove(&reply.id) else { return };
+        let Some((_, proposal)) = self.forwards.in_flight.remove(&reply.id) else { return };
         let error = match reply.outcome {
-            // The group has ended here since: nobody will see what becomes of it.
+            // The group has stopped on this node, so the entry will not be applied here.
             ForwardOutcome::Placed { .. } if self.multi.group(proposal.group).is_none() => {
                 ProposeError::Indeterminate
             }
             ForwardOutcome::Placed { term, index } => {
                 let Proposal { group, reply, trace, since, .. } = proposal;
-                let waiter = Waiter::new((index, term), since, reply, trace);
+                let waiter = Waiter::new(index, term, since, reply, trace);
                 return self.waiters.entry(group).or_default().push(waiter);
             }
             ForwardOutcome::NotLeader { leader } => ProposeError::NotLeader { leader },
@@ -100,11 +99,11 @@ impl Driver {
         let _ = proposal.reply.send(Err(error));
     }
 
-    /// What was on its way to this node may have arrived or not.
-    pub(super) fn give_up_forwards_to(&mut self, node: NodeId) {
+    /// Fails the proposals in flight to `node`, which may or may not have received them.
+    pub(super) fn fail_forwards_to(&mut self, node: NodeId) {
         let lost: Vec<u64> = self
             .forwards
-            .open
+            .in_flight
             .iter()
             .filter(|(_, (to, _))| *to == node)
             .map(|(id, _)| *id)
@@ -112,11 +111,11 @@ impl Driver {
         lost.into_iter().for_each(|id| self.fail_forward(id, ProposeError::Indeterminate));
     }
 
-    /// Whoever was asked does not lead any more, or is gone: it may have placed what it was sent.
-    pub(super) fn give_up_forwards(&mut self, group: GroupId, leader: Option<NodeId>) {
+    /// Fails the proposals in flight to a former leader, which may have appended them.
+    pub(super) fn fail_forwards_to_old_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
         let lost: Vec<u64> = self
             .forwards
-            .open
+            .in_flight
             .iter()
             .filter(|(_, (to, proposal))| proposal.group == group && Some(*to) != leader)
             .map(|(id, _)| *id)
@@ -125,19 +124,17 @@ impl Driver {
     }
 }
 
-impl ForwardOutcome {
-    /// How a leader says that it has done nothing.
-    pub(super) fn of(error: &ProposeError) -> Self {
-        match error {
-            ProposeError::NotLeader { leader } => Self::NotLeader { leader: *leader },
-            ProposeError::DiskFull => Self::DiskFull,
-            ProposeError::Overloaded => Self::Overloaded,
-            ProposeError::TooLarge { max, .. } => Self::TooLarge { max: *max as u64 },
-            // The latter is found out where a command is proposed.
-            ProposeError::Stopped | ProposeError::Outdated { .. } => {
-                Self::NotLeader { leader: None }
-            }
-            ProposeError::Indeterminate => Self::Indeterminate,
+/// Converts a rejection on the leader into its reply to the follower.
+pub(super) fn rejection(error: &ProposeError) -> ForwardOutcome {
+    match error {
+        ProposeError::NotLeader { leader } => ForwardOutcome::NotLeader { leader: *leader },
+        ProposeError::DiskFull => ForwardOutcome::DiskFull,
+        ProposeError::Overloaded => ForwardOutcome::Overloaded,
+        ProposeError::TooLarge { max, .. } => ForwardOutcome::TooLarge { max: *max as u64 },
+        // `Outdated` cannot occur here, because the proposing node checks versions.
+        ProposeError::Stopped | ProposeError::Outdated { .. } => {
+            ForwardOutcome::NotLeader { leader: None }
         }
+        ProposeError::Indeterminate => ForwardOutcome::Indeterminate,
     }
 }

@@ -1,66 +1,47 @@
-//! Fetched snapshots on their way into the log: at once, or when the log was filled with what their
-//! machines read.
+//! The last step of a snapshot installation: resets the log and, if necessary, backfills the
+//! retained entries.
 
-use std::ops::RangeInclusive;
-
-use consensus::{GroupId, Index, NodeId, Term, Ticket};
+use consensus::{GroupId, NodeId, Ticket};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Driver;
-use super::disk::Installed;
+use super::disk::LogReset;
 use crate::apply::ApplyInput;
+use crate::inbox::{Input, Install, Resume, send_to_driver};
 use crate::mutants::{self, Mutant};
-use crate::snapshots::backfill::Fill;
-use crate::snapshots::retained::Needs;
-
-/// A fetched snapshot is on disk and in the machine: the log may go on behind it.
-#[derive(Clone, Debug)]
-pub(crate) struct Install {
-    pub(crate) ticket: Ticket,
-    pub(crate) next: Index,
-    pub(crate) term: Term,
-    pub(crate) needs: Needs,
-}
-
-/// A snapshot whose installation the end of the process has broken off.
-#[derive(Clone, Debug)]
-pub(crate) struct Resume {
-    pub(crate) ticket: Ticket,
-    /// The log goes on here.
-    pub(crate) next: Index,
-    /// Below that.
-    pub(crate) missing: Vec<RangeInclusive<Index>>,
-}
+use crate::snapshots::backfill::BackfillJob;
+use crate::snapshots::retained::RetainedEntries;
 
 impl Driver {
     pub(super) fn handle_installed(&mut self, group: GroupId, install: Install) {
-        let Install { ticket, next, term, needs: Needs { keep, missing } } = install;
-        let is_whole = missing.is_empty() || mutants::is(Mutant::TicketBeforeFilled);
-        let installed = Installed { next, term, keep, is_whole };
+        let Install { ticket, next, term, retention: RetainedEntries { keep, missing } } = install;
+        let skips_backfill = mutants::is(Mutant::TicketBeforeFilled);
+        let is_complete = missing.is_empty() || skips_backfill;
+        let installed = LogReset { next, term, keep, is_complete };
         if !self.disk.handle_installed(group, ticket, installed) {
             return;
         }
-        match is_whole {
-            true => self.hand_to_apply(ApplyInput::Whole { group, ticket }),
-            false => self.fill(group, Resume { ticket, next, missing }),
+        match is_complete {
+            true => self.send_to_apply(ApplyInput::InstallComplete { group, ticket }),
+            false => self.start_backfill(group, Resume { ticket, next, missing }),
         }
     }
 
-    /// The process ended while the log was being filled.
+    /// Resumes a backfill after a restart.
     pub(super) fn resume(&mut self, group: GroupId, resume: Resume) {
-        self.disk.hold(group, resume.ticket);
-        self.fill(group, resume);
+        self.disk.block_writes(group, resume.ticket);
+        self.start_backfill(group, resume);
     }
 
-    /// Nothing is missing any more.
-    pub(super) fn handle_filled(&mut self, group: GroupId, ticket: Ticket) {
-        if self.disk.handle_filled(group, ticket) {
-            self.filling.remove(&group);
-            self.hand_to_apply(ApplyInput::Whole { group, ticket });
+    /// Completes the installation after its backfill.
+    pub(super) fn handle_backfilled(&mut self, group: GroupId, ticket: Ticket) {
+        if self.disk.handle_backfilled(group, ticket) {
+            self.backfills.remove(&group);
+            self.send_to_apply(ApplyInput::InstallComplete { group, ticket });
         }
     }
 
-    fn fill(&mut self, group: GroupId, resume: Resume) {
+    fn start_backfill(&mut self, group: GroupId, resume: Resume) {
         let Resume { ticket, next, missing } = resume;
         let Some(raft) = self.multi.group(group) else { return };
         let me = self.multi.node();
@@ -69,10 +50,14 @@ impl Driver {
         let others = members.iter().copied().filter(|node| Some(*node) != leader);
         let sources: Vec<NodeId> =
             leader.into_iter().chain(others).filter(|node| *node != me).collect();
-        let fill = Fill { group, ticket, next, missing, sources };
-        let filler = self.filler.clone();
-        let task = self.tasks.spawn(async move { filler.run(fill).await });
-        // An older one ends here.
-        self.filling.insert(group, AbortOnDropHandle::new(task));
+        let job = BackfillJob { group, next, missing, sources };
+        let (backfiller, inbox) = (self.backfiller.clone(), self.inputs.clone());
+        let task = self.tasks.spawn(async move {
+            if backfiller.run(job).await.is_some() {
+                send_to_driver(&inbox, Input::Backfilled { group, ticket }).await;
+            }
+        });
+        // Replacing the handle aborts the backfill of an older snapshot.
+        self.backfills.insert(group, AbortOnDropHandle::new(task));
     }
 }

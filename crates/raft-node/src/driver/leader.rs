@@ -1,5 +1,4 @@
-//! What only a leader does: commands that are worth nothing once somebody else leads, and giving up
-//! everything at once.
+//! Leader-only operations: term-bound proposals, and leadership transfer for a drain.
 
 use consensus::{GroupId, Raft};
 
@@ -7,9 +6,8 @@ use super::{Driver, Proposal};
 use crate::error::ProposeError;
 
 impl Driver {
-    /// Where this command stands: this node leads in the term in which it makes sense, or it makes
-    /// sense in any.
-    pub(super) fn is_in_time(&self, proposal: &Proposal) -> Result<(), ProposeError> {
+    /// Rejects a term-bound proposal unless this node is the leader of that term.
+    pub(super) fn check_term(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         let Some(term) = proposal.leading else { return Ok(()) };
         let raft = self.multi.group(proposal.group);
         match raft {
@@ -18,7 +16,7 @@ impl Driver {
         }
     }
 
-    /// Hands over whatever this node leads.
+    /// Transfers leadership of all groups that this node leads.
     pub(super) fn resign_all(&mut self) {
         let led: Vec<GroupId> = self
             .multi

@@ -11,23 +11,22 @@ use super::Driver;
 use super::positions::is_sole_voter;
 use crate::metrics::Metrics;
 
-/// A sample that is not answered for so long was lost on the way.
-const SAMPLE_LIFE: Duration = Duration::from_secs(10);
-/// A timer that is later than this is a stall: some of them together are an election.
-const LATE: Duration = Duration::from_millis(200);
-/// Between two warnings about stalls.
-const WARN_PERIOD: Duration = Duration::from_secs(10);
-/// How often the peers' lag is looked at.
-const LAG_PERIOD: Duration = Duration::from_secs(2);
+/// An append that is not acknowledged within this time counts as lost and is no longer timed.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A timer that fires later than this counts as a stall. Several stalls can cause an election.
+const STALL_DELAY: Duration = Duration::from_millis(200);
+/// Minimum interval between stall warnings.
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which the gauges are updated.
+const GAUGE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Entries of the groups led here that a peer is not known to have on disk, all together. Of a peer that
-/// this node leads nothing for, it knows none.
+/// Unacknowledged entries per follower, summed over the groups that this node leads.
 pub(crate) type Lags = BTreeMap<NodeId, u64>;
 
-pub(super) struct Observed {
+pub(super) struct DriverMetrics {
     pub(super) metrics: Metrics,
     term: Term,
-    /// The one append to each peer whose answer is timed.
+    /// The append that is being timed for each peer.
     samples: BTreeMap<NodeId, Sample>,
     /// The owners of the current peers' series.
     peers: BTreeMap<NodeId, Owner>,
@@ -42,7 +41,7 @@ struct Sample {
     since: Instant,
 }
 
-impl Observed {
+impl DriverMetrics {
     pub(super) fn new(metrics: Metrics, lags: watch::Sender<Lags>) -> Self {
         Self {
             metrics,
@@ -70,15 +69,15 @@ impl Observed {
         self.metrics.term.set_count(self.term.0);
     }
 
-    /// The driver was to look at its timers at `due`, and does so `now`. Other nodes take one that is
-    /// late again and again for dead, and its own log would say nothing of it.
+    /// Records a stall if the driver woke too long after `due`. Peers consider a stalling node
+    /// dead, and nothing else in its log would explain why.
     pub(super) fn note_woken(&mut self, due: Instant, now: Instant) {
         let late = now.saturating_duration_since(due);
-        if late < LATE {
+        if late < STALL_DELAY {
             return;
         }
         self.metrics.stalls.inc();
-        if self.stall_warned_at.is_none_or(|at| at + WARN_PERIOD < now) {
+        if self.stall_warned_at.is_none_or(|at| at + WARN_INTERVAL < now) {
             self.stall_warned_at = Some(now);
             tracing::warn!(
                 late_ms = late.as_millis() as u64,
@@ -88,23 +87,24 @@ impl Observed {
         }
     }
 
-    /// Something is sent to a peer.
+    /// Starts timing an append, unless one to the same peer is already being timed.
     pub(super) fn note_sent(&mut self, to: NodeId, group: GroupId, message: &Message) {
         let Message::Append(append) = message else { return };
         let Some(last) = append.entries.last() else { return };
         let since = Instant::now();
-        let is_free = self.samples.get(&to).is_none_or(|sample| sample.since + SAMPLE_LIFE < since);
+        let is_free =
+            self.samples.get(&to).is_none_or(|sample| sample.since + SAMPLE_TIMEOUT < since);
         if is_free {
             self.samples.insert(to, Sample { group, index: last.index, since });
         }
     }
 
-    /// A peer has said something.
+    /// Records the latency of the timed append if `message` acknowledges it.
     pub(super) fn note_received(&mut self, from: NodeId, group: GroupId, message: &Message) {
         let Message::AppendReply(reply) = message else { return };
         let AppendOutcome::Matched(matched) = reply.outcome else { return };
-        let answers = |sample: &Sample| sample.group == group && sample.index <= matched;
-        if self.samples.get(&from).is_some_and(answers)
+        let is_acknowledged = |sample: &Sample| sample.group == group && sample.index <= matched;
+        if self.samples.get(&from).is_some_and(is_acknowledged)
             && let Some(sample) = self.samples.remove(&from)
             && let Some(owner) = self.peers.get(&from)
         {
@@ -115,12 +115,13 @@ impl Observed {
 }
 
 impl Driver {
-    /// Figures that are looked at rather than counted.
-    pub(super) fn look(&mut self, now: Instant) {
-        if self.observed.lag_at.is_some_and(|at| now < at) {
+    /// Updates the gauges, expires spans and refreshes the sole-voter flag, once per
+    /// [`GAUGE_INTERVAL`].
+    pub(super) fn update_gauges(&mut self, now: Instant) {
+        if self.driver_metrics.lag_at.is_some_and(|at| now < at) {
             return;
         }
-        self.observed.lag_at = Some(now + LAG_PERIOD);
+        self.driver_metrics.lag_at = Some(now + GAUGE_INTERVAL);
         self.spans.expire(now);
         let node = self.multi.node();
         let is_sole_voter = self.multi.groups().any(|(_, raft)| is_sole_voter(raft, node));
@@ -135,13 +136,13 @@ impl Driver {
                 *lags.entry(node).or_default() += lag;
             }
         }
-        let metrics = &self.observed.metrics;
+        let metrics = &self.driver_metrics.metrics;
         metrics.groups.set_count(self.leadership.len() as u64);
         metrics.groups_led.set_count(led);
         for (node, lag) in &lags {
             metrics.lag_entries.with(&[&node.to_string()]).set_count(*lag);
         }
-        let before = self.observed.lags.send_replace(lags.clone());
+        let before = self.driver_metrics.lags.send_replace(lags.clone());
         for gone in before.keys().filter(|node| !lags.contains_key(node)) {
             metrics.lag_entries.remove(&[&gone.to_string()]);
         }
@@ -157,26 +158,28 @@ mod tests {
     #[test]
     fn append_series_of_removed_peer_is_dropped() {
         let registry = Registry::default();
-        let mut observed = Observed::new(Metrics::new(&registry), watch::Sender::default());
-        observed.set_peers([NodeId(2), NodeId(3)].into_iter());
-        for (node, owner) in &observed.peers {
-            owner.series(&observed.metrics.append_seconds, &[&node.to_string()]).observe(0.1);
+        let mut driver_metrics =
+            DriverMetrics::new(Metrics::new(&registry), watch::Sender::default());
+        driver_metrics.set_peers([NodeId(2), NodeId(3)].into_iter());
+        for (node, owner) in &driver_metrics.peers {
+            owner.series(&driver_metrics.metrics.append_seconds, &[&node.to_string()]).observe(0.1);
         }
-        observed.set_peers([NodeId(2)].into_iter());
+        driver_metrics.set_peers([NodeId(2)].into_iter());
         let metrics = registry.encode(Format::Prometheus);
         let has = |node| metrics.contains(&format!("peer=\"{}\"", NodeId(node)));
         assert_eq!((has(2), has(3)), (true, false), "{metrics}");
     }
 
     #[test]
-    fn who_comes_late_is_counted() {
+    fn late_timer_counts_as_stall() {
         let registry = Registry::default();
-        let mut observed = Observed::new(Metrics::new(&registry), watch::Sender::default());
+        let mut driver_metrics =
+            DriverMetrics::new(Metrics::new(&registry), watch::Sender::default());
         let due = Instant::now();
-        for late in [Duration::ZERO, LATE / 2, LATE, 5 * LATE] {
-            observed.note_woken(due, due + late);
+        for late in [Duration::ZERO, STALL_DELAY / 2, STALL_DELAY, 5 * STALL_DELAY] {
+            driver_metrics.note_woken(due, due + late);
         }
-        observed.note_woken(due + LATE, due);
+        driver_metrics.note_woken(due + STALL_DELAY, due);
         let metrics = registry.encode(Format::Prometheus);
         assert!(metrics.contains("raft_stalls_total 2\n"), "{metrics}");
     }

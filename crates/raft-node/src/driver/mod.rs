@@ -1,19 +1,19 @@
-//! The owner of the groups: feeds them what comes from callers, the disk, the network and the
-//! clock, and carries out what they want done.
+//! The driver task: the event loop of all Raft groups. It feeds them proposals, disk completions,
+//! peer messages and time, and executes the resulting effects.
 //!
-//! There is no timer and no batch size to tune: whatever waits in the inboxes when the driver
-//! looks becomes one submission to the log and one frame per peer, and commands that come during a
-//! round share the next one ([`propose`]).
+//! Batching needs no tuning: all inputs that are queued in one iteration become one WAL submission
+//! and one frame per peer (group commit, see [`propose`]).
 //!
-//! It never waits for anything but the next input: not for the disk, nor the network, nor the
-//! machines. So a node whose disk hangs still says that it lives, and can hand over what it leads.
+//! The driver waits only for its next input, never for the disk, the network or a state machine. A
+//! node with a stalled disk therefore still sends heartbeats and can transfer leadership.
 
 mod address_book;
 mod backlog;
+mod control;
 mod disk;
 mod effects;
 mod forward;
-pub(crate) mod install;
+mod install;
 mod leader;
 mod metrics;
 mod positions;
@@ -36,82 +36,79 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use crate::apply::{ApplyInput, Waiter};
 use crate::config::Adopt;
 use crate::error::ProposeError;
-use crate::groups::group::Leadership;
-use crate::identity::NodeCard;
-pub(crate) use crate::inbox::{
-    Control, Input, PendingRead, Proposal, ReplySender, Snapshotted, Start,
-};
-use crate::membership::info::MemberInfo;
+use crate::identity::NodeDescriptor;
+use crate::inbox::{Input, Leadership, PendingRead, Proposal, Start};
+use crate::membership::MemberInfo;
 use crate::metrics::Metrics;
-use crate::snapshots::backfill::Filler;
+use crate::snapshots::backfill::Backfiller;
 use crate::transport::{Incoming, PeerFrame, Transport};
-use address_book::Contacts;
+use address_book::AddressBook;
 use backlog::Backlog;
 use disk::Disk;
-use effects::Ended;
+use effects::StoppedGroups;
 use forward::Forwards;
-pub(crate) use install::{Install, Resume};
+use metrics::DriverMetrics;
 pub(crate) use metrics::Lags;
-use metrics::Observed;
 use positions::PeerEpochs;
-use propose::Held;
+use propose::PendingProposals;
 use read::Reads;
-use snapshot::Fetched;
+use snapshot::ReceivedSnapshot;
 use spans::EntrySpans;
-use step_down::Way;
+use step_down::StepDownPolicy;
 
-/// Inputs taken from an inbox at a time.
+/// Maximum number of inputs taken from a channel per iteration.
 const BATCH_MAX: usize = 1024;
-/// How long to wait before something that the log had no room for is tried again.
-const RETRY: Duration = Duration::from_millis(100);
+/// Delay before retrying writes for which the WAL had no capacity.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Driver {
     multi: Multi,
-    /// Closed before whoever watches a group is told that it is gone: so the end of the driver
-    /// differs from that of the group.
+    /// Declared before `leadership`, so that it is dropped first. That lets a watcher distinguish
+    /// the driver's exit from the failure of its group.
     inbox: mpsc::Receiver<Input>,
     incoming: mpsc::Receiver<Incoming>,
     transport: Transport,
     apply: mpsc::Sender<ApplyInput>,
-    /// What the apply task had no room for, in order. Nothing new is taken while there is any.
+    /// Inputs that did not fit into the apply task's inbox. While there are any, no proposals or
+    /// reads are admitted.
     apply_backlog: Backlog,
     disk: Disk,
     reads: Reads,
     forwards: Forwards,
-    fetched: BTreeMap<GroupId, Fetched>,
-    /// Groups that run or are about to.
+    fetched: BTreeMap<GroupId, ReceivedSnapshot>,
+    /// Groups that are running or starting.
     reserved: BTreeSet<GroupId>,
     leadership: BTreeMap<GroupId, watch::Sender<Leadership>>,
-    /// Groups that have ended here, and their terms then.
-    ended: Ended,
-    /// How far the machines are.
+    stopped: StoppedGroups,
+    /// The applied index of each group.
     applied: BTreeMap<GroupId, watch::Receiver<Index>>,
-    /// Who waits for entries that are placed and not committed: handed on with the commit.
+    /// Proposers of appended entries, passed to the apply task with the next commit.
     waiters: BTreeMap<GroupId, Vec<Waiter>>,
-    held: Held,
-    observed: Observed,
+    pending: PendingProposals,
+    driver_metrics: DriverMetrics,
     spans: EntrySpans,
-    contacts: Contacts,
+    addresses: AddressBook,
     epochs: PeerEpochs,
     started: Instant,
     output: Output,
-    /// What goes to the peers with this flush.
+    /// The frames to send at the end of this iteration.
     frames: BTreeMap<NodeId, PeerFrame>,
-    /// For tasks that answer later. Weak, so that the driver ends when its handles are gone.
+    /// Returns results from spawned tasks. Weak, so that the driver exits when all handles are
+    /// dropped.
     inputs: mpsc::WeakSender<Input>,
     tasks: TaskTracker,
     fetching: BTreeMap<GroupId, JoinHandle<()>>,
-    filler: Filler,
-    filling: BTreeMap<GroupId, AbortOnDropHandle<()>>,
-    /// What this node tells about itself.
-    card: NodeCard,
+    backfiller: Backfiller,
+    backfills: BTreeMap<GroupId, AbortOnDropHandle<()>>,
+    /// The identity that this node publishes.
+    descriptor: NodeDescriptor,
     adopt: Adopt,
     max_command_bytes: usize,
-    way: Way,
+    step_down: StepDownPolicy,
 }
 
-/// What a driver is made of.
-pub(crate) struct Parts {
+/// The dependencies of a driver.
+pub(crate) struct DriverParts {
     pub(crate) multi: Multi,
     pub(crate) wal: Wal,
     pub(crate) inbox: mpsc::Receiver<Input>,
@@ -124,15 +121,15 @@ pub(crate) struct Parts {
     pub(crate) max_command_bytes: usize,
     pub(crate) metrics: Metrics,
     pub(crate) lags: watch::Sender<Lags>,
-    /// A write that takes longer hangs.
-    pub(crate) disk_patience: Duration,
+    /// The disk counts as stalled if a write takes longer than this.
+    pub(crate) disk_stall_timeout: Duration,
     pub(crate) started: Instant,
 }
 
 impl Driver {
-    pub(crate) fn new(parts: Parts) -> Self {
-        let card = NodeCard::new(parts.multi.node(), MemberInfo::default());
-        let Parts {
+    pub(crate) fn new(parts: DriverParts) -> Self {
+        let descriptor = NodeDescriptor::new(parts.multi.node(), MemberInfo::default());
+        let DriverParts {
             multi,
             wal,
             inbox,
@@ -146,9 +143,9 @@ impl Driver {
             metrics,
             lags,
             started,
-            disk_patience,
+            disk_stall_timeout,
         } = parts;
-        let filler = Filler::new(wal.clone(), transport.clone(), inputs.clone());
+        let backfiller = Backfiller::new(wal.clone(), transport.clone());
         Self {
             multi,
             inbox,
@@ -162,13 +159,13 @@ impl Driver {
             fetched: BTreeMap::new(),
             reserved: BTreeSet::new(),
             leadership: BTreeMap::new(),
-            ended: Ended::default(),
+            stopped: StoppedGroups::default(),
             applied: BTreeMap::new(),
             waiters: BTreeMap::new(),
-            held: Held::default(),
-            observed: Observed::new(metrics, lags),
+            pending: PendingProposals::default(),
+            driver_metrics: DriverMetrics::new(metrics, lags),
             spans: EntrySpans::default(),
-            contacts: Contacts::default(),
+            addresses: AddressBook::default(),
             epochs: PeerEpochs::new(),
             started,
             output: Output::default(),
@@ -176,17 +173,16 @@ impl Driver {
             inputs,
             tasks,
             fetching: BTreeMap::new(),
-            filler,
-            filling: BTreeMap::new(),
-            card,
+            backfiller,
+            backfills: BTreeMap::new(),
+            descriptor,
             adopt,
             max_command_bytes,
-            way: Way::new(disk_patience),
+            step_down: StepDownPolicy::new(disk_stall_timeout),
         }
     }
 
-    /// Runs until told to stop, or until the log fails: then nothing more can be promised, and
-    /// whoever waits learns that the outcome is unknown.
+    /// Runs until `stop`, or until the WAL fails. Pending proposals then fail with `Indeterminate`.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut durable = self.disk.durable();
         let apply = self.apply.clone();
@@ -217,9 +213,9 @@ impl Driver {
                 }
                 () = tokio::time::sleep_until(wake) => {}
             }
-            self.observed.note_woken(wake, Instant::now());
+            self.driver_metrics.note_woken(wake, Instant::now());
             if !inputs.is_empty() {
-                // Whoever is ready to ask something has its turn first: one round for all of them.
+                // Let other ready tasks enqueue their proposals, so that they share this batch.
                 tokio::task::yield_now().await;
                 while inputs.len() < BATCH_MAX
                     && let Ok(input) = self.inbox.try_recv()
@@ -227,7 +223,7 @@ impl Driver {
                     inputs.push(input);
                 }
             }
-            // Whatever else is there already shares the flush.
+            // Queued frames share this flush too.
             while frames.len() < BATCH_MAX
                 && let Ok(frame) = self.incoming.try_recv()
             {
@@ -237,9 +233,9 @@ impl Driver {
             synced.into_iter().for_each(|token| self.handle_durable(token));
             frames.drain(..).for_each(|frame| self.handle_incoming(frame));
             self.handle_inputs(inputs.drain(..));
-            self.place_held();
-            self.make_way();
-            self.look(Instant::now());
+            self.dispatch_pending();
+            self.step_down_if_needed();
+            self.update_gauges(Instant::now());
             self.flush();
         }
     }
@@ -250,12 +246,12 @@ impl Driver {
 
     fn wake_at(&self) -> Instant {
         let timer = self.multi.deadline_ms().map(|ms| self.started + Duration::from_millis(ms));
-        let far = Instant::now() + Duration::from_secs(1);
-        let retry = self.disk.is_behind().then(|| Instant::now() + RETRY);
-        [timer, retry, self.held.wake].into_iter().flatten().min().unwrap_or(far).min(far)
+        let latest = Instant::now() + Duration::from_secs(1);
+        let retry = self.disk.has_rejected_writes().then(|| Instant::now() + RETRY_DELAY);
+        [timer, retry, self.pending.wake].into_iter().flatten().min().unwrap_or(latest).min(latest)
     }
 
-    /// The log has come this far.
+    /// Reports to the groups that all writes up to `token` are durable.
     fn handle_durable(&mut self, token: storage::IoToken) {
         for (group, ticket) in self.disk.finished(token) {
             if let Some(raft) = self.multi.touch(group) {
@@ -268,7 +264,7 @@ impl Driver {
     fn handle_incoming(&mut self, incoming: Incoming) {
         match incoming {
             Incoming::Frame { from, frame } => {
-                // A reply names an index before the entries around it commit.
+                // Replies come first: a proposer must be registered before its entry commits.
                 frame.replies.into_iter().for_each(|reply| self.handle_forward_reply(reply));
                 if let Some(heartbeat) = frame.heartbeat {
                     self.note_epoch(from, heartbeat.epoch);
@@ -276,30 +272,33 @@ impl Driver {
                 }
                 frame.marks.iter().for_each(|mark| self.spans.start_persist(mark));
                 for (group, message) in frame.messages {
-                    self.observed.note_received(from, group, &message);
+                    self.driver_metrics.note_received(from, group, &message);
                     self.spans.note_received(from, group, &message);
                     self.receive(from, group, message);
                 }
                 frame.forwards.into_iter().for_each(|forward| self.handle_forward(from, forward));
             }
-            Incoming::Met { node, url } => self.contacts.note_met(node, url),
+            Incoming::Advertised { node, url } => self.addresses.note_advertised(node, url),
             Incoming::Refused { node } => self.multi.handle_refused(node),
-            // Its answers may be lost.
-            Incoming::Unheard { node } => self.give_up_forwards_to(node),
+            // Replies from that node may have been lost.
+            Incoming::InboundClosed { node } => self.fail_forwards_to(node),
             Incoming::Connected { node } => self.multi.handle_connected(node),
             Incoming::Disconnected { node, unsent } => {
                 for id in unsent {
                     self.fail_forward(id, ProposeError::NotLeader { leader: None });
                 }
-                self.give_up_forwards_to(node);
+                self.fail_forwards_to(node);
             }
         }
     }
 
     fn receive(&mut self, from: NodeId, group: GroupId, message: Message) {
-        let asks = matches!(message, Message::ReadIndex(_));
-        if self.disk.takes(&message) && !self.multi.receive(from, group, message) && asks {
-            self.refer(from, group);
+        let is_read_index = matches!(message, Message::ReadIndex(_));
+        if self.disk.has_capacity_for(&message)
+            && !self.multi.receive(from, group, message)
+            && is_read_index
+        {
+            self.notify_if_stopped(from, group);
         }
     }
 
@@ -312,21 +311,21 @@ impl Driver {
                     proposals.entry(proposal.group).or_default().push(proposal);
                 }
                 Input::Read(read) => reads.entry(read.group).or_default().push(read),
-                Input::Introduce(info, seed) => {
-                    self.card.info = info;
-                    self.card.seed = seed;
-                    self.transport.set_identity(self.card.to_json());
-                    self.transport.set_own_url(self.card.info.peer_url.clone());
+                Input::Introduce(info, backup_digest) => {
+                    self.descriptor.info = info;
+                    self.descriptor.backup_digest = backup_digest;
+                    self.transport.set_identity(self.descriptor.to_json());
+                    self.transport.set_own_url(self.descriptor.info.peer_url.clone());
                 }
-                Input::Met(digest) => {
-                    self.card.met = Some(digest);
-                    self.transport.set_identity(self.card.to_json());
+                Input::BootstrapDigest(digest) => {
+                    self.descriptor.bootstrap_digest = Some(digest);
+                    self.transport.set_identity(self.descriptor.to_json());
                 }
-                Input::Know(nodes) => self.know(nodes),
+                Input::PeerUrls(nodes) => self.set_peer_urls(nodes),
                 Input::Positions { node, done } => drop(done.send(self.positions_for(node))),
                 Input::ResignAll => {
                     self.propose_all(std::mem::take(&mut proposals));
-                    self.place_now();
+                    self.dispatch_now();
                     self.resign_all();
                 }
                 Input::Reserve { group, done } => {
@@ -337,23 +336,23 @@ impl Driver {
                 }
                 Input::Start(start) => self.start(*start),
                 Input::Abandon { group } => {
-                    self.end(group);
+                    self.stop_group(group);
                     self.reserved.remove(&group);
                 }
-                Input::Broken { group } => {
+                Input::Failed { group } => {
                     tracing::error!(%group, "Raft group stopped: its log or snapshot cannot be \
                         applied");
-                    self.end(group);
+                    self.stop_group(group);
                 }
-                Input::Remove { group, stays, done } => {
-                    // In order: what was proposed before the removal goes before it.
+                Input::Remove { group, keep_hard_state, done } => {
+                    // Earlier proposals must precede the removal.
                     self.propose_all(std::mem::take(&mut proposals));
-                    self.place_now();
-                    self.handle_remove(group, stays, done);
+                    self.dispatch_now();
+                    self.handle_remove(group, keep_hard_state, done);
                 }
                 Input::Control(group, control) => {
                     self.propose_all(std::mem::take(&mut proposals));
-                    self.place_now();
+                    self.dispatch_now();
                     self.handle_control(group, control);
                 }
                 Input::Snapshotted(snapshotted) => self.handle_snapshotted(snapshotted),
@@ -366,7 +365,7 @@ impl Driver {
                     self.handle_fetched(group, snapshot, body);
                 }
                 Input::Installed { group, install } => self.handle_installed(group, install),
-                Input::Filled { group, ticket } => self.handle_filled(group, ticket),
+                Input::Backfilled { group, ticket } => self.handle_backfilled(group, ticket),
             }
         }
         self.propose_all(proposals);
@@ -375,7 +374,7 @@ impl Driver {
 
     fn start(&mut self, start: Start) {
         let Start { group, raft, leadership, applied, resume, done } = start;
-        self.ended.remove(group);
+        self.stopped.remove(group);
         self.leadership.insert(group, leadership);
         self.applied.insert(group, applied);
         let membership = raft.membership().clone();
@@ -385,33 +384,33 @@ impl Driver {
         self.multi.add(group, raft);
         self.note_members(group, &membership);
         if membership.members().is_empty() {
-            // Whoever leads it may have been here already.
-            self.contacts.touch();
+            // The group's leader may already have connected as a non-member.
+            self.addresses.touch();
         }
         if let Some(resume) = resume {
             self.resume(group, resume);
         }
-        // The starter may have left; the group runs all the same.
+        // The group runs even if the caller was cancelled.
         let _ = done.send(());
     }
 
     fn flush(&mut self) {
         let mut output = std::mem::take(&mut self.output);
         self.multi.flush(&mut output);
-        self.carry_out(&mut output);
+        self.execute_all(&mut output);
         self.output = output;
         let poisoned = self.disk.take_poisoned();
         if !poisoned.is_empty() {
-            poisoned.into_iter().for_each(|group| self.end(group));
+            poisoned.into_iter().for_each(|group| self.stop_group(group));
             self.send_frames();
         }
     }
 
-    /// Hands something to the apply task without waiting for it.
-    fn hand_to_apply(&mut self, input: ApplyInput) {
+    /// Sends an input to the apply task without blocking.
+    fn send_to_apply(&mut self, input: ApplyInput) {
         if self.apply_backlog.is_empty() {
             match self.apply.try_send(input) {
-                // The apply task has ended: then the driver ends, too.
+                // If the apply task has exited, the driver exits too.
                 Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
                 Err(mpsc::error::TrySendError::Full(input)) => self.apply_backlog.push(input),
             }

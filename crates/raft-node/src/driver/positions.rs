@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use consensus::{GroupId, NodeId, Raft};
 
 use super::Driver;
-use crate::data_dir::GroupPosition;
+use crate::transport::history::GroupPosition;
 
 /// Maximum number of peers whose process is remembered.
 const EPOCHS_MAX: usize = 1024;

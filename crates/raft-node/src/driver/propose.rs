@@ -1,16 +1,16 @@
-//! Commands: to the log where this node leads, else to the leader.
+//! Proposal batching (group commit). A leader appends the batch; a follower forwards it.
 //!
-//! They go in rounds. While a round is under way, commands wait here and become one batch: one
-//! submission to the log, one frame to each member, one fsync on each. Placed one by one they would
-//! wait for the same fsync, and cost every member as many wake-ups as there are commands.
+//! While one batch is in flight, new commands are buffered for the next: one WAL submission, one
+//! frame per member, and one fsync on each. Sent individually, they would wait for the same fsync
+//! but wake every member once per command.
 //!
-//! A round of a leader lasts until it is committed, one of a follower until the leader has placed
-//! what was passed on. Where members are far apart that is long, so the next round begins after
-//! [`ROUND`] in any case, but for a leader whose own disk is still writing.
+//! A leader's batch is in flight until it commits, a follower's until the leader has appended it.
+//! That is slow between distant members, so the next batch starts after [`MAX_BATCH_DELAY`]
+//! regardless, unless the leader's own disk is still writing.
 
 use std::collections::BTreeMap;
 
-use consensus::{Entry, GroupId, Index, NodeId, ProposeRefused, Raft};
+use consensus::{Entry, GroupId, Index, NodeId, Raft};
 use storage::IoToken;
 use telemetry::trace::TraceContext;
 use tokio::time::{Duration, Instant};
@@ -20,52 +20,52 @@ use crate::apply::Waiter;
 use crate::error::ProposeError;
 use crate::transport::{Forward, ForwardOutcome, ForwardReply};
 
-/// The longest that a round keeps the next one waiting. Members in one place are through sooner; to
-/// those elsewhere it adds little.
-const ROUND: Duration = Duration::from_millis(5);
-/// Commands that may wait.
-const HELD_MAX: usize = 16 << 10;
-/// How long they wait while the log has no room, for its queue or for its next segment, or the
-/// machines are behind: as long as for a leader. Refused earlier, each of them would come again at
-/// once. A disk that hangs costs this node the lead meanwhile, and they go to the next leader.
-const ROOM: Duration = Duration::from_secs(5);
-/// Between two looks whether there is room.
-const ROOM_LOOK: Duration = Duration::from_millis(5);
-/// What may wait for room. One command more may come on top.
-const ROOM_BYTES: usize = 16 << 20;
-/// More than this does not wait: it is a batch.
-const HELD_BYTES: usize = 1 << 20;
+/// Maximum time that a batch in flight delays the next one. Nearby members finish sooner, and it
+/// adds little to the latency of distant ones.
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(5);
+/// Maximum number of buffered commands.
+const BUFFER_MAX: usize = 16 << 10;
+/// Maximum time that commands wait for WAL capacity or for the apply task, equal to the wait for a
+/// leader. Clients would retry an earlier rejection immediately. If the disk is stalled, this node
+/// steps down meanwhile and forwards the commands to its successor.
+const CAPACITY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Poll interval while waiting for capacity.
+const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Maximum bytes of buffered commands. One command may exceed it.
+const BUFFER_BYTES: usize = 16 << 20;
+/// A batch of this size starts without waiting for the previous one.
+const FULL_BATCH_BYTES: usize = 1 << 20;
 
-/// Commands that wait for their round, in the order of their arrival.
+/// The commands for the next batch, in arrival order.
 #[derive(Default)]
-pub(super) struct Held {
-    by_group: BTreeMap<GroupId, Vec<Placing>>,
+pub(super) struct PendingProposals {
+    by_group: BTreeMap<GroupId, Vec<PendingCommand>>,
     count: usize,
     bytes: usize,
-    /// When the first of them came.
+    /// The arrival time of the first command.
     since: Option<Instant>,
-    /// When the last round began.
-    began: Option<Instant>,
-    /// What it ends with, where this node leads.
-    ends: Vec<(GroupId, Index)>,
-    /// What the disk was writing when the first of them came. Not what came later: the members of
-    /// other groups keep a disk busy for ever.
-    behind: Option<IoToken>,
-    /// When those that wait go in any case; nothing if they wait for the disk.
+    /// The start time of the previous batch.
+    previous_start: Option<Instant>,
+    /// The last index of the previous batch in each group that this node leads.
+    previous_ends: Vec<(GroupId, Index)>,
+    /// The WAL write that was in flight when the first command arrived. Later writes are not
+    /// awaited, because other groups can keep the disk busy indefinitely.
+    awaited_write: Option<IoToken>,
+    /// The time at which to check the batch again. `None` while it waits for the disk.
     pub(super) wake: Option<Instant>,
 }
 
-/// A command that is about to get its place.
-pub(super) enum Placing {
+/// A command that has not been appended or forwarded yet.
+pub(super) enum PendingCommand {
     Own(Proposal),
-    /// A follower has passed it on.
+    /// A command from a follower.
     Forwarded {
         from: NodeId,
         forward: Forward,
     },
 }
 
-impl Placing {
+impl PendingCommand {
     fn command(&self) -> &bytes::Bytes {
         match self {
             Self::Own(proposal) => &proposal.command,
@@ -89,13 +89,13 @@ impl Driver {
     pub(super) fn propose_all(&mut self, proposals: BTreeMap<GroupId, Vec<Proposal>>) {
         for (group, proposals) in proposals {
             match self.multi.group(group).map(Raft::leader) {
-                None => refuse(proposals, &ProposeError::Stopped),
-                Some(None) => refuse(proposals, &ProposeError::NotLeader { leader: None }),
+                None => reject_all(proposals, &ProposeError::Stopped),
+                Some(None) => reject_all(proposals, &ProposeError::NotLeader { leader: None }),
                 Some(Some(_)) => {
                     for own in proposals {
-                        match self.is_in_time(&own) {
-                            Ok(()) => self.hold(group, Placing::Own(own)),
-                            Err(error) => refuse(vec![own], &error),
+                        match self.check_term(&own) {
+                            Ok(()) => self.buffer_command(group, PendingCommand::Own(own)),
+                            Err(error) => reject_all(vec![own], &error),
                         }
                     }
                 }
@@ -103,159 +103,166 @@ impl Driver {
         }
     }
 
-    pub(super) fn hold(&mut self, group: GroupId, placing: Placing) {
-        if self.held.count >= HELD_MAX || self.held.bytes >= ROOM_BYTES {
-            return self.decline(placing, &ProposeError::Overloaded);
+    pub(super) fn buffer_command(&mut self, group: GroupId, item: PendingCommand) {
+        if self.pending.count >= BUFFER_MAX || self.pending.bytes >= BUFFER_BYTES {
+            return self.reject(item, &ProposeError::Overloaded);
         }
-        if self.held.count == 0 {
-            self.held.behind = self.disk.newest();
-            self.held.since = Some(Instant::now());
+        if self.pending.count == 0 {
+            self.pending.awaited_write = self.disk.newest();
+            self.pending.since = Some(Instant::now());
         }
-        self.held.count += 1;
-        self.held.bytes += placing.cost();
-        self.held.by_group.entry(group).or_default().push(placing);
+        self.pending.count += 1;
+        self.pending.bytes += item.cost();
+        self.pending.by_group.entry(group).or_default().push(item);
     }
 
-    /// Begins a round with what waits, unless one is under way.
-    pub(super) fn place_held(&mut self) {
-        self.held.wake = None;
-        if self.held.count == 0 || self.waits_for_disk() {
+    /// Dispatches the buffered commands, unless they must wait for the previous batch or for
+    /// capacity.
+    pub(super) fn dispatch_pending(&mut self) {
+        self.pending.wake = None;
+        if self.pending.count == 0 || self.waits_for_disk() {
             return;
         }
-        if self.waits_for_room() {
-            self.held.wake = Some(Instant::now() + ROOM_LOOK);
+        if self.waits_for_capacity() {
+            self.pending.wake = Some(Instant::now() + CAPACITY_POLL_INTERVAL);
             return;
         }
-        match self.round_ends() {
-            Some(at) if self.is_round_open() && Instant::now() < at => self.held.wake = Some(at),
-            _ => self.place_all(),
+        match self.batch_deadline() {
+            Some(at) if self.is_batch_in_flight() && Instant::now() < at => {
+                self.pending.wake = Some(at);
+            }
+            _ => self.dispatch_batch(),
         }
     }
 
-    /// Whatever comes next comes after them, unless they wait for room.
-    pub(super) fn place_now(&mut self) {
-        if !self.waits_for_room() {
-            self.place_all();
+    /// Dispatches the buffered commands ahead of the next input, unless they wait for capacity.
+    pub(super) fn dispatch_now(&mut self) {
+        if !self.waits_for_capacity() {
+            self.dispatch_batch();
         }
     }
 
-    /// A leader's own disk is the pace of its groups.
+    /// Returns true if a leader's batch should wait for its own disk.
     fn waits_for_disk(&self) -> bool {
-        self.held.behind.is_some_and(|token| self.disk.awaits(token))
-            && self.held.bytes < HELD_BYTES
-            && self.held.by_group.keys().all(|group| self.leads(*group))
+        self.pending.awaited_write.is_some_and(|token| self.disk.awaits(token))
+            && self.pending.bytes < FULL_BATCH_BYTES
+            && self.pending.by_group.keys().all(|group| self.leads(*group))
     }
 
-    fn waits_for_room(&self) -> bool {
-        let is_new = self.held.since.is_some_and(|since| since.elapsed() < ROOM);
+    fn waits_for_capacity(&self) -> bool {
+        let is_new = self.pending.since.is_some_and(|since| since.elapsed() < CAPACITY_TIMEOUT);
         is_new && (!self.apply_backlog.is_empty() || self.waits_for_log())
     }
 
-    /// What others lead is for their logs.
+    /// The local WAL's capacity matters only for groups that this node leads.
     fn waits_for_log(&self) -> bool {
-        self.held.by_group.keys().any(|group| self.leads(*group))
-            && self.disk.is_crowded(self.held.bytes)
+        self.pending.by_group.keys().any(|group| self.leads(*group))
+            && self.disk.is_congested(self.pending.bytes)
     }
 
     fn leads(&self, group: GroupId) -> bool {
         self.multi.group(group).is_some_and(Raft::is_leader)
     }
 
-    fn is_round_open(&self) -> bool {
-        let is_open = |&(group, end): &(GroupId, Index)| {
+    fn is_batch_in_flight(&self) -> bool {
+        let is_uncommitted = |&(group, end): &(GroupId, Index)| {
             self.multi.group(group).is_some_and(|raft| raft.is_leader() && raft.commit() < end)
         };
-        let is_under_way = self.disk.is_writing()
+        let is_in_flight = self.disk.is_writing()
             || !self.forwards.is_empty()
-            || self.held.ends.iter().any(is_open);
-        is_under_way && self.held.bytes < HELD_BYTES
+            || self.pending.previous_ends.iter().any(is_uncommitted);
+        is_in_flight && self.pending.bytes < FULL_BATCH_BYTES
     }
 
-    /// When the last round keeps nobody waiting any longer.
-    fn round_ends(&self) -> Option<Instant> {
-        self.held.began.map(|began| began + ROUND)
+    /// Returns the time after which the previous batch no longer delays the next one.
+    fn batch_deadline(&self) -> Option<Instant> {
+        self.pending.previous_start.map(|previous_start| previous_start + MAX_BATCH_DELAY)
     }
 
-    fn place_all(&mut self) {
-        let began = Some(Instant::now());
-        let held = std::mem::replace(&mut self.held, Held { began, ..Held::default() });
+    fn dispatch_batch(&mut self) {
+        let previous_start = Some(Instant::now());
+        let pending = std::mem::replace(
+            &mut self.pending,
+            PendingProposals { previous_start, ..PendingProposals::default() },
+        );
         if !self.apply_backlog.is_empty() {
-            let all = held.by_group.into_values().flatten();
-            return all.for_each(|placing| self.decline(placing, &ProposeError::Overloaded));
+            let all = pending.by_group.into_values().flatten();
+            return all.for_each(|item| self.reject(item, &ProposeError::Overloaded));
         }
-        for (group, placing) in held.by_group {
+        for (group, batch) in pending.by_group {
             match self.multi.group(group).map(Raft::leader) {
                 Some(Some(leader)) if leader != self.multi.node() => {
-                    self.pass_on(leader, placing);
+                    self.forward_batch(leader, batch);
                 }
-                _ => self.place(group, placing),
+                _ => self.append_batch(group, batch),
             }
         }
     }
 
-    fn pass_on(&mut self, leader: NodeId, placing: Vec<Placing>) {
-        for placing in placing {
-            match placing {
-                // Whoever passed it on knows the new leader soon: once is enough. Or it was for
-                // this node's own time as the leader.
-                Placing::Forwarded { .. } | Placing::Own(Proposal { leading: Some(_), .. }) => {
-                    self.decline(placing, &ProposeError::NotLeader { leader: Some(leader) });
+    fn forward_batch(&mut self, leader: NodeId, batch: Vec<PendingCommand>) {
+        for item in batch {
+            match item {
+                // A command is forwarded at most once, since its sender soon learns the new leader.
+                // A term-bound command is never forwarded.
+                PendingCommand::Forwarded { .. }
+                | PendingCommand::Own(Proposal { leading: Some(_), .. }) => {
+                    self.reject(item, &ProposeError::NotLeader { leader: Some(leader) });
                 }
-                Placing::Own(proposal) => self.forward(leader, proposal),
+                PendingCommand::Own(proposal) => self.forward(leader, proposal),
             }
         }
     }
 
-    /// Gives commands their places in the log of a group that this node leads.
-    fn place(&mut self, group: GroupId, mut placing: Vec<Placing>) {
-        let late = |placing: &mut Placing| match placing {
-            Placing::Own(proposal) => self.is_in_time(proposal).is_err(),
-            Placing::Forwarded { .. } => false,
+    /// Appends commands to the log of a group that this node leads.
+    fn append_batch(&mut self, group: GroupId, mut batch: Vec<PendingCommand>) {
+        let stale = |item: &mut PendingCommand| match item {
+            PendingCommand::Own(proposal) => self.check_term(proposal).is_err(),
+            PendingCommand::Forwarded { .. } => false,
         };
-        // It led in another term when it took them.
-        let late: Vec<Placing> = placing.extract_if(.., late).collect();
-        for placing in late {
-            self.decline(placing, &ProposeError::NotLeader { leader: None });
+        // These commands are bound to an earlier term.
+        let stale: Vec<PendingCommand> = batch.extract_if(.., stale).collect();
+        for item in stale {
+            self.reject(item, &ProposeError::NotLeader { leader: None });
         }
-        let (taken, refused) = self.disk.admit(placing);
-        for (placing, error) in refused {
-            self.way.note(group, &error);
-            self.decline(placing, &error);
+        let (admitted, rejected) = self.disk.admit(batch);
+        for (item, error) in rejected {
+            self.step_down.note_rejection(group, &error);
+            self.reject(item, &error);
         }
-        if taken.is_empty() {
+        if admitted.is_empty() {
             return;
         }
-        let command = |placing: &Placing| match placing {
-            Placing::Own(proposal) => proposal.command.clone(),
-            Placing::Forwarded { forward, .. } => self.adopt.adopt(forward.command.clone()),
+        let command = |item: &PendingCommand| match item {
+            PendingCommand::Own(proposal) => proposal.command.clone(),
+            PendingCommand::Forwarded { forward, .. } => self.adopt.adopt(forward.command.clone()),
         };
-        let commands = taken.iter().map(command).collect();
-        let placed = match self.multi.touch(group) {
+        let commands = admitted.iter().map(command).collect();
+        let appended = match self.multi.touch(group) {
             Some(raft) => raft.propose(commands).map_err(ProposeError::from),
             None => Err(ProposeError::Stopped),
         };
-        match placed {
-            Ok(placed) => {
-                let last = Index(placed.first.0 + taken.len() as u64 - 1);
-                self.held.ends.push((group, last));
-                for (placing, index) in taken.into_iter().zip(placed.first.0..) {
-                    self.note_placed(placing, placed.term, Index(index));
+        match appended {
+            Ok(appended) => {
+                let last = Index(appended.first.0 + admitted.len() as u64 - 1);
+                self.pending.previous_ends.push((group, last));
+                for (item, index) in admitted.into_iter().zip(appended.first.0..) {
+                    self.note_appended(item, appended.term, Index(index));
                 }
             }
-            Err(error) => taken.into_iter().for_each(|placing| self.decline(placing, &error)),
+            Err(error) => admitted.into_iter().for_each(|item| self.reject(item, &error)),
         }
     }
 
-    fn note_placed(&mut self, placing: Placing, term: consensus::Term, index: Index) {
-        match placing {
-            Placing::Own(Proposal { group, reply, trace, since, .. }) => {
+    fn note_appended(&mut self, item: PendingCommand, term: consensus::Term, index: Index) {
+        match item {
+            PendingCommand::Own(Proposal { group, reply, trace, since, .. }) => {
                 if let Some(trace) = trace {
                     self.trace_entry(group, index, trace);
                 }
-                let waiter = Waiter::new((index, term), since, reply, trace);
+                let waiter = Waiter::new(index, term, since, reply, trace);
                 self.waiters.entry(group).or_default().push(waiter);
             }
-            Placing::Forwarded { from, forward } => {
+            PendingCommand::Forwarded { from, forward } => {
                 if let Ok(trace) = TraceContext::parse(&forward.trace) {
                     self.trace_entry(forward.group, index, trace);
                 }
@@ -265,37 +272,26 @@ impl Driver {
         }
     }
 
-    /// Nothing was done.
-    pub(super) fn decline(&mut self, placing: Placing, error: &ProposeError) {
-        match placing {
-            Placing::Own(proposal) => refuse(vec![proposal], error),
-            Placing::Forwarded { from, forward } => {
-                let outcome = ForwardOutcome::of(error);
+    /// Rejects a command that was not appended.
+    pub(super) fn reject(&mut self, item: PendingCommand, error: &ProposeError) {
+        match item {
+            PendingCommand::Own(proposal) => reject_all(vec![proposal], error),
+            PendingCommand::Forwarded { from, forward } => {
+                let outcome = super::forward::rejection(error);
                 self.frame_for(from).replies.push(ForwardReply { id: forward.id, outcome });
             }
         }
     }
 }
 
-pub(super) fn refuse(proposals: Vec<Proposal>, error: &ProposeError) {
+pub(super) fn reject_all(proposals: Vec<Proposal>, error: &ProposeError) {
     for proposal in proposals {
-        // The proposer may have left; then nobody is told.
+        // The proposer may have been cancelled.
         let _ = proposal.reply.send(Err(error.clone()));
     }
 }
 
-impl From<ProposeRefused> for ProposeError {
-    fn from(refused: ProposeRefused) -> Self {
-        match refused {
-            ProposeRefused::NotLeader { leader } => Self::NotLeader { leader },
-            // The next leader is about to be known.
-            ProposeRefused::Transferring => Self::NotLeader { leader: None },
-            ProposeRefused::Overloaded => Self::Overloaded,
-        }
-    }
-}
-
-/// What a command takes in the log.
+/// Returns the size of a command in the log.
 pub(super) fn cost(command: &[u8]) -> usize {
     command.len() + Entry::OVERHEAD
 }

@@ -1,31 +1,32 @@
-//! Linearizable reads: the group says from which index on, and they may begin once the machine here
-//! is that far.
+//! Linearizable reads (ReadIndex). Raft supplies a commit index, and the read proceeds once the
+//! local state machine has applied it.
 
 use std::collections::BTreeMap;
 
 use consensus::{GroupId, Index, ReadId};
 
 use super::{Driver, PendingRead};
-use crate::apply::{ApplyInput, Visit};
+use crate::apply::{ApplyInput, Callback};
 use crate::error::QueryError;
 
-/// Reads that may wait.
-const MAX: usize = 64 << 10;
+/// Maximum number of pending reads.
+const PENDING_MAX: usize = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct Reads {
     next: u64,
-    /// Reads that came together share an id.
+    /// Reads that arrive in the same iteration share one ID.
     open: BTreeMap<ReadId, Vec<PendingRead>>,
     waiting: usize,
 }
 
 impl Driver {
     pub(super) fn handle_reads(&mut self, group: GroupId, reads: Vec<PendingRead>) {
-        let is_full = self.reads.waiting + reads.len() > MAX || !self.apply_backlog.is_empty();
+        let is_full =
+            self.reads.waiting + reads.len() > PENDING_MAX || !self.apply_backlog.is_empty();
         match self.multi.touch(group) {
-            None => answer(reads, &Err(QueryError::Stopped)),
-            Some(_) if is_full => answer(reads, &Err(QueryError::Overloaded)),
+            None => complete(reads, &Err(QueryError::Stopped)),
+            Some(_) if is_full => complete(reads, &Err(QueryError::Overloaded)),
             Some(raft) => {
                 self.reads.next += 1;
                 let id = ReadId(self.reads.next);
@@ -40,23 +41,23 @@ impl Driver {
         let reads = self.reads.take(reads);
         let applied = self.applied.get(&group).map(|applied| *applied.borrow());
         if applied.is_some_and(|applied| index <= applied) {
-            return answer(reads, &Ok(()));
+            return complete(reads, &Ok(()));
         }
-        let visit: Visit = Box::new(move || answer(reads, &Ok(())));
-        self.hand_to_apply(ApplyInput::Visit { group, from: index, visits: vec![visit] });
+        let callback: Callback = Box::new(move || complete(reads, &Ok(())));
+        self.send_to_apply(ApplyInput::Callback { group, from: index, callbacks: vec![callback] });
     }
 
-    /// The group runs here no more.
-    pub(super) fn end_reads(&mut self, group: GroupId) {
-        let is_of_it = |reads: &Vec<PendingRead>| reads.iter().any(|read| read.group == group);
-        let open = self.reads.open.iter().filter(|(_, reads)| is_of_it(reads));
+    /// Fails the reads of a group that has stopped on this node.
+    pub(super) fn fail_group_reads(&mut self, group: GroupId) {
+        let is_for_group = |reads: &Vec<PendingRead>| reads.iter().any(|read| read.group == group);
+        let open = self.reads.open.iter().filter(|(_, reads)| is_for_group(reads));
         let ids: Vec<ReadId> = open.map(|(id, _)| *id).collect();
-        answer(self.reads.take(&ids), &Err(QueryError::Stopped));
+        complete(self.reads.take(&ids), &Err(QueryError::Stopped));
     }
 
     pub(super) fn fail_reads(&mut self, group: GroupId, reads: &[ReadId]) {
         let leader = self.leadership_of(group).leader;
-        answer(self.reads.take(reads), &Err(QueryError::NotLeader { leader }));
+        complete(self.reads.take(reads), &Err(QueryError::NotLeader { leader }));
     }
 }
 
@@ -68,9 +69,9 @@ impl Reads {
     }
 }
 
-fn answer(reads: Vec<PendingRead>, answer: &Result<(), QueryError>) {
+fn complete(reads: Vec<PendingRead>, result: &Result<(), QueryError>) {
     for read in reads {
-        // The reader may have left.
-        let _ = read.done.send(answer.clone());
+        // The reader may have been cancelled.
+        let _ = read.done.send(result.clone());
     }
 }

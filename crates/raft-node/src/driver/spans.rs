@@ -17,7 +17,7 @@ use crate::transport::Mark;
 
 /// Maximum number of open spans of each kind. Further entries are not traced.
 const MAX_OPEN: usize = 1024;
-/// How long a span waits for its entry.
+/// Maximum time that a span waits for its entry.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The open spans of this node.

@@ -10,9 +10,9 @@ use consensus::{Entry, EntryKind, GroupId, HardState, Index, Membership, NodeId,
 use storage::snapshot::SnapshotStore;
 use storage::{IoToken, RealFileSystem, SubmitError, Wal, Write};
 
-use crate::apply::snapshotter::Envelope;
-use crate::from_backup::SeedError;
+use crate::from_backup::ImportError;
 use crate::identity;
+use crate::snapshots::SnapshotFile;
 
 /// Poll interval while waiting for WAL capacity.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -35,12 +35,12 @@ impl Importer {
     /// # Errors
     ///
     /// Fails if the directory is in use or cannot be written.
-    pub fn open(data_dir: &Path, term: Term) -> Result<Self, SeedError> {
+    pub fn open(data_dir: &Path, term: Term) -> Result<Self, ImportError> {
         let file_system = Arc::new(RealFileSystem);
         let config = storage::Config { cache_bytes: 0, ..storage::Config::default() };
         let (wal, _recovery) = Wal::open(file_system.clone(), &data_dir.join("wal"), config)?;
         let snapshots = SnapshotStore::open(file_system, &data_dir.join("snapshots"))?;
-        let node = identity::load_or_draw(&RealFileSystem, data_dir)?.node;
+        let node = identity::load_or_generate(&RealFileSystem, data_dir)?.node;
         Ok(Self { wal, snapshots, node, term, submitted: IoToken::default() })
     }
 
@@ -62,10 +62,10 @@ impl Importer {
         index: Index,
         members: &Membership,
         encode: impl FnOnce(&mut dyn IoWrite) -> io::Result<()>,
-    ) -> Result<(), SeedError> {
+    ) -> Result<(), ImportError> {
         let term = self.term;
         self.snapshots.save_with(group, (index, term), |file| {
-            Envelope::write_head(members, file)?;
+            SnapshotFile::write_header(members, file)?;
             encode(file)
         })?;
         let hard_state = HardState { term, commit: index, ..HardState::default() };
@@ -86,7 +86,7 @@ impl Importer {
         &mut self,
         group: GroupId,
         payloads: Vec<(Index, Bytes)>,
-    ) -> Result<(), SeedError> {
+    ) -> Result<(), ImportError> {
         let entries = payloads.into_iter().map(|(index, payload)| {
             let kind = if payload.is_empty() { EntryKind::Blank } else { EntryKind::Command };
             Entry { term: self.term, index, kind, payload }
@@ -100,7 +100,7 @@ impl Importer {
     /// # Errors
     ///
     /// Fails if the WAL cannot be written.
-    pub async fn end(&mut self, group: GroupId) -> Result<(), SeedError> {
+    pub async fn end(&mut self, group: GroupId) -> Result<(), ImportError> {
         self.submit(vec![Write::Filled { group }]).await
     }
 
@@ -115,7 +115,7 @@ impl Importer {
         group: GroupId,
         index: Index,
         payload: Bytes,
-    ) -> Result<(), SeedError> {
+    ) -> Result<(), ImportError> {
         let term = self.term;
         let entries = vec![Entry { term, index, kind: EntryKind::Command, payload }];
         let hard_state = HardState { term, commit: index, ..HardState::default() };
@@ -128,14 +128,14 @@ impl Importer {
     /// # Errors
     ///
     /// Fails if the WAL cannot be written.
-    pub async fn finish(self) -> Result<(), SeedError> {
+    pub async fn finish(self) -> Result<(), ImportError> {
         let mut durable = self.wal.durable();
         let reached = durable.wait_for(|now| now.failed.is_some() || now.token >= self.submitted);
         let failure = reached.await.ok().and_then(|now| now.failed.clone());
-        failure.map_or(Ok(()), |error| Err(SeedError::Write(error)))
+        failure.map_or(Ok(()), |error| Err(ImportError::Write(error)))
     }
 
-    async fn submit(&mut self, writes: Vec<Write>) -> Result<(), SeedError> {
+    async fn submit(&mut self, writes: Vec<Write>) -> Result<(), ImportError> {
         loop {
             match self.wal.submit(writes.clone()) {
                 Err(SubmitError::QueueFull) => tokio::time::sleep(POLL_INTERVAL).await,

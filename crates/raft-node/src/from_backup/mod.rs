@@ -1,12 +1,12 @@
-//! Begins a group from a snapshot that did not come from its own log: a backup that is restored.
+//! Initializes a data directory from a backup.
 //!
-//! A directory for a cluster of several is *planted*: it holds the snapshot and the names and peer
-//! URLs of all founders, but no log, for the founders' ids are drawn with their directories and
-//! known to nobody else yet. When they start they meet, as founders do, and each of them lets the
-//! group begin with the same snapshot and the same members.
+//! A standalone node gets its snapshot and log directly. For a cluster, the restore is *staged*:
+//! each directory holds the snapshot and the names and peer URLs of all initial members, but no
+//! log, because the other node IDs are not known yet. At the first start the members bootstrap, and
+//! each initializes the group with the same snapshot and membership.
 
-pub(crate) mod import;
-pub(crate) mod timed_id;
+mod import;
+mod timed_id;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,46 +18,47 @@ use serde::{Deserialize, Serialize};
 use storage::snapshot::{Snapshot, SnapshotStore};
 use storage::{FileSystem, RealFileSystem, Wal, Write};
 
-use crate::Config;
-use crate::apply::snapshotter::Envelope;
 use crate::error::OpenError;
-use crate::groups::Groups;
+use crate::snapshots::SnapshotFile;
+
 use crate::identity::{self, Identity};
-use crate::membership::info::MemberInfo;
+use crate::membership::MemberInfo;
+pub use import::Importer;
+pub use timed_id::{assign_timed_id, time_of_id};
 
-/// Where a seeded group begins: as if its first entry, in the first term, had made the snapshot.
+/// The position of an initial snapshot: the first entry of the first term.
 const FIRST: (Index, Term) = (Index(1), Term(1));
-/// Holds what was planted, until the group has begun.
-const DIR: &str = "seed";
-/// Written last: without it nothing was planted.
-const FOUNDERS: &str = "founders.json";
-/// The longest list of founders, in bytes.
-const FOUNDERS_MAX: usize = 1 << 20;
+/// Holds a staged restore until the group is initialized.
+pub(crate) const STAGING_DIR: &str = "seed";
+/// Written last, so it marks the staged restore as complete.
+pub(crate) const MANIFEST: &str = "founders.json";
+/// Maximum size of the member list in bytes.
+const MANIFEST_MAX: usize = 1 << 20;
 
-/// Why a group was not seeded. The partly written directory cannot be started.
+/// Failure to initialize a group from a snapshot. The partly written directory cannot be started.
 #[derive(Debug, thiserror::Error)]
-pub enum SeedError {
-    /// The log did not open.
+pub enum ImportError {
+    /// The WAL cannot be opened.
     #[error(transparent)]
     Wal(#[from] storage::OpenError),
-    /// The snapshot was not written, or cannot be read.
+    /// The snapshot cannot be written or read.
     #[error(transparent)]
     Snapshot(#[from] storage::snapshot::SnapshotError),
-    /// The directory got no id.
+    /// The node ID cannot be stored.
     #[error(transparent)]
     Identity(#[from] OpenError),
-    /// The founders were not written, or cannot be read.
+    /// The list of initial members cannot be written or read.
     #[error("cannot access {}", path.display())]
     Founders {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         source: std::io::Error,
     },
-    /// The log took nothing.
+    /// The WAL rejected a write.
     #[error("the log in the new data directory rejected a write")]
     Submit(#[from] storage::SubmitError),
-    /// The log could not be made durable.
+    /// A WAL write or fsync failed.
     #[error("cannot write the log in the new data directory")]
     Write(#[source] Arc<storage::WriteError>),
 }
@@ -66,137 +67,97 @@ pub enum SeedError {
 /// every member computes it.
 pub type PrepareSnapshot = fn(Bytes, &Membership) -> Bytes;
 
-/// What was planted in a directory.
+/// The manifest of a staged restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seed {
-    /// What this node is called.
+pub struct StagedRestore {
+    /// This node's member name.
     pub name: String,
-    /// Peer URL of each founder by name, this one too.
+    /// Peer URL of each initial member by name, including this node.
     pub founders: BTreeMap<String, String>,
-    /// The same for all directories of one cluster.
+    /// Checksum and length of the snapshot, equal on all initial members.
     pub digest: String,
 }
 
-/// Fills an empty data directory so that `group` starts with this snapshot, with this node as its
-/// only member. Durable when it returns.
+/// Initializes an empty data directory so that `group` starts from `snapshot`, with this node as
+/// its only member. The result is durable on return.
 ///
 /// # Errors
 ///
-/// When the directory is in use or cannot be written.
-pub async fn seed(data_dir: &Path, group: GroupId, snapshot: Bytes) -> Result<(), SeedError> {
-    let config = Config::new(data_dir.to_owned());
-    let file_system = Arc::new(RealFileSystem);
-    let (wal, _recovery) = Wal::open(file_system.clone(), &data_dir.join("wal"), config.wal)?;
-    let snapshots = SnapshotStore::open(file_system, &data_dir.join("snapshots"))?;
-    let Identity { node, .. } = identity::load_or_draw(&RealFileSystem, data_dir)?;
-    let membership = Membership::of([(node, MemberInfo::default().encode())]);
-    begin(&wal, &snapshots, group, membership, snapshot).await
-}
-
-/// Fills an empty data directory for one of several founders. Durable when it returns.
-///
-/// # Errors
-///
-/// When the directory cannot be written.
-pub fn plant(
+/// Fails if the directory is in use or cannot be written.
+pub async fn restore_standalone(
     data_dir: &Path,
     group: GroupId,
-    (name, founders): (String, BTreeMap<String, String>),
     snapshot: Bytes,
-) -> Result<(), SeedError> {
-    let (dir, (index, term)) = (data_dir.join(DIR), FIRST);
-    let path = dir.join(FOUNDERS);
-    let failed = |source| SeedError::Founders { path: path.clone(), source };
+) -> Result<(), ImportError> {
+    let file_system = Arc::new(RealFileSystem);
+    let (wal, _recovery) =
+        Wal::open(file_system.clone(), &data_dir.join("wal"), storage::Config::default())?;
+    let snapshots = SnapshotStore::open(file_system, &data_dir.join("snapshots"))?;
+    let Identity { node, .. } = identity::load_or_generate(&RealFileSystem, data_dir)?;
+    let membership = Membership::of([(node, MemberInfo::default().encode())]);
+    write_initial_state(&wal, &snapshots, group, membership, snapshot).await
+}
+
+/// Stages `snapshot` in the empty data directory of member `name`, one of `initial_peers` (peer URL
+/// by name). The result is durable on return.
+///
+/// # Errors
+///
+/// Fails if the directory cannot be written.
+pub fn stage_restore(
+    data_dir: &Path,
+    group: GroupId,
+    name: String,
+    initial_peers: BTreeMap<String, String>,
+    snapshot: Bytes,
+) -> Result<(), ImportError> {
+    let (dir, (index, term)) = (data_dir.join(STAGING_DIR), FIRST);
+    let path = dir.join(MANIFEST);
+    let failed = |source| ImportError::Founders { path: path.clone(), source };
     RealFileSystem.create_dir_all(data_dir).map_err(failed)?;
-    identity::load_or_draw(&RealFileSystem, data_dir)?;
+    identity::load_or_generate(&RealFileSystem, data_dir)?;
     let digest = format!("{:08x}-{}", crc32c::crc32c(&snapshot), snapshot.len());
     let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir)?;
     store.save(group, &Snapshot { index, term, bytes: snapshot })?;
-    let seed = Seed { name, founders, digest };
-    let bytes = serde_json::to_vec(&seed).expect("serializing the initial members cannot fail");
+    let staged = StagedRestore { name, founders: initial_peers, digest };
+    let bytes = serde_json::to_vec(&staged).expect("serializing the initial members cannot fail");
     RealFileSystem.replace_file(&path, &bytes).map_err(failed)?;
     RealFileSystem.sync_dir(data_dir).map_err(failed)
 }
 
-impl Seed {
-    /// What was planted in a data directory, if the group has not begun yet.
+impl StagedRestore {
+    /// Reads the staged restore of a data directory. Returns `None` if there is none, or if the
+    /// group has been initialized.
     ///
     /// # Errors
     ///
-    /// When it cannot be read.
-    pub fn of(data_dir: &Path) -> Result<Option<Self>, SeedError> {
-        let path = data_dir.join(DIR).join(FOUNDERS);
-        let failed = |source| SeedError::Founders { path: path.clone(), source };
+    /// Fails if the manifest cannot be read.
+    pub fn of(data_dir: &Path) -> Result<Option<Self>, ImportError> {
+        let path = data_dir.join(STAGING_DIR).join(MANIFEST);
+        let failed = |source| ImportError::Founders { path: path.clone(), source };
         let read = || {
             let file = RealFileSystem.open(&path)?;
-            let mut bytes = vec![0; usize::try_from(file.size()?).unwrap_or(0).min(FOUNDERS_MAX)];
+            let mut bytes = vec![0; usize::try_from(file.size()?).unwrap_or(0).min(MANIFEST_MAX)];
             file.read_at(&mut bytes, 0)?;
             Ok(serde_json::from_slice(&bytes)?)
         };
         match read() {
             Err(error) if std::io::Error::kind(&error) == std::io::ErrorKind::NotFound => Ok(None),
-            seed => seed.map(Some).map_err(failed),
+            staged => staged.map(Some).map_err(failed),
         }
     }
 }
 
-impl Groups {
-    /// Lets a group begin with what was planted, and with these members, the same on each of them.
-    /// To be started afterwards.
-    ///
-    /// # Errors
-    ///
-    /// When the seed cannot be read, or the disk takes nothing.
-    pub async fn sow(&self, group: GroupId, members: Membership) -> Result<(), SeedError> {
-        self.sow_prepared(group, members, |snapshot, _| snapshot).await
-    }
-
-    /// Lets a new group start from `snapshot` instead of an empty state. Every initial member must
-    /// pass the same members and snapshot, and then start the group.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the snapshot or the log cannot be written.
-    pub async fn initialize(
-        &self,
-        group: GroupId,
-        members: Membership,
-        snapshot: Bytes,
-    ) -> Result<(), SeedError> {
-        begin(self.wal(), self.snapshots(), group, members, snapshot).await
-    }
-
-    pub(crate) async fn sow_prepared(
-        &self,
-        group: GroupId,
-        members: Membership,
-        prepare: PrepareSnapshot,
-    ) -> Result<(), SeedError> {
-        let dir = self.data_dir().join(DIR);
-        let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir)?;
-        if !self.has(group)
-            && let Some(snapshot) = store.load(group)?
-        {
-            let snapshot = prepare(snapshot.bytes, &members);
-            self.initialize(group, members, snapshot).await?;
-        }
-        let path = dir.join(FOUNDERS);
-        let remove = RealFileSystem.remove(&path).and_then(|()| RealFileSystem.sync_dir(&dir));
-        remove.map_err(|source| SeedError::Founders { path, source })?;
-        Ok(store.remove(group)?)
-    }
-}
-
-async fn begin(
+pub(crate) async fn write_initial_state(
     wal: &Wal,
     snapshots: &SnapshotStore,
     group: GroupId,
     members: Membership,
     snapshot: Bytes,
-) -> Result<(), SeedError> {
+) -> Result<(), ImportError> {
     let (index, term) = FIRST;
     snapshots.save_with(group, FIRST, |file| {
-        Envelope::write_head(&members, file)?;
+        SnapshotFile::write_header(&members, file)?;
         file.write_all(&snapshot)
     })?;
     let hard_state = HardState { term, commit: index, ..HardState::default() };
@@ -207,7 +168,7 @@ async fn begin(
     let mut durable = wal.durable();
     let reached = durable.wait_for(|durable| durable.failed.is_some() || token <= durable.token);
     match reached.await.ok().and_then(|durable| durable.failed.clone()) {
-        Some(error) => Err(SeedError::Write(error)),
+        Some(error) => Err(ImportError::Write(error)),
         None => Ok(()),
     }
 }

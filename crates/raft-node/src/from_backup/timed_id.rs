@@ -15,13 +15,13 @@ use crate::identity::{self, Identity};
 const TIME_MASK: u64 = (1 << 42) - 1;
 
 /// Gives a new, existing data directory a node ID that contains `unix_ms`. Call it before
-/// [`plant`](crate::plant).
+/// [`stage_restore`](crate::stage_restore).
 ///
 /// # Errors
 ///
 /// Fails if the directory cannot be written.
 pub fn assign_timed_id(data_dir: &Path, unix_ms: u64) -> Result<(), OpenError> {
-    let node = NodeId(identity::draw().0 & !TIME_MASK | unix_ms.clamp(1, TIME_MASK));
+    let node = NodeId(identity::random_node_id().0 & !TIME_MASK | unix_ms.clamp(1, TIME_MASK));
     identity::store(&RealFileSystem, data_dir, Identity { node, joined: None })
 }
 

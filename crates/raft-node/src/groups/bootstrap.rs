@@ -1,35 +1,39 @@
-//! How a group of several nodes begins.
+//! Cluster bootstrap: the initial members agree on their node IDs.
 //!
-//! Every founder knows the names and addresses of all, but not their ids, which were drawn when
-//! their data directories were made. So it asks each of them until all have answered, says whom it
-//! has met, and goes on asking until all say the same: one that lost its disk between two meetings
-//! is somebody else in the second. Then all write the same first entry. All of them are needed this once, not only a majority: otherwise a
-//! founder that lost its disk could found the group again, together with one that was late, while
-//! the others hold what they have acknowledged.
+//! Each initial member knows the names and addresses of the others, but not their IDs, which are
+//! generated with the data directories. It polls their identities, publishes a digest of the
+//! resulting membership, and continues until all publish the same digest. The second step is needed
+//! because a node that loses its disk between two polls returns with another ID. All members then
+//! write the same first entry.
 //!
-//! Who comes when the group is there already, as one of its members, still writes the same first
-//! entry: it has promised nothing yet. Who is not among its members lost its data, or never was one.
+//! Bootstrap needs all initial members, not only a majority. Otherwise a member that lost its disk
+//! could bootstrap the group again with a late one, while the others hold acknowledged writes.
+//!
+//! A member that arrives after the group has started still writes the same first entry, which is
+//! safe because it has not voted yet. A node that is not in the membership has lost its data or
+//! never was a member.
 
 use std::collections::BTreeMap;
 
-use consensus::{GroupId, Index, Membership, NodeId};
+use consensus::{GroupId, Membership, NodeId};
 use tokio::time::{Duration, Instant};
 
 use crate::groups::Groups;
-use crate::identity::NodeCard;
-use crate::membership::info::MemberInfo;
+use crate::identity::NodeDescriptor;
+use crate::membership::MemberInfo;
 
-/// Between two rounds of questions.
-const PAUSE: Duration = Duration::from_millis(100);
-/// What this node has agreed to is remembered: others may have acted on it.
-const SAID_MAX: usize = 64;
-/// How often it is said who is still missing.
-const SAY: Duration = Duration::from_secs(5);
+/// Interval between two polls of the other members.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of published memberships that are remembered, since peers may have acted on any
+/// of them.
+const PUBLISHED_MAX: usize = 64;
+/// Interval at which unreachable members are logged.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Why a group cannot be founded here.
+/// A permanent failure to bootstrap a group.
 #[derive(Debug, thiserror::Error)]
-pub enum FoundingError {
-    /// The group lives, and this node's data is not there any more.
+pub enum BootstrapError {
+    /// The group already exists, and this node has lost its data.
     #[error(
         "the cluster already exists, but this data directory does not hold the data of member \
          {name}; set data_dir to that member's own directory. If it is lost, remove the member \
@@ -37,141 +41,141 @@ pub enum FoundingError {
          cluster.initial_state = \"existing\""
     )]
     DataLost {
-        /// This node.
+        /// This node's name.
         name: String,
     },
-    /// Two founders gave the same id or the same name.
+    /// Two initial members have the same node ID.
     #[error(
         "members {0} and {1} have the same node ID; give each member its own name, peer URL and \
          data directory"
     )]
     Same(String, String),
-    /// A founder begins with something else.
+    /// Another initial member was restored from different data.
     #[error(
         "member {name} and this node have different initial data; restore all initial members from \
          the same backup, with the same member list and options"
     )]
     OtherSeed {
-        /// The other founder.
+        /// The other member's name.
         name: String,
     },
-    /// A founder calls itself something else.
+    /// The node at a configured URL has another name.
     #[error("the node at {url} is named {found}, not {expected}; correct cluster.initial_peers")]
     OtherName {
-        /// Where.
+        /// The peer URL.
         url: String,
-        /// As configured.
+        /// The configured name.
         expected: String,
-        /// As it says.
+        /// The name that the node reports.
         found: String,
     },
 }
 
 impl Groups {
-    /// Whether this node has entries or a snapshot of a group. A group that it has left, and one
-    /// that it is to be made a member of and has heard nothing of yet, it has not.
-    #[must_use]
-    pub fn has(&self, group: GroupId) -> bool {
-        self.wal().group(group).is_some_and(|state| state.last != Index::ZERO)
-            || self.snapshots().groups().is_ok_and(|groups| groups.contains(&group))
-    }
-
-    /// Agrees with the other founders, given by name and base URL of their peer listeners, on who
-    /// they are; `own` is among them, and begins with what has this digest, or with nothing. To be
-    /// given to [`start_with`](Self::start_with) on a node that has nothing of the group yet.
-    /// Waits until all have met the same.
+    /// Waits until all `initial_peers` (peer URL by name, including `own`) agree on the initial
+    /// membership. Pass the result to [`start_with`](Self::start_with).
+    ///
+    /// `backup_digest` identifies the restored backup, if any, and must be equal on all members.
     ///
     /// # Errors
     ///
-    /// When waiting would not help.
-    pub async fn meet_founders(
+    /// Fails if the members contradict each other, or if the group exists without this node.
+    pub async fn bootstrap_membership(
         &self,
         group: GroupId,
-        (own, seed): (&MemberInfo, Option<&str>),
-        founders: &BTreeMap<String, String>,
-    ) -> Result<Membership, FoundingError> {
-        let own = &self.told_by(own.clone());
-        let mut said: BTreeMap<String, Membership> = BTreeMap::new();
-        let mut say_at = Instant::now() + SAY;
+        own: &MemberInfo,
+        backup_digest: Option<&str>,
+        initial_peers: &BTreeMap<String, String>,
+    ) -> Result<Membership, BootstrapError> {
+        let own = &self.with_version(own.clone());
+        let mut published: BTreeMap<String, Membership> = BTreeMap::new();
+        let mut log_at = Instant::now() + LOG_INTERVAL;
         loop {
-            let is_time = say_at <= Instant::now();
-            let mut met = BTreeMap::from([(self.node(), own.clone())]);
-            let mut cards = Vec::with_capacity(founders.len());
-            for (name, url) in founders.iter().filter(|(name, _)| **name != own.name) {
+            let should_log = log_at <= Instant::now();
+            let mut discovered = BTreeMap::from([(self.node(), own.clone())]);
+            let mut descriptors = Vec::with_capacity(initial_peers.len());
+            for (name, url) in initial_peers.iter().filter(|(name, _)| **name != own.name) {
                 match self.transport().identify(url).await {
-                    Ok(card) => {
-                        self.check_founder(group, (own, seed), name, &card)?;
-                        if let Some(founded) = founded_with(group, &card, &said) {
-                            return Ok(founded);
+                    Ok(descriptor) => {
+                        self.check_peer(group, own, backup_digest, name, &descriptor)?;
+                        if let Some(started) = started_membership(group, &descriptor, &published) {
+                            return Ok(started);
                         }
-                        meet(&mut met, (name, url), &card)?;
-                        cards.push(card);
+                        add_member(&mut discovered, name, url, &descriptor)?;
+                        descriptors.push(descriptor);
                     }
-                    Err(error) if is_time => {
+                    Err(error) if should_log => {
                         tracing::info!(%name, %url, %error, "waiting for an initial member");
                     }
                     Err(_) => {}
                 }
             }
-            if met.len() == founders.len() {
+            if discovered.len() == initial_peers.len() {
                 let info = |(node, info): (NodeId, MemberInfo)| (node, info.encode());
-                let membership = Membership::of(met.into_iter().map(info));
+                let membership = Membership::of(discovered.into_iter().map(info));
                 let digest = digest(&membership);
-                let agree = |card: &NodeCard| agrees(group, card, &digest, &membership);
-                // What it has not said itself the others cannot have agreed to.
-                if said.contains_key(&digest) && cards.iter().all(agree) {
+                let agree =
+                    |descriptor: &NodeDescriptor| agrees(group, descriptor, &digest, &membership);
+                // The peers can agree only to a membership that this node has published.
+                if published.contains_key(&digest) && descriptors.iter().all(agree) {
                     return Ok(membership);
                 }
-                if said.len() == SAID_MAX {
-                    said.clear();
+                if published.len() == PUBLISHED_MAX {
+                    published.clear();
                 }
-                said.insert(digest.clone(), membership);
-                self.say_met(digest).await;
+                published.insert(digest.clone(), membership);
+                self.publish_bootstrap_digest(digest).await;
             }
-            if is_time {
-                say_at = Instant::now() + SAY;
+            if should_log {
+                log_at = Instant::now() + LOG_INTERVAL;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn check_founder(
+    fn check_peer(
         &self,
         group: GroupId,
-        (own, seed): (&MemberInfo, Option<&str>),
+        own: &MemberInfo,
+        backup_digest: Option<&str>,
         name: &str,
-        card: &NodeCard,
-    ) -> Result<(), FoundingError> {
-        match card.members(group) {
+        descriptor: &NodeDescriptor,
+    ) -> Result<(), BootstrapError> {
+        match descriptor.members(group) {
             Some(members) if !members.contains(&self.node()) => {
-                Err(FoundingError::DataLost { name: own.name.clone() })
+                Err(BootstrapError::DataLost { name: own.name.clone() })
             }
-            None if card.seed.as_deref() != seed => {
-                Err(FoundingError::OtherSeed { name: name.to_owned() })
+            None if descriptor.backup_digest.as_deref() != backup_digest => {
+                Err(BootstrapError::OtherSeed { name: name.to_owned() })
             }
             _ => Ok(()),
         }
     }
 }
 
-/// What a founder has begun the group with, if it has and this node has agreed to it: another
-/// founder may have lost its disk since, and be somebody else now.
-fn founded_with(
+/// Returns the membership with which a peer has already started the group, if this node published
+/// it too. It stays valid even if a third member has lost its disk since.
+fn started_membership(
     group: GroupId,
-    card: &NodeCard,
-    said: &BTreeMap<String, Membership>,
+    descriptor: &NodeDescriptor,
+    published: &BTreeMap<String, Membership>,
 ) -> Option<Membership> {
-    card.members(group)?;
-    said.get(card.met.as_ref()?).cloned()
+    descriptor.members(group)?;
+    published.get(descriptor.bootstrap_digest.as_ref()?).cloned()
 }
 
-/// A founder has met the same nodes. One that has the group for longer than it runs does not know
-/// any more whom it met: then they have to be members.
-fn agrees(group: GroupId, card: &NodeCard, digest: &str, membership: &Membership) -> bool {
-    let is_founded = card
+/// Returns true if a peer has published the same digest. A peer that has restarted since the
+/// bootstrap has no digest, so its membership must contain all initial members instead.
+fn agrees(
+    group: GroupId,
+    descriptor: &NodeDescriptor,
+    digest: &str,
+    membership: &Membership,
+) -> bool {
+    let has_all_voters = descriptor
         .members(group)
-        .is_some_and(|members| membership.voters.iter().all(|founder| members.contains(founder)));
-    card.met.as_deref() == Some(digest) || is_founded
+        .is_some_and(|members| membership.voters.iter().all(|voter| members.contains(voter)));
+    descriptor.bootstrap_digest.as_deref() == Some(digest) || has_all_voters
 }
 
 fn digest(membership: &Membership) -> String {
@@ -179,19 +183,20 @@ fn digest(membership: &Membership) -> String {
     format!("{:08x}-{}", crc32c::crc32c(&bytes), bytes.len())
 }
 
-fn meet(
-    met: &mut BTreeMap<NodeId, MemberInfo>,
-    (name, url): (&str, &str),
-    card: &NodeCard,
-) -> Result<(), FoundingError> {
-    let found = card.info.name.clone();
+fn add_member(
+    discovered: &mut BTreeMap<NodeId, MemberInfo>,
+    name: &str,
+    url: &str,
+    descriptor: &NodeDescriptor,
+) -> Result<(), BootstrapError> {
+    let found = descriptor.info.name.clone();
     if found != name {
         let (url, expected) = (url.to_owned(), name.to_owned());
-        return Err(FoundingError::OtherName { url, expected, found });
+        return Err(BootstrapError::OtherName { url, expected, found });
     }
-    let node = card.node().unwrap_or_default();
-    if let Some(other) = met.insert(node, card.info.clone()) {
-        return Err(FoundingError::Same(other.name, found));
+    let node = descriptor.node().unwrap_or_default();
+    if let Some(other) = discovered.insert(node, descriptor.info.clone()) {
+        return Err(BootstrapError::Same(other.name, found));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! One group, as its service holds it.
+//! The handle through which a service proposes to and reads from one Raft group.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, Weak};
@@ -10,55 +10,44 @@ use telemetry::trace;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Duration, Instant};
 
-use crate::apply::{ApplyInput, Visit};
-use crate::driver::{Control, Input, PendingRead, Proposal};
+use crate::apply::{ApplyInput, Callback};
 use crate::error::{ControlError, Failure, ProposeError, QueryError};
 use crate::groups::Shared;
+use crate::inbox::{Control, Input, Leadership, PendingRead, Proposal};
 use crate::snapshots::retained::below;
-use crate::state_machine::{StateMachine, enter};
+use crate::state_machine::{StateMachine, lock_machine};
 
-/// How long a call waits for somebody to lead.
-const LEADER_WAIT: Duration = Duration::from_secs(5);
+/// Maximum time that a call waits for a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One group. `M` is the machine it was started with.
+/// A handle to a Raft group with the state machine `M`.
 pub struct Group<M> {
     id: GroupId,
     applied: watch::Receiver<Index>,
     leadership: watch::Receiver<Leadership>,
-    /// Gone when the group has ended here.
+    /// Cannot be upgraded once the group has stopped on this node.
     machine: Weak<Mutex<M>>,
     shared: Arc<Shared>,
 }
 
-/// A command that is durable and applied.
+/// The result of a committed and applied command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied<R> {
-    /// Where it stands in the group's log.
+    /// The command's log index.
     pub index: Index,
-    /// What the machine answered.
+    /// The state machine's reply.
     pub reply: R,
 }
 
-/// Commands read back from the log.
+/// Commands read from the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadBack {
     /// The commands, in order.
     pub entries: Vec<Entry>,
-    /// Where to go on. Behind the last command there may have been others than commands.
+    /// The index at which to continue. It can skip entries that are not commands.
     pub next: Index,
-    /// The first index before `next` whose entry is gone: it has been compacted away.
+    /// The first index before `next` that was compacted away, if any.
     pub gap: Option<Index>,
-}
-
-/// Who leads a group, as far as this node knows.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Leadership {
-    /// The current term.
-    pub term: Term,
-    /// Nobody, or nobody known.
-    pub leader: Option<NodeId>,
-    /// This node.
-    pub is_here: bool,
 }
 
 impl<M> Clone for Group<M> {
@@ -74,46 +63,47 @@ impl<M> Clone for Group<M> {
 }
 
 impl<M: StateMachine> Group<M> {
-    pub(crate) fn new(
+    pub(super) fn new(
         id: GroupId,
-        (applied, leadership): (watch::Receiver<Index>, watch::Receiver<Leadership>),
+        applied: watch::Receiver<Index>,
+        leadership: watch::Receiver<Leadership>,
         machine: Weak<Mutex<M>>,
         shared: Arc<Shared>,
     ) -> Self {
         Self { id, applied, leadership, machine, shared }
     }
 
-    /// Which group this is.
+    /// Returns the group's ID.
     #[must_use]
     pub fn id(&self) -> GroupId {
         self.id
     }
 
-    /// The newest term that this node knows: higher after every restart of a leader.
+    /// Returns the highest term that this node has seen. It increases whenever a leader restarts.
     #[must_use]
     pub fn term(&self) -> Term {
         self.leadership.borrow().term
     }
 
-    /// Who leads, now and on every change.
+    /// Subscribes to leadership changes.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
 
-    /// Answers once the command is durable on a majority and applied here. Any member takes it;
-    /// while nobody leads, it waits a while.
+    /// Proposes a command and returns once it is committed and applied on this node. A follower
+    /// forwards it to the leader. Without a leader, the call waits up to 5 s for one.
     ///
     /// # Errors
     ///
-    /// [`ProposeError::Indeterminate`] when it may have been applied; every other error means
-    /// that nothing was done.
+    /// After [`ProposeError::Indeterminate`] the command may have been applied. After any other
+    /// error it was not.
     pub async fn propose(&self, command: Bytes) -> Result<Applied<M::Reply>, ProposeError> {
         self.propose_as(command, false).await
     }
 
-    /// Like [`propose`](Self::propose), for a small command that lets others go, such as an
-    /// acknowledgement or a delete: on a full disk it is taken as long as the log's reserve lasts.
+    /// Like [`propose`](Self::propose), for a small space-reclaiming command such as an ack or a
+    /// delete. A full disk accepts it while the WAL's reserve lasts.
     ///
     /// # Errors
     ///
@@ -128,14 +118,14 @@ impl<M: StateMachine> Group<M> {
         freeing: bool,
     ) -> Result<Applied<M::Reply>, ProposeError> {
         self.check_len(&command)?;
-        let deadline = Instant::now() + LEADER_WAIT;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             match self.propose_once(command.clone(), freeing, None).await {
-                // Nothing was done: it may be tried again when somebody leads.
+                // The command was not applied, so it is safe to retry.
                 Err(ProposeError::NotLeader { leader }) => {
-                    // In a box, as most commands never need the timers in it.
+                    // Boxed to keep the rarely used timers out of this future.
                     if Box::pin(self.wait_for_leader(deadline)).await.is_none() {
-                        return Err(match self.has_ended() {
+                        return Err(match self.has_stopped() {
                             true => ProposeError::Stopped,
                             false => ProposeError::NotLeader { leader },
                         });
@@ -154,17 +144,18 @@ impl<M: StateMachine> Group<M> {
         if len > max { Err(ProposeError::TooLarge { len, max }) } else { Ok(()) }
     }
 
-    /// Like [`propose`](Self::propose), but only while this node leads in this term: never passed
-    /// on to another leader, and waits for none. For commands that say what only the leader of that
-    /// term knows, such as who holds what: an entry of a term stands before every entry of a later
-    /// one, so what a deposed leader still knows cannot follow what its successor has written.
-    /// `freeing` as in [`propose_freeing`](Self::propose_freeing).
+    /// Like [`propose`](Self::propose), but only while this node is the leader of `term`. The
+    /// command is never forwarded, and the call does not wait for a leader.
+    ///
+    /// Use it for commands that depend on leader-local state, such as message leases. Entries are
+    /// ordered by term, so a deposed leader's command cannot follow those of its successor.
+    /// `freeing` marks a space-reclaiming command, as in
+    /// [`propose_freeing`](Self::propose_freeing).
     ///
     /// # Errors
     ///
-    /// [`ProposeError::NotLeader`] also when this node leads in another term by now, and when its
-    /// entry was replaced by its successor's; then nothing was done. Else as
-    /// [`propose`](Self::propose).
+    /// As [`propose`](Self::propose). Also returns [`ProposeError::NotLeader`] if this node now
+    /// leads in another term, or if a successor overwrote the entry.
     pub async fn propose_leading(
         &self,
         term: Term,
@@ -175,20 +166,19 @@ impl<M: StateMachine> Group<M> {
         self.propose_once(command, freeing, Some(term)).await
     }
 
-    /// The term in which this node leads, once it has applied everything that was committed before
-    /// that term and knows that nobody leads after it: from here on it may hand things out. `None`
-    /// if another node leads, or nobody, or if the lead was lost while this was found out. Costs
-    /// what a [`barrier`](Self::barrier) costs: one round of confirmations, no disk. Waits up to
-    /// 5 s for a majority.
+    /// Returns this node's term as leader, once a quorum has confirmed its leadership and it has
+    /// applied all entries of earlier terms. Returns `None` if it is not the leader or loses
+    /// leadership meanwhile.
     ///
-    /// It may be lost right after: what depends on it goes by
+    /// Costs one [`barrier`](Self::barrier): a round trip without disk I/O, for up to 5 s.
+    /// Leadership may be lost right afterwards, so dependent writes must use
     /// [`propose_leading`](Self::propose_leading).
     pub async fn leading(&self) -> Option<Term> {
         let before = *self.leadership.borrow();
         if !before.is_here {
             return None;
         }
-        self.barrier_once(Instant::now() + LEADER_WAIT).await.ok()?;
+        self.barrier_once(Instant::now() + LEADER_TIMEOUT).await.ok()?;
         (*self.leadership.borrow() == before).then_some(before.term)
     }
 
@@ -213,41 +203,41 @@ impl<M: StateMachine> Group<M> {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
         })?;
-        // Before the hand-over a failure is certain; after it, silence means unknown.
+        // Once the driver has the proposal, a dropped reply means that the outcome is unknown.
         let applied = outcome.await.map_err(|_| ProposeError::Indeterminate)??;
         let reply = applied.reply.downcast::<M::Reply>();
         Ok(Applied { index: applied.index, reply: *reply.expect("the group was started with M") })
     }
 
-    /// It takes part no more on this node: waiting here is in vain, others may lead it.
-    fn has_ended(&self) -> bool {
+    /// Returns true if the group has stopped on this node. It may still run on others.
+    fn has_stopped(&self) -> bool {
         self.leadership.has_changed().is_err()
     }
 
-    /// Waits until somebody leads, a moment at least: who is known may just have gone. `None` when
-    /// the time is over, or the group has ended here.
+    /// Waits for a leader. Returns `None` after `deadline`, or if the group has stopped on this
+    /// node.
     async fn wait_for_leader(&self, deadline: Instant) -> Option<()> {
-        /// Between two tries with the same leader.
-        const PAUSE: Duration = Duration::from_millis(20);
+        /// Minimum delay, because the known leader may just have failed.
+        const RETRY_DELAY: Duration = Duration::from_millis(20);
         let mut leadership = self.leadership.clone();
-        tokio::time::sleep(PAUSE).await;
-        // One who is known and cannot be reached is no reason to try for ever.
+        tokio::time::sleep(RETRY_DELAY).await;
+        // A known but unreachable leader must not cause endless retries.
         if Instant::now() >= deadline {
             return None;
         }
-        let known = leadership.wait_for(|now| now.leader.is_some());
-        tokio::time::timeout_at(deadline, known).await.ok()?.ok()?;
+        let elected = leadership.wait_for(|now| now.leader.is_some());
+        tokio::time::timeout_at(deadline, elected).await.ok()?.ok()?;
         Some(())
     }
 
-    /// Waits until this node has applied whatever was answered, anywhere, before the call: what is
-    /// read of its machine from then on is linearizable, on every member.
+    /// Read barrier (ReadIndex). Waits until this node has applied every write that any member
+    /// acknowledged before the call, so that subsequent reads are linearizable.
     ///
     /// # Errors
     ///
-    /// When nobody leads for a while, or the group does not run here.
+    /// Fails if there is no leader for 5 s, or if the group is not running on this node.
     pub async fn barrier(&self) -> Result<(), QueryError> {
-        let deadline = Instant::now() + LEADER_WAIT;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             match self.barrier_once(deadline).await {
                 Err(QueryError::NotLeader { leader }) => {
@@ -263,13 +253,13 @@ impl<M: StateMachine> Group<M> {
         let (done, outcome) = oneshot::channel();
         let input = Input::Read(PendingRead { group: self.id, done });
         self.shared.driver.send(input).await.map_err(|_| QueryError::Stopped)?;
-        let unanswered = || Ok(Err(QueryError::NotLeader { leader: None }));
+        let timed_out = || Ok(Err(QueryError::NotLeader { leader: None }));
         let outcome = tokio::time::timeout_at(deadline, outcome).await;
-        outcome.unwrap_or_else(|_| unanswered()).map_err(|_| QueryError::Stopped)?
+        outcome.unwrap_or_else(|_| timed_out()).map_err(|_| QueryError::Stopped)?
     }
 
-    /// Reads the state behind a [`barrier`](Self::barrier). Nothing is applied meanwhile: keep it
-    /// short, clone what is big.
+    /// Runs a linearizable read after a [`barrier`](Self::barrier). `read` blocks the apply task,
+    /// so it should be short and clone large values out.
     ///
     /// # Errors
     ///
@@ -282,12 +272,12 @@ impl<M: StateMachine> Group<M> {
         self.local(|machine| read(machine)).await
     }
 
-    /// Changes the part of the machine that is not replicated, with whatever is applied here. At
-    /// once, or where somebody else is at the machine, on the apply task: so no thread waits for it.
+    /// Runs `change` on the state machine without a barrier. It may modify only unreplicated state.
+    /// If the state machine is locked, `change` runs on the apply task, so that no thread blocks.
     ///
     /// # Errors
     ///
-    /// When the group does not run here.
+    /// Fails if the group is not running on this node.
     pub async fn local<R: Send + 'static>(
         &self,
         change: impl FnOnce(&mut M) -> R + Send + 'static,
@@ -296,25 +286,26 @@ impl<M: StateMachine> Group<M> {
         if let Ok(mut machine) = machine.try_lock() {
             return Ok(change(&mut machine));
         }
-        let (reply, answer) = oneshot::channel();
-        let visit: Visit = Box::new(move || {
-            // The caller may have left; then nobody is told.
-            let _ = reply.send(change(&mut enter(&machine)));
+        let (reply, result) = oneshot::channel();
+        let callback: Callback = Box::new(move || {
+            // The caller may have been cancelled.
+            let _ = reply.send(change(&mut lock_machine(&machine)));
         });
-        let input = ApplyInput::Visit { group: self.id, from: Index::ZERO, visits: vec![visit] };
-        // In a box, as most visits never come here.
+        let input =
+            ApplyInput::Callback { group: self.id, from: Index::ZERO, callbacks: vec![callback] };
+        // Boxed to keep the slow path out of this future.
         Box::pin(self.shared.apply.send(input)).await.map_err(|_| QueryError::Stopped)?;
-        answer.await.map_err(|_| QueryError::Stopped)
+        result.await.map_err(|_| QueryError::Stopped)
     }
 
-    /// Resolves when the group takes part no more on this node: it was removed, or it cannot go on
-    /// because its log or its machine is of no use. Never while the process stops on purpose.
+    /// Resolves when the group stops on this node, because it was removed or because its log or
+    /// state machine is unusable. Never resolves during a graceful shutdown.
     pub fn ended(&self) -> impl Future<Output = Failure> + Send + 'static {
         let (id, mut leadership) = (self.id, self.leadership.clone());
         let driver = self.shared.driver.downgrade();
         async move {
             while leadership.changed().await.is_ok() {}
-            // Else all groups end with the driver, which is another matter.
+            // If the driver has exited, all groups stop with it, and this group has not failed.
             if driver.upgrade().is_none_or(|driver| driver.is_closed()) {
                 std::future::pending::<()>().await;
             }
@@ -322,23 +313,23 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// A moment in the life of the group.
+    /// Returns the group's current Raft status.
     ///
     /// # Errors
     ///
-    /// When the group does not run here.
+    /// Fails if the group is not running on this node.
     pub async fn status(&self) -> Result<Status, ControlError> {
         self.control(Control::Status).await
     }
 
-    /// Changes the membership, but only while this node leads in this term: whoever decides on a
-    /// change looks at the group first, and what it saw may be wrong in any later term, also if
-    /// this node leads again. The answer says that the leader has begun; the change is through when
-    /// [`status`](Self::status) shows it committed and not joint.
+    /// Starts a membership change, but only while this node is the leader of `term`. The caller's
+    /// decision rests on what it observed in that term, and may be wrong in any later one.
+    ///
+    /// The change is complete when [`status`](Self::status) shows it committed and not joint.
     ///
     /// # Errors
     ///
-    /// When this node does not lead in this term, or the change makes no sense.
+    /// Fails if this node is not the leader of `term`, or if the change is invalid.
     pub async fn change(
         &self,
         term: Term,
@@ -347,19 +338,20 @@ impl<M: StateMachine> Group<M> {
         self.control(|done| Control::Change(term, changes, done)).await
     }
 
-    /// Hands leadership over.
+    /// Starts a leadership transfer to `to`.
     ///
     /// # Errors
     ///
-    /// When this node does not lead, or the other one cannot.
+    /// Fails if this node is not the leader, or if `to` is not a reachable voter.
     pub async fn transfer(&self, to: NodeId) -> Result<Result<(), TransferRefused>, ControlError> {
         self.control(|done| Control::Transfer(to, done)).await
     }
 
-    /// Hands leadership to whoever is best, if this node leads: before it stops.
+    /// Transfers leadership to the best successor, if this node is the leader. Call it before
+    /// shutdown.
     pub async fn resign(&self) {
         let input = Input::Control(self.id, Control::Resign);
-        // A driver that has ended leads nothing.
+        // Without a driver, this node leads nothing.
         let _ = self.shared.driver.send(input).await;
     }
 
@@ -392,44 +384,43 @@ impl<M: StateMachine> Group<M> {
         &self,
         control: impl FnOnce(oneshot::Sender<T>) -> Control,
     ) -> Result<T, ControlError> {
-        let (done, answer) = oneshot::channel();
+        let (done, result) = oneshot::channel();
         let input = Input::Control(self.id, control(done));
         self.shared.driver.send(input).await.map_err(|_| ControlError::Stopped)?;
-        answer.await.map_err(|_| ControlError::Stopped)
+        result.await.map_err(|_| ControlError::Stopped)
     }
 
-    /// Reads commands back from `from` on, up to `max_bytes` but at least one if there is one:
-    /// from memory if they are recent, else from the disk on a thread of its own.
+    /// Reads commands starting at `from`, up to `max_bytes` but at least one if any exists. Recent
+    /// entries come from the cache, older ones from disk on a blocking thread.
     ///
     /// # Errors
     ///
-    /// When the log is damaged there, by file and offset.
+    /// Fails if the log is corrupt. The error names the file and offset.
     pub async fn read(&self, from: Index, max_bytes: usize) -> Result<ReadBack, ReadError> {
-        let mut back = ReadBack { entries: Vec::new(), next: from, gap: None };
+        let mut result = ReadBack { entries: Vec::new(), next: from, gap: None };
         loop {
-            let found = self.read_all(back.next, max_bytes).await?;
+            let found = self.read_all(result.next, max_bytes).await?;
             if found.is_empty() {
-                return Ok(back);
+                return Ok(result);
             }
             for entry in found {
-                if entry.index != back.next {
-                    back.gap.get_or_insert(back.next);
+                if entry.index != result.next {
+                    result.gap.get_or_insert(result.next);
                 }
-                back.next = entry.index.next();
-                // Blanks and memberships stand in between and are nobody's business.
+                result.next = entry.index.next();
+                // Skip no-op and membership entries.
                 if entry.kind == EntryKind::Command {
-                    back.entries.push(entry);
+                    result.entries.push(entry);
                 }
             }
-            if !back.entries.is_empty() {
-                return Ok(back);
+            if !result.entries.is_empty() {
+                return Ok(result);
             }
         }
     }
 
-    /// Reads the commands at these indexes back, in ascending order whatever theirs, on a thread of
-    /// its own where they are not in memory. What has been compacted away, or is no command, is left
-    /// out. All of them are held in memory: ask for as many as that allows.
+    /// Reads the commands at `indexes` and returns them in ascending order. Compacted entries and
+    /// entries that are not commands are omitted. The caller must bound the memory of the result.
     ///
     /// # Errors
     ///
@@ -454,23 +445,22 @@ impl<M: StateMachine> Group<M> {
         Ok(entries)
     }
 
-    /// The entries that the machine reads ([`StateMachine::retained`]) and this node does not have:
-    /// none, where everything is as it should be. For who begins to lead, behind
-    /// [`leading`](Self::leading): if there are some, the copy is damaged. Takes as long as
-    /// `retained` does, on the apply task.
+    /// Returns the [retained](StateMachine::retained) entries that the local log lacks. Any such
+    /// entry means that the replica is corrupt, so a new leader checks this after
+    /// [`leading`](Self::leading). Blocks the apply task for as long as `retained` takes.
     ///
     /// # Errors
     ///
-    /// When the group does not run here.
+    /// Fails if the group is not running on this node.
     pub async fn missing(&self) -> Result<Vec<RangeInclusive<Index>>, QueryError> {
-        // As far as everything is here for sure: the machine may be further by then.
+        // Read first: the state machine may advance before `retained` runs.
         let applied = *self.applied().borrow();
         let retained = self.local(|machine| machine.retained()).await?;
         Ok(self.shared.wal.missing(self.id, &below(retained, applied)))
     }
 
-    /// Whether this node's log still lacks entries that the machine reads: until it has them, what is
-    /// read or proposed here waits.
+    /// Returns true while retained entries are being backfilled. Reads and proposals on this node
+    /// wait until then.
     #[must_use]
     pub fn is_filling(&self) -> bool {
         self.shared.wal.is_filling(self.id)
@@ -486,7 +476,7 @@ impl<M: StateMachine> Group<M> {
             .expect("the read task neither panics nor outlives the runtime")
     }
 
-    /// The highest applied index; wakes whoever waits for something new.
+    /// Subscribes to the highest applied index.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<Index> {
         self.applied.clone()

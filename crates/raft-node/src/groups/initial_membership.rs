@@ -1,32 +1,35 @@
-//! How a group begins on a node that has nothing of it yet.
+//! The initial membership of a group that has no data on this node yet.
 
 use consensus::{Membership, NodeId};
 
-/// What [`Groups::start_with`](crate::Groups::start_with) does where nothing is on disk. What is
-/// there goes before: a group that was started once, or left, begins no second time.
+/// Selects how [`Groups::start_with`](crate::Groups::start_with) initializes a group that has
+/// nothing on disk. Stored state takes precedence: a group that was started or left before is never
+/// bootstrapped again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Beginning {
-    /// A new group, founded by nodes whose ids all of them know, from a catalog for example. Every
-    /// founder has to be started with the same ones: each writes the same first entry, so that they
-    /// need not meet. Where they are reached is for [`Groups::know`](crate::Groups::know) to say.
+pub enum InitialMembership {
+    /// Bootstraps a group whose node IDs are known in advance, for example from a catalog. Every
+    /// initial member must be started with the same IDs. Each then writes the same first entry, so
+    /// they need no bootstrap protocol. Their addresses come from
+    /// [`Groups::set_peer_urls`](crate::Groups::set_peer_urls).
     Founders {
-        /// All of them, this node too. The order does not matter.
+        /// All initial members, including this node, in any order.
         of: Vec<NodeId>,
-        /// Who is to lead first: it campaigns at once, the others give it 150 to 300 ms.
+        /// The preferred first leader. It campaigns immediately; the others wait 150 to 300 ms.
         first: NodeId,
     },
-    /// A new group of founders that have met, with what
-    /// [`Groups::meet_founders`](crate::Groups::meet_founders) returned on each of them: names and
-    /// addresses stand in the membership itself. The one with the lowest id is to lead first.
+    /// Bootstraps a group with the result of
+    /// [`Groups::bootstrap_membership`](crate::Groups::bootstrap_membership), which includes names
+    /// and addresses. The member with the lowest ID is the preferred first leader.
     Met(Membership),
-    /// Begins empty and waits until a leader has made it a member, and says so. It neither votes
-    /// nor campaigns before.
+    /// Starts empty and waits for a leader to add this node. Until then it neither votes nor
+    /// campaigns.
     Member,
 }
 
-impl Beginning {
-    /// Who founds the group, nobody if it exists elsewhere; and who of them is to lead first.
-    pub(crate) fn founders(&self) -> (Membership, Option<NodeId>) {
+impl InitialMembership {
+    /// Returns the initial members, which are empty for an existing group, and the preferred first
+    /// leader.
+    pub(crate) fn resolve(&self) -> (Membership, Option<NodeId>) {
         match self {
             Self::Founders { of, first } => {
                 let voters = of.iter().copied().collect();
@@ -38,9 +41,9 @@ impl Beginning {
     }
 }
 
-impl From<Membership> for Beginning {
-    /// Without voters it is somebody else's group.
-    fn from(founders: Membership) -> Self {
-        if founders.voters.is_empty() { Self::Member } else { Self::Met(founders) }
+impl From<Membership> for InitialMembership {
+    /// A membership without voters selects [`InitialMembership::Member`].
+    fn from(membership: Membership) -> Self {
+        if membership.voters.is_empty() { Self::Member } else { Self::Met(membership) }
     }
 }

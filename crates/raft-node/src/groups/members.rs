@@ -1,82 +1,104 @@
-//! Carries a request to the leader and waits until it is through.
+//! Executes a membership request: forwards it to the leader and waits until it is committed.
 
-use consensus::{Index, NodeId, RoleName, Status};
-use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+use consensus::{GroupId, Index, NodeId, RoleName, Status};
 use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant};
 
-use crate::driver::{Control, Input, PendingRead};
+use super::Shared;
 use crate::error::QueryError;
+use crate::inbox::{Control, Input, PendingRead};
 use crate::membership::{
-    Begun, Changed, MemberError, MemberList, MemberRequest, Members, Rules, info_of,
+    ChangeLimits, Changed, MemberError, MemberList, MemberRequest, MembershipReply, MembershipRpc,
+    PendingChange, info_of,
 };
 use crate::transport::CallError;
 
-/// How long a leader is waited for, another change, or a learner that has nearly caught up.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a change may take to be committed.
-const THROUGH: Duration = Duration::from_secs(5);
-/// How long a leader that was asked may take in all.
-const PASS_ON: Duration = Duration::from_secs(12);
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(10);
+/// Maximum wait for a leader, for another change to finish, or for a learner that has nearly caught
+/// up.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum wait for a change to commit.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that the leader has to respond to a forwarded request.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A request as it travels to the leader.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Envelope {
-    /// Which group.
-    pub(crate) group: u64,
-    /// What is wanted; nothing: who the members are.
-    pub(crate) request: Option<MemberRequest>,
-    /// Whoever gets it may pass it on, once.
-    pub(crate) pass_on: bool,
+/// A handle to list and change the members of one group. Cheap to clone.
+#[derive(Clone)]
+pub struct Members {
+    pub(super) group: GroupId,
+    pub(super) shared: Arc<Shared>,
 }
 
-/// What is answered.
-pub(crate) type Outcome = Result<Changed, MemberError>;
-
 impl Members {
-    /// Changes the members, whichever member this node is, and answers when it is through.
+    pub(super) fn new(group: GroupId, shared: Arc<Shared>) -> Self {
+        Self { group, shared }
+    }
+
+    /// Generates a unique node ID for [`MemberRequest::Add`].
+    #[must_use]
+    pub fn new_id() -> NodeId {
+        crate::identity::random_node_id()
+    }
+
+    /// Returns this node's view of the committed membership.
     ///
     /// # Errors
     ///
-    /// When the request makes no sense, would do harm, or nobody leads.
-    pub async fn ask(&self, request: &MemberRequest) -> Result<Changed, MemberError> {
-        self.ask_or_pass_on(request, true).await
+    /// Fails if the group is not running on this node.
+    pub async fn list(&self) -> Result<MemberList, MemberError> {
+        let status = self.status().await?;
+        let (since, membership) = &status.settled;
+        Ok(MemberList::of(*since, membership))
     }
 
-    pub(crate) async fn ask_or_pass_on(&self, request: &MemberRequest, pass_on: bool) -> Outcome {
-        let deadline = Instant::now() + PATIENCE;
-        let mut asked = None;
+    /// Executes `request` from any member and returns once the change is complete.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request is invalid or would endanger the quorum, or if there is no leader.
+    pub async fn change(&self, request: &MemberRequest) -> Result<Changed, MemberError> {
+        self.execute_or_forward(request, true).await
+    }
+
+    pub(crate) async fn execute_or_forward(
+        &self,
+        request: &MemberRequest,
+        may_forward: bool,
+    ) -> MembershipReply {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut first_commit = None;
         loop {
             let status = self.status().await?;
             let outcome = match status.leader {
                 _ if status.role == RoleName::Leader => {
-                    let asked = *asked.get_or_insert(status.commit);
-                    self.lead(request, asked).await
+                    let first_commit = *first_commit.get_or_insert(status.commit);
+                    self.execute_as_leader(request, first_commit).await
                 }
-                Some(leader) if pass_on => self.pass_on(request, &status, leader).await,
+                Some(leader) if may_forward => self.forward(request, &status, leader).await,
                 _ => Err(MemberError::NoLeader),
             };
             match outcome {
-                Err(error) if error.may_pass() && Instant::now() < deadline => {
-                    tokio::time::sleep(LOOK).await;
+                Err(error) if error.is_transient() && Instant::now() < deadline => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                // Whoever led may be cut off by now, or removed: then the others know. But for who
-                // was a learner already, a renewal that was made looks like one that was not.
+                // The old leader may be partitioned or removed by now, so check the local
+                // membership. That cannot confirm a `Renew`, which leaves a learner's membership
+                // unchanged.
                 Err(MemberError::Indeterminate)
-                    if pass_on && !matches!(request, MemberRequest::Renew { .. }) =>
+                    if may_forward && !matches!(request, MemberRequest::Renew { .. }) =>
                 {
-                    return self.what_became(request).await;
+                    return self.resolve_indeterminate(request).await;
                 }
                 outcome => return outcome,
             }
         }
     }
 
-    /// Waits until this node sees that what was begun elsewhere is through.
-    async fn what_became(&self, request: &MemberRequest) -> Outcome {
-        let deadline = Instant::now() + THROUGH;
+    /// Waits until the local membership reflects a request whose outcome is unknown.
+    async fn resolve_indeterminate(&self, request: &MemberRequest) -> MembershipReply {
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
         while Instant::now() < deadline {
             let is_current = tokio::time::timeout_at(deadline, self.barrier()).await;
             let status = self.status().await?;
@@ -86,12 +108,12 @@ impl Members {
                 let (node, term) = (request.subject(membership), status.term);
                 return Ok(Changed { node, list: MemberList::of(*since, membership), term });
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(MemberError::Indeterminate)
     }
 
-    /// Everything that is committed now is known here afterwards.
+    /// Waits until this node has applied every entry that is committed now.
     async fn barrier(&self) -> Result<(), QueryError> {
         let (done, outcome) = oneshot::channel();
         let input = Input::Read(PendingRead { group: self.group, done });
@@ -107,25 +129,33 @@ impl Members {
         &self,
         control: impl FnOnce(oneshot::Sender<T>) -> Control,
     ) -> Result<T, MemberError> {
-        let (done, answer) = oneshot::channel();
+        let (done, result) = oneshot::channel();
         let input = Input::Control(self.group, control(done));
         self.shared.driver.send(input).await.map_err(|_| MemberError::Stopped)?;
-        answer.await.map_err(|_| MemberError::Stopped)
+        result.await.map_err(|_| MemberError::Stopped)
     }
 
-    async fn lead(&self, request: &MemberRequest, asked: Index) -> Outcome {
-        let rules = Rules { max_learners: self.shared.config.max_learners };
-        let wish = (request.clone(), asked, rules);
-        let begun = self.control(|done| Control::Members(Box::new(wish), done)).await??;
+    async fn execute_as_leader(
+        &self,
+        request: &MemberRequest,
+        first_commit: Index,
+    ) -> MembershipReply {
+        let limits = ChangeLimits { max_learners: self.shared.config.max_learners };
+        let change = (request.clone(), first_commit, limits);
+        let pending = self.control(|done| Control::Members(Box::new(change), done)).await??;
         match request {
-            MemberRequest::Transfer { to } => self.taken_over(*to).await,
-            _ => self.through(request, begun).await,
+            MemberRequest::Transfer { to } => self.await_transfer(*to).await,
+            _ => self.await_commit(request, pending).await,
         }
     }
 
-    /// Waits until the change is committed and not joint any more.
-    async fn through(&self, request: &MemberRequest, Begun { node, index }: Begun) -> Outcome {
-        let deadline = Instant::now() + THROUGH;
+    /// Waits until the change is committed and has left joint consensus.
+    async fn await_commit(
+        &self,
+        request: &MemberRequest,
+        PendingChange { node, index }: PendingChange,
+    ) -> MembershipReply {
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
         loop {
             let status = self.status().await?;
             let (since, membership) = &status.settled;
@@ -133,18 +163,18 @@ impl Members {
                 let list = MemberList::of(*since, membership);
                 return match request.is_done(&status, membership) {
                     true => Ok(Changed { node, list, term: status.term }),
-                    // Another leader has put something else there.
+                    // Another leader has overwritten the entry.
                     false => Err(MemberError::NoLeader),
                 };
             }
             if status.role != RoleName::Leader || Instant::now() >= deadline {
                 return Err(MemberError::Indeterminate);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn taken_over(&self, to: NodeId) -> Outcome {
+    async fn await_transfer(&self, to: NodeId) -> MembershipReply {
         let election = Duration::from_millis(self.shared.config.election_ms);
         let deadline = Instant::now() + election * 3;
         loop {
@@ -154,37 +184,32 @@ impl Members {
                 let list = MemberList::of(*since, membership);
                 return Ok(Changed { node: to, list, term: status.term });
             }
-            let goes_on = status.role == RoleName::Leader && Instant::now() >= deadline;
-            if goes_on || deadline + election <= Instant::now() {
+            let is_still_leader = status.role == RoleName::Leader && Instant::now() >= deadline;
+            if is_still_leader || deadline + election <= Instant::now() {
                 return Err(MemberError::NotTaken { node: to });
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn pass_on(&self, request: &MemberRequest, status: &Status, leader: NodeId) -> Outcome {
+    async fn forward(
+        &self,
+        request: &MemberRequest,
+        status: &Status,
+        leader: NodeId,
+    ) -> MembershipReply {
         let url = info_of(&status.membership, leader).peer_url;
-        let envelope =
-            Envelope { group: self.group.0, request: Some(request.clone()), pass_on: false };
-        let told = self.shared.transport.ask(&url, Some(leader), &envelope, PASS_ON).await;
-        match told {
+        let rpc = MembershipRpc {
+            group: self.group.0,
+            request: Some(request.clone()),
+            may_forward: false,
+        };
+        let response =
+            self.shared.transport.members(&url, Some(leader), &rpc, FORWARD_TIMEOUT).await;
+        match response {
             Ok(outcome) => outcome,
             Err(CallError::NotSent(_)) => Err(MemberError::NoLeader),
             Err(CallError::Broken(_)) => Err(MemberError::Indeterminate),
-        }
-    }
-}
-
-impl MemberError {
-    /// The same request may be taken a moment later.
-    fn may_pass(&self) -> bool {
-        match self {
-            Self::NoLeader | Self::InFlight => true,
-            // As close as etcd asks for; the rest is a matter of a moment.
-            Self::Behind { matched, needed, reachable, .. } => {
-                *reachable && needed.0 / 10 * 9 <= matched.0
-            }
-            _ => false,
         }
     }
 }

@@ -1,35 +1,27 @@
-//! Requests that other nodes have passed on, and those of nodes that are not members yet.
+//! Handlers of the JSON peer endpoints: membership requests and history queries.
 
-use std::pin::Pin;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::problem::Code;
-use bytes::Bytes;
 use consensus::GroupId;
-use http::Response;
+use tokio::sync::oneshot;
 
-use super::members::{Envelope, Outcome};
-use crate::groups;
-use crate::membership::{Changed, MemberList, Members};
-use crate::transport::{PeerBody, json, problem};
+use super::{Members, Shared};
+use crate::inbox::Input;
+use crate::membership::{Changed, MemberList, MembershipReply, MembershipRpc};
+use crate::transport::history::{GroupPosition, Query, Report, Summary};
+use crate::transport::{JsonHandler, json, problem};
 
-/// What a peer is answered, some time.
-pub(crate) type Answer = Pin<Box<dyn Future<Output = Response<PeerBody>> + Send>>;
-/// Answers the body of a request.
-pub(crate) type Asked = Arc<dyn Fn(Bytes) -> Answer + Send + Sync>;
-
-/// Answers for all groups of a process.
-pub(crate) fn asked(shared: Arc<groups::Shared>) -> Asked {
+/// Returns the handler of `POST /peer/v1/members`, which followers and joining nodes call.
+pub(super) fn members_handler(shared: Arc<Shared>) -> JsonHandler {
     Arc::new(move |body| {
         let shared = shared.clone();
         Box::pin(async move {
-            match serde_json::from_slice::<Envelope>(&body) {
-                Ok(envelope) => {
-                    let outcome = carry_out(shared, envelope).await;
-                    json(
-                        &serde_json::to_value(outcome)
-                            .expect("serializing the outcome cannot fail"),
-                    )
+            match serde_json::from_slice(&body) {
+                Ok(rpc) => {
+                    let reply = execute(shared, rpc).await;
+                    json(&serde_json::to_value(reply).expect("a reply is always serializable"))
                 }
                 Err(error) => {
                     problem(Code::InvalidJson, format!("invalid membership request: {error}"))
@@ -39,11 +31,11 @@ pub(crate) fn asked(shared: Arc<groups::Shared>) -> Asked {
     })
 }
 
-async fn carry_out(shared: Arc<groups::Shared>, envelope: Envelope) -> Outcome {
-    let Envelope { group, request, pass_on } = envelope;
+async fn execute(shared: Arc<Shared>, rpc: MembershipRpc) -> MembershipReply {
+    let MembershipRpc { group, request, may_forward } = rpc;
     let members = Members::new(GroupId(group), shared.clone());
     match request {
-        Some(request) => members.ask_or_pass_on(&request, pass_on).await,
+        Some(request) => members.execute_or_forward(&request, may_forward).await,
         None => {
             let status = members.status().await?;
             let (since, membership) = &status.settled;
@@ -51,4 +43,38 @@ async fn carry_out(shared: Arc<groups::Shared>, envelope: Envelope) -> Outcome {
             Ok(Changed { node: shared.node, list, term: status.term })
         }
     }
+}
+
+/// Returns the handler of `POST /peer/v1/history`.
+pub(super) fn history_handler(shared: Arc<Shared>) -> JsonHandler {
+    Arc::new(move |body| {
+        let shared = shared.clone();
+        Box::pin(async move {
+            let query = match serde_json::from_slice(&body) {
+                Ok(query) => query,
+                Err(error) => return problem(Code::InvalidJson, format!("invalid query: {error}")),
+            };
+            match report(&shared, query).await {
+                Some(report) => {
+                    json(&serde_json::to_value(report).expect("a report is always serializable"))
+                }
+                None => problem(Code::NotFound, "this node is stopping or keeps no history"),
+            }
+        })
+    })
+}
+
+async fn report(shared: &Shared, query: Query) -> Option<Report> {
+    let summary = Summary::clone(&*shared.summary.load_full()?);
+    let watermark = shared.transport.watermarks().peers().get(&query.node).copied();
+    let mut groups = Vec::new();
+    if query.is_rolled_back {
+        let (done, positions) = oneshot::channel();
+        shared.driver.send(Input::Positions { node: query.node, done }).await.ok()?;
+        groups = positions.await.ok()?;
+        let running: BTreeSet<GroupId> = groups.iter().map(|position| position.group).collect();
+        let stopped = shared.wal.groups().into_iter().filter(|group| !running.contains(group));
+        groups.extend(stopped.filter_map(|group| GroupPosition::of_stored(group, &shared.wal)));
+    }
+    Some(Report { node: shared.node, summary, watermark, groups })
 }

@@ -2,11 +2,10 @@
 
 use consensus::{EntryKind, GroupId, Index, Term};
 
-use crate::apply::snapshotter::Envelope;
 use crate::error::StartError;
 use crate::groups::Groups;
-use crate::state_machine::StateMachine;
-use crate::state_machine::snapshot_data::SnapshotData;
+use crate::snapshots::SnapshotFile;
+use crate::state_machine::{SnapshotData, StateMachine};
 
 /// Bytes of log per read.
 const READ_BYTES: usize = 1 << 20;
@@ -34,8 +33,8 @@ impl Groups {
         let loaded = loaded.map_err(|source| StartError::Snapshot { group, source })?;
         let mut next = Index(1);
         if let Some((index, _, data)) = loaded {
-            Envelope::decode(data)
-                .and_then(|envelope| machine.restore_from(&envelope.machine))
+            SnapshotFile::decode(data)
+                .and_then(|contents| machine.restore_from(&contents.machine))
                 .map_err(|source| StartError::Restore { group, source })?;
             next = index.next();
         }

@@ -1,33 +1,33 @@
-//! What every member of a group knows of every other one.
+//! Member metadata, stored in the Raft membership.
 
 use bytes::Bytes;
 use consensus::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Name and addresses of a member, kept in the membership itself: who has the log knows where the
-/// others are.
+/// The name and addresses of a member. They are part of the membership, so the log is enough to
+/// locate the peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
-    /// Chosen by the operator.
+    /// The name chosen by the operator.
     pub name: String,
-    /// Where other members reach it: `http://host:port`.
+    /// The URL that other members dial: `http://host:port`.
     pub peer_url: String,
-    /// Further addresses that the operator gave. They are shown and not dialled.
+    /// Additional peer URLs. They are listed but never dialed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_peer_urls: Vec<String>,
-    /// Where users reach it.
+    /// The URLs for clients.
     pub client_urls: Vec<String>,
-    /// It was added and has not come yet.
+    /// The member was added but has not joined yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_awaited: bool,
-    /// It becomes a voter by itself when it has caught up.
+    /// The member is a learner that is promoted automatically once it has caught up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_to_vote: bool,
-    /// The life of the data directory that has claimed the place of an added member. A founder's
-    /// id is its life.
+    /// The incarnation ID of the data directory that claimed this member slot. `None` for an
+    /// initial member, whose node ID serves that purpose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<NodeId>,
-    /// The newest version of commands that it applies. 0: the first.
+    /// The newest command version that the member can apply. The first version is 0.
     #[serde(default, skip_serializing_if = "is_first")]
     pub commands: u32,
 }
@@ -37,19 +37,20 @@ fn is_first(version: &u32) -> bool {
 }
 
 impl MemberInfo {
-    /// As it stands in a membership.
+    /// Encodes the metadata for a membership entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         serde_json::to_vec(self).expect("serializing member information cannot fail").into()
     }
 
-    /// What [`encode`](Self::encode) has written. `None` for a member without addresses.
+    /// Decodes the output of [`encode`](Self::encode). Returns `None` for a member without
+    /// metadata.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
     }
 
-    /// All addresses for other members, the one that is dialled first.
+    /// Returns all peer URLs, starting with the one that is dialed.
     #[must_use]
     pub fn peer_urls(&self) -> Vec<String> {
         let first = std::iter::once(&self.peer_url).filter(|url| !url.is_empty());
@@ -62,16 +63,16 @@ impl MemberInfo {
         self.more_peer_urls = more.to_vec();
     }
 
-    /// With what the member says about itself. Where others reach it is for the operator to say,
-    /// unless nobody has, or there are no others.
-    pub(crate) fn announced(&self, told: &Self, is_alone: bool) -> Self {
+    /// Returns this metadata updated with a member's own announcement. The operator controls the
+    /// peer URL, so it changes only if it is unset or the member is alone.
+    pub(crate) fn announced(&self, announcement: &Self, is_alone: bool) -> Self {
         let mut info = self.clone();
-        info.name.clone_from(&told.name);
-        info.client_urls.clone_from(&told.client_urls);
-        info.commands = told.commands;
+        info.name.clone_from(&announcement.name);
+        info.client_urls.clone_from(&announcement.client_urls);
+        info.commands = announcement.commands;
         info.is_awaited = false;
         if info.peer_url.is_empty() || is_alone {
-            info.set_peer_urls(&told.peer_urls());
+            info.set_peer_urls(&announcement.peer_urls());
         }
         info
     }

@@ -1,80 +1,68 @@
-//! Brings the entries that a snapshot's machine reads into this node's log, from another member's.
+//! Backfill: copies the retained entries of a fetched snapshot from other members into the local
+//! log.
 //!
-//! Piece by piece, each durable before the next is asked for, no faster than allowed, and from
-//! whoever of the members has them. What has come counts also when the process ends: it goes on
-//! with the rest.
+//! Entries arrive in throttled chunks from any member that has them. Each chunk is durable before
+//! the next is read, so a restarted process resumes where it stopped.
 //!
-//! A member may have dropped some of them since: then what settled them stands in its log, and so
-//! in the log of whoever leads next, before anything that this copy could be asked for. So entries
-//! that a member with everything committed up to the snapshot does not have are not missed.
+//! The source may have compacted some of the entries away. The commands that released them are then
+//! committed, so this replica applies them before it serves any request for those entries. It is
+//! therefore safe to skip an entry that a source which has applied the snapshot's index lacks.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use consensus::{GroupId, Index, NodeId, Ticket};
+use consensus::{GroupId, Index, NodeId};
 use storage::{Entry, SubmitError, Wal, Write};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::Semaphore;
 use tokio::time::Duration;
 
-use crate::driver::Input;
-use crate::transport::{RANGES_MAX, Transport};
+use crate::transport::{EntriesError, RANGES_MAX, Transport};
 
-/// Groups that are filled at a time.
+/// Maximum number of groups that are backfilled concurrently.
 const CONCURRENT_MAX: usize = 4;
-/// Bytes of entries in one write.
-const PIECE_BYTES: usize = 1 << 20;
-/// Before nobody who had nothing to give is asked again, and before the log is tried again.
-const RETRY: Duration = Duration::from_millis(200);
+/// Bytes of entries per WAL write.
+const CHUNK_BYTES: usize = 1 << 20;
+/// Delay after a source has made no progress, or after the WAL had no capacity.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// What one group needs.
-pub(crate) struct Fill {
+/// The entries that one group lacks.
+pub(crate) struct BackfillJob {
     pub(crate) group: GroupId,
-    pub(crate) ticket: Ticket,
-    /// The log goes on here.
+
+    /// The first index after the snapshot.
     pub(crate) next: Index,
     pub(crate) missing: Vec<RangeInclusive<Index>>,
-    /// Who may have it.
+    /// The members to fetch from, in order of preference.
     pub(crate) sources: Vec<NodeId>,
 }
 
-/// Fills logs. Cloned for each group.
+/// Runs backfill jobs. Clones share the concurrency limit.
 #[derive(Clone)]
-pub(crate) struct Filler {
+pub(crate) struct Backfiller {
     wal: Wal,
     transport: Transport,
-    inputs: mpsc::WeakSender<Input>,
     permits: Arc<Semaphore>,
 }
 
-impl Filler {
-    pub(crate) fn new(wal: Wal, transport: Transport, inputs: mpsc::WeakSender<Input>) -> Self {
+impl Backfiller {
+    pub(crate) fn new(wal: Wal, transport: Transport) -> Self {
         let permits = Arc::new(Semaphore::new(CONCURRENT_MAX));
-        Self { wal, transport, inputs, permits }
+        Self { wal, transport, permits }
     }
 
-    /// Fills a group, however long it takes.
-    pub(crate) async fn run(&self, fill: Fill) {
-        let Ok(_permit) = self.permits.acquire().await else { return };
-        if self.is_reset(&fill).await.is_none() {
-            return;
-        }
-        let mut work = Work { filler: self, fill };
-        if work.run().await.is_none() {
-            return;
-        }
-        let Work { fill: Fill { group, ticket, .. }, .. } = work;
-        if let Some(inputs) = self.inputs.upgrade() {
-            // The driver may have ended.
-            let _ = inputs.send(Input::Filled { group, ticket }).await;
-        }
+    /// Fetches all missing entries, retrying indefinitely. Returns `None` if the job was abandoned.
+    pub(crate) async fn run(&self, job: BackfillJob) -> Option<()> {
+        let _permit = self.permits.acquire().await.ok()?;
+        self.wait_for_reset(&job).await?;
+        RunningJob { backfiller: self, job }.run().await
     }
 
-    /// Waits until the log begins behind the snapshot.
-    async fn is_reset(&self, fill: &Fill) -> Option<()> {
+    /// Waits until the log has been reset to continue after the snapshot.
+    async fn wait_for_reset(&self, job: &BackfillJob) -> Option<()> {
         let mut durable = self.wal.durable();
         loop {
-            let state = self.wal.group(fill.group);
-            if state.is_some_and(|state| state.filling && state.first == fill.next) {
+            let state = self.wal.group(job.group);
+            if state.is_some_and(|state| state.filling && state.first == job.next) {
                 return Some(());
             }
             durable.changed().await.ok()?;
@@ -82,56 +70,57 @@ impl Filler {
     }
 }
 
-struct Work<'a> {
-    filler: &'a Filler,
-    fill: Fill,
+struct RunningJob<'a> {
+    backfiller: &'a Backfiller,
+    job: BackfillJob,
 }
 
-impl Work<'_> {
-    /// `None` if the log does not take it any more: it was reset anew, or removed.
+impl RunningJob<'_> {
+    /// Returns `None` if the WAL rejects the entries because the log was reset again or removed.
     async fn run(&mut self) -> Option<()> {
-        let mut turn = 0;
-        while !self.fill.missing.is_empty() {
-            let Some(&source) = self.fill.sources.get(turn % self.fill.sources.len().max(1)) else {
-                // Nobody else is a member: there is nothing to wait for.
-                tracing::error!(group = %self.fill.group, "no peer can supply the entries that the \
+        let mut attempt = 0;
+        while !self.job.missing.is_empty() {
+            let Some(&source) = self.job.sources.get(attempt % self.job.sources.len().max(1))
+            else {
+                // The group has no other member.
+                tracing::error!(group = %self.job.group, "no peer can supply the entries that the \
                     snapshot refers to");
                 return None;
             };
-            let before = self.fill.missing.len();
-            let got = self.take_from(source).await?;
-            if let Err(cause) = got {
-                tracing::info!(group = %self.fill.group, peer = %source, %cause, "cannot fetch log \
+            let before = self.job.missing.len();
+            let fetched = self.fetch_from(source).await?;
+            if let Err(cause) = fetched {
+                tracing::info!(group = %self.job.group, peer = %source, %cause, "cannot fetch log \
                     entries; retrying");
-                turn += 1;
-                if before == self.fill.missing.len() {
-                    tokio::time::sleep(RETRY).await;
+                attempt += 1;
+                if before == self.job.missing.len() {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
         Some(())
     }
 
-    /// Asks a member for some of what is missing, and writes it.
-    async fn take_from(&mut self, source: NodeId) -> Option<Result<(), FillError>> {
-        let (group, through) = (self.fill.group, Index(self.fill.next.0 - 1));
-        let count = self.fill.missing.len().min(RANGES_MAX);
-        let asked = &self.fill.missing[..count];
-        let last = *asked[count - 1].end();
-        let answer = self.filler.transport.entries(source, group, through, asked).await;
-        let mut answer = match answer {
-            Ok(answer) => answer,
-            Err(error) => return Some(Err(error.into())),
+    /// Fetches and writes one batch of missing ranges from `source`.
+    async fn fetch_from(&mut self, source: NodeId) -> Option<Result<(), EntriesError>> {
+        let (group, through) = (self.job.group, Index(self.job.next.0 - 1));
+        let count = self.job.missing.len().min(RANGES_MAX);
+        let ranges = &self.job.missing[..count];
+        let last = *ranges[count - 1].end();
+        let response = self.backfiller.transport.entries(source, group, through, ranges).await;
+        let mut response = match response {
+            Ok(response) => response,
+            Err(error) => return Some(Err(error)),
         };
         loop {
-            let mut piece: Vec<Entry> = Vec::new();
+            let mut chunk: Vec<Entry> = Vec::new();
             let mut bytes = 0;
             let end = loop {
-                match answer.next().await {
+                match response.next().await {
                     Ok(Some(entry)) => {
                         bytes += entry.cost();
-                        piece.push(entry);
-                        if bytes >= PIECE_BYTES {
+                        chunk.push(entry);
+                        if bytes >= CHUNK_BYTES {
                             break Ok(false);
                         }
                     }
@@ -139,32 +128,32 @@ impl Work<'_> {
                     Err(error) => break Err(error),
                 }
             };
-            if let Some(newest) = piece.last().map(|entry| entry.index) {
-                self.write(piece, bytes).await?;
+            if let Some(newest) = chunk.last().map(|entry| entry.index) {
+                self.write(chunk, bytes).await?;
                 self.drop_through(newest);
             }
             match end {
                 Ok(false) => {}
-                // What has not come is settled there.
+                // The source no longer retains the entries that it did not send.
                 Ok(true) => {
                     self.drop_through(last);
                     return Some(Ok(()));
                 }
-                Err(error) => return Some(Err(error.into())),
+                Err(error) => return Some(Err(error)),
             }
         }
     }
 
-    /// Durable when it returns.
+    /// Returns once the entries are durable.
     async fn write(&mut self, entries: Vec<Entry>, bytes: usize) -> Option<()> {
-        self.filler.transport.taken().take(bytes).await;
-        let (wal, group) = (&self.filler.wal, self.fill.group);
+        self.backfiller.transport.receive_throttle().take(bytes).await;
+        let (wal, group) = (&self.backfiller.wal, self.job.group);
         let token = loop {
             let write = Write::Refill { group, entries: entries.clone() };
             match wal.submit_freeing(vec![write]) {
                 Ok(token) => break token,
                 Err(SubmitError::QueueFull | SubmitError::DiskFull) => {
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => {
                     tracing::debug!(%group, %error, "backfill stopped: the log rejected the \
@@ -179,17 +168,12 @@ impl Work<'_> {
     }
 
     fn drop_through(&mut self, through: Index) {
-        let done = self.fill.missing.partition_point(|range| *range.end() <= through);
-        self.fill.missing.drain(..done);
-        if let Some(first) = self.fill.missing.first_mut()
+        let done = self.job.missing.partition_point(|range| *range.end() <= through);
+        self.job.missing.drain(..done);
+        if let Some(first) = self.job.missing.first_mut()
             && *first.start() <= through
         {
             *first = through.next()..=*first.end();
         }
     }
 }
-
-/// Why a member did not give what it was asked for.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-struct FillError(#[from] crate::transport::EntriesError);

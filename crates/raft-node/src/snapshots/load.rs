@@ -1,6 +1,5 @@
-//! What the disk holds of a group, when it starts: its snapshot, and the terms and memberships of
-//! the entries behind it. The entries themselves are applied later, when it is known that they are
-//! committed.
+//! Loads a group from disk at startup: its snapshot, and the terms and memberships of the later
+//! entries. The entries are applied once they are known to be committed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,42 +8,43 @@ use consensus::{EntryKind, GroupId, Index, Membership, Restored, SnapshotMeta, T
 use storage::snapshot::SnapshotStore;
 use storage::{GroupState, IoToken, Wal, Write};
 
-use crate::apply::snapshotter::Envelope;
 use crate::error::StartError;
-use crate::snapshots::retained::Needs;
-use crate::state_machine::snapshot_data::SnapshotData;
+use crate::snapshots::SnapshotFile;
+use crate::snapshots::retained::RetainedEntries;
+use crate::state_machine::SnapshotData;
 
-/// Bytes of log looked through per read.
+/// Bytes of log per read.
 const SCAN_BYTES: usize = 4 << 20;
 
-/// A group as it was left.
-pub(crate) struct OnDisk {
+/// The stored state of a group.
+pub(crate) struct LoadedGroup {
     pub(crate) raft: Restored,
-    /// The machine's bytes, if there is a snapshot.
+    /// The encoded state machine, if there is a snapshot.
     pub(crate) machine: Option<SnapshotData>,
-    /// What has to be durable before the group may start.
+    /// The WAL write that must be durable before the group starts.
     pub(crate) durable: Option<IoToken>,
-    /// The log does not go on behind the snapshot yet, or lacks entries that its machine reads: then
-    /// up to here what the log has is what is committed. See [`go_on`].
+    /// Set if a snapshot installation was interrupted: the index up to which the local log is known
+    /// to be committed. See [`reset_log`].
     pub(crate) trusted: Option<Index>,
 }
 
-/// Loads a group; one that is not there is founded by `founders`, or is empty if there are none.
+/// Loads a group. One that is not on disk is bootstrapped with `initial`, or starts empty if
+/// `initial` has no voters.
 pub(crate) fn load(
     wal: &Wal,
     store: &SnapshotStore,
     group: GroupId,
-    founders: &Membership,
-) -> Result<OnDisk, StartError> {
+    initial: &Membership,
+) -> Result<LoadedGroup, StartError> {
     let snapshot = load_snapshot(store, group)?;
     let state = wal.group(group);
     if let Some(GroupState { faulty: Some(fault), .. }) = &state {
         return Err(StartError::Damaged { group, detail: fault.to_string() });
     }
     match (state, snapshot) {
-        (None, None) => found(wal, group, founders),
+        (None, None) => bootstrap(wal, group, initial),
         (None, Some((snapshot, machine))) => {
-            Ok(begun(Default::default(), snapshot, machine, Index::ZERO))
+            Ok(interrupted_install(Default::default(), snapshot, machine, Index::ZERO))
         }
         (Some(state), None) => scan(wal, group, &state, None),
         (Some(state), Some((snapshot, machine))) => {
@@ -53,11 +53,13 @@ pub(crate) fn load(
             let below = Index(state.first.0 - 1);
             let trusted = below.max(state.hard_state.commit.min(state.last));
             match is_in_log {
-                true if state.filling => Ok(begun(state.hard_state, snapshot, machine, trusted)),
+                true if state.filling => {
+                    Ok(interrupted_install(state.hard_state, snapshot, machine, trusted))
+                }
                 true => scan(wal, group, &state, Some((snapshot, machine))),
-                // Saved, and the crash came before the log went on behind it.
+                // The process crashed after it saved the snapshot, before it reset the log.
                 false if state.last < snapshot.index || state.first <= snapshot.index => {
-                    Ok(begun(state.hard_state, snapshot, machine, trusted))
+                    Ok(interrupted_install(state.hard_state, snapshot, machine, trusted))
                 }
                 false => Err(missing(group, snapshot.index.next())),
             }
@@ -72,8 +74,8 @@ fn load_snapshot(
     let opened = SnapshotData::open(store, group);
     let opened = opened.map_err(|source| StartError::Snapshot { group, source })?;
     let Some((index, term, data)) = opened else { return Ok(None) };
-    let Envelope { membership, machine } =
-        Envelope::decode(data).map_err(|source| StartError::Restore { group, source })?;
+    let SnapshotFile { membership, machine } =
+        SnapshotFile::decode(data).map_err(|source| StartError::Restore { group, source })?;
     Ok(Some((SnapshotMeta { index, term, membership }, machine)))
 }
 
@@ -85,37 +87,51 @@ fn submit(wal: &Wal, writes: Vec<Write>) -> Result<IoToken, StartError> {
     })
 }
 
-fn found(wal: &Wal, group: GroupId, founders: &Membership) -> Result<OnDisk, StartError> {
-    if founders.voters.is_empty() {
-        let (machine, durable, trusted) = (None, None, None);
-        return Ok(OnDisk { raft: Restored::default(), machine, durable, trusted });
+fn bootstrap(wal: &Wal, group: GroupId, initial: &Membership) -> Result<LoadedGroup, StartError> {
+    if initial.voters.is_empty() {
+        return Ok(LoadedGroup {
+            raft: Restored::default(),
+            machine: None,
+            durable: None,
+            trusted: None,
+        });
     }
-    let (hard_state, entry) = Restored::founding(founders);
+    let (hard_state, entry) = Restored::founding(initial);
     let entries = vec![entry];
     let writes = vec![Write::HardState { group, hard_state }, Write::Append { group, entries }];
     let durable = Some(submit(wal, writes)?);
-    let raft = Restored::founded(founders.clone());
-    Ok(OnDisk { raft, machine: None, durable, trusted: None })
+    let raft = Restored::founded(initial.clone());
+    Ok(LoadedGroup { raft, machine: None, durable, trusted: None })
 }
 
-/// Lets the log go on behind the snapshot, which was begun and not ended. What has to be durable.
-pub(crate) fn go_on(
+/// Resumes an interrupted installation by resetting the log to continue after `snapshot`.
+pub(crate) fn reset_log(
     wal: &Wal,
     group: GroupId,
-    (index, term): (Index, Term),
-    needs: &Needs,
+    snapshot: &SnapshotMeta,
+    retention: &RetainedEntries,
 ) -> Result<IoToken, StartError> {
-    let (keep, filling) = (needs.keep.clone(), !needs.missing.is_empty());
-    submit(wal, vec![Write::Reset { group, next: index.next(), term, keep, filling }])
+    let (keep, filling) = (retention.keep.clone(), !retention.missing.is_empty());
+    submit(
+        wal,
+        vec![Write::Reset {
+            group,
+            next: snapshot.index.next(),
+            term: snapshot.term,
+            keep,
+            filling,
+        }],
+    )
 }
 
-/// A snapshot that was being installed. Of what the log held only the machine knows what is needed.
-fn begun(
+/// Returns the state of a group whose snapshot installation was interrupted. Only the restored
+/// state machine can tell which older entries are still needed.
+fn interrupted_install(
     hard_state: consensus::HardState,
     snapshot: SnapshotMeta,
     machine: SnapshotData,
     trusted: Index,
-) -> OnDisk {
+) -> LoadedGroup {
     let (index, term) = (snapshot.index, snapshot.term);
     let trusted = Some(trusted.min(index));
     let raft = Restored {
@@ -126,7 +142,7 @@ fn begun(
         memberships: vec![(index, snapshot.membership.clone())],
         snapshot: Some(snapshot),
     };
-    OnDisk { raft, machine: Some(machine), durable: None, trusted }
+    LoadedGroup { raft, machine: Some(machine), durable: None, trusted }
 }
 
 fn scan(
@@ -134,7 +150,7 @@ fn scan(
     group: GroupId,
     state: &GroupState,
     snapshot: Option<(SnapshotMeta, SnapshotData)>,
-) -> Result<OnDisk, StartError> {
+) -> Result<LoadedGroup, StartError> {
     let (snapshot, machine) = snapshot.unzip();
     let base = (Index(state.first.0 - 1), state.compacted_term);
     let covered = snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.index);
@@ -166,7 +182,7 @@ fn scan(
             if entry.index != raft.last.next() {
                 return Err(missing(group, raft.last.next()));
             }
-            note(&mut raft, entry.index, entry.term);
+            record_term(&mut raft, entry.index, entry.term);
             if entry.kind == EntryKind::Membership && covered < entry.index {
                 let membership = Membership::decode(&entry.payload).ok_or_else(|| {
                     let detail = format!("cannot decode the membership in entry {}", entry.index);
@@ -176,17 +192,17 @@ fn scan(
             }
         }
     }
-    Ok(OnDisk { raft, machine, durable: None, trusted: None })
+    Ok(LoadedGroup { raft, machine, durable: None, trusted: None })
 }
 
-fn note(raft: &mut Restored, index: Index, term: Term) {
+fn record_term(raft: &mut Restored, index: Index, term: Term) {
     if raft.runs.back().is_none_or(|run| run.term != term) {
         raft.runs.push_back(TermRun { first: index, term });
     }
     raft.last = index;
 }
 
-/// A gap between the snapshot and the log: something acknowledged may be in it.
+/// Reports a gap between the snapshot and the log, which may have held acknowledged entries.
 fn missing(group: GroupId, index: Index) -> StartError {
     StartError::Damaged { group, detail: format!("entry {index} is missing after the snapshot") }
 }

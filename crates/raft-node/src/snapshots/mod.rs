@@ -1,5 +1,42 @@
-//! Snapshot files and the log entries that belong to them.
+//! The snapshot file format, and the log entries that belong to a snapshot.
+//!
+//! [`load`] reads a group's snapshot and log at startup. [`retained`] determines which entries below
+//! a snapshot are still needed, and [`backfill`] fetches the missing ones from peers.
 
 pub(crate) mod backfill;
 pub(crate) mod load;
 pub(crate) mod retained;
+
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use bytes::Buf as _;
+use consensus::Membership;
+
+use crate::state_machine::{RestoreError, SnapshotData};
+
+/// The contents of a snapshot file: the membership at the snapshot's index, then the encoded state
+/// machine.
+pub(crate) struct SnapshotFile {
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) machine: SnapshotData,
+}
+
+impl SnapshotFile {
+    /// Writes the length-prefixed membership that precedes the state machine.
+    pub(crate) fn write_header(membership: &Membership, to: &mut dyn Write) -> io::Result<()> {
+        let membership = membership.encode();
+        let len = u32::try_from(membership.len()).expect("a membership is smaller than 4 GiB");
+        to.write_all(&len.to_le_bytes())?;
+        to.write_all(&membership)
+    }
+
+    pub(crate) fn decode(mut data: SnapshotData) -> Result<Self, RestoreError> {
+        let malformed = || RestoreError { reason: "the membership is malformed".to_owned() };
+        let mut prefix = data.take(size_of::<u32>()).map_err(RestoreError::unreadable)?;
+        let len = prefix.try_get_u32_le().map_err(|_| malformed())? as usize;
+        let encoded = data.take(len).map_err(RestoreError::unreadable)?;
+        let membership = Membership::decode(&encoded).filter(|_| encoded.len() == len);
+        Ok(Self { membership: Arc::new(membership.ok_or_else(malformed)?), machine: data })
+    }
+}

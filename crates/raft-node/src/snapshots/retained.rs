@@ -1,55 +1,54 @@
-//! Which entries a fetched snapshot's machine still reads.
+//! Retained entries: log entries below a snapshot whose payloads the state machine still reads.
 //!
-//! A machine whose payloads stay in the log is worth nothing without them. So a node confirms a
-//! snapshot only when it holds every entry that the machine still reads: those that it had, and the
-//! others from another member's log ([`crate::snapshots::backfill`]). Until then it neither votes nor leads, and
-//! its process may end at any time: the log remembers that something is missing.
+//! A node acknowledges a fetched snapshot only when it has all of them, from its own log or by
+//! [backfill](super::backfill). Until then it neither votes nor leads. The WAL records that the log
+//! is incomplete, so the process may crash at any time.
 
 use std::ops::RangeInclusive;
 
 use consensus::{GroupId, Index};
 use storage::Wal;
 
-/// Ranges of entries that one write to the log may keep: more would not fit its queue.
+/// Maximum number of retained ranges in one WAL write. More would not fit into the WAL queue.
 const KEEP_MAX: usize = 64 << 10;
 
-/// What becomes of the entries below a snapshot.
+/// The retained entries of a snapshot that is being installed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Needs {
-    /// This node may have them, and then they are what is meant.
+pub(crate) struct RetainedEntries {
+    /// Committed ranges that the local log keeps, as far as it has them.
     pub(crate) keep: Vec<RangeInclusive<Index>>,
-    /// It has not.
+    /// Ranges to backfill.
     pub(crate) missing: Vec<RangeInclusive<Index>>,
 }
 
-impl Needs {
-    /// Of a machine as of a snapshot that covers everything `through` there, and that reads these
-    /// entries, in a log that is known to be committed up to `trusted`: what it has behind that
-    /// may be something else.
+impl RetainedEntries {
+    /// Classifies the `retained` ranges of a snapshot at index `through`. The local log is known to
+    /// be committed up to `trusted`; later entries may conflict and count as missing.
     pub(crate) fn of(
         wal: &Wal,
         group: GroupId,
-        (retained, through): (Vec<RangeInclusive<Index>>, Index),
+        retained: Vec<RangeInclusive<Index>>,
+        through: Index,
         trusted: Index,
     ) -> Self {
         let retained = below(retained, through);
         let keep = below(retained.clone(), trusted);
         let mut missing = wal.missing(group, &keep);
-        let behind = retained.into_iter().filter(|range| trusted < *range.end());
-        missing.extend(behind.map(|range| (*range.start()).max(trusted.next())..=*range.end()));
-        Self { keep: fewer(keep, KEEP_MAX), missing }
+        let untrusted = retained.into_iter().filter(|range| trusted < *range.end());
+        missing.extend(untrusted.map(|range| (*range.start()).max(trusted.next())..=*range.end()));
+        Self { keep: coalesce(keep, KEEP_MAX), missing }
     }
 }
 
-/// As many ranges of what a snapshot keeps as a compaction takes.
-pub(crate) fn kept_by(
+/// Returns the ranges that a compaction up to `through` must keep, at most [`KEEP_MAX`].
+pub(crate) fn kept_by_compaction(
     keep: Vec<RangeInclusive<Index>>,
     through: Index,
 ) -> Vec<RangeInclusive<Index>> {
-    fewer(below(keep, through), KEEP_MAX)
+    coalesce(below(keep, through), KEEP_MAX)
 }
 
-/// The part of the ranges up to an index.
+/// Truncates the ranges to indexes up to `through`.
 pub(crate) fn below(
     keep: Vec<RangeInclusive<Index>>,
     through: Index,
@@ -60,8 +59,9 @@ pub(crate) fn below(
         .collect()
 }
 
-/// So many ranges at most, by closing the smallest gaps: what is kept too much goes later.
-fn fewer(keep: Vec<RangeInclusive<Index>>, max: usize) -> Vec<RangeInclusive<Index>> {
+/// Reduces the ranges to at most `max` by closing the smallest gaps. A later compaction removes the
+/// surplus entries.
+fn coalesce(keep: Vec<RangeInclusive<Index>>, max: usize) -> Vec<RangeInclusive<Index>> {
     if keep.len() <= max {
         return keep;
     }
@@ -80,20 +80,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_many_ranges_become_fewer_over_the_smallest_gaps() {
+    fn coalesce_closes_smallest_gaps_first() {
         let ranges = |all: &[(u64, u64)]| -> Vec<RangeInclusive<Index>> {
             all.iter().map(|(first, last)| Index(*first)..=Index(*last)).collect()
         };
         let keep = ranges(&[(1, 2), (4, 4), (20, 22), (25, 25), (90, 90)]);
-        assert_eq!(fewer(keep.clone(), 5), keep);
-        assert_eq!(fewer(keep.clone(), 3), ranges(&[(1, 4), (20, 25), (90, 90)]));
-        assert_eq!(fewer(keep.clone(), 2), ranges(&[(1, 25), (90, 90)]));
-        assert_eq!(fewer(keep, 1), ranges(&[(1, 90)]));
-        // As many as a queue of millions of messages leaves, every other one acknowledged.
+        assert_eq!(coalesce(keep.clone(), 5), keep);
+        assert_eq!(coalesce(keep.clone(), 3), ranges(&[(1, 4), (20, 25), (90, 90)]));
+        assert_eq!(coalesce(keep.clone(), 2), ranges(&[(1, 25), (90, 90)]));
+        assert_eq!(coalesce(keep, 1), ranges(&[(1, 90)]));
+        // A queue with millions of messages, of which every second one is acknowledged.
         let many: Vec<_> = (0..1_000_000).map(|n| Index(2 * n + 1)..=Index(2 * n + 1)).collect();
-        let kept = fewer(many, KEEP_MAX);
-        assert_eq!(kept.len(), KEEP_MAX);
-        assert_eq!((kept[0].start(), kept[KEEP_MAX - 1].end()), (&Index(1), &Index(1_999_999)));
-        assert!(kept.is_sorted_by(|a, b| a.end() < b.start()));
+        let coalesced = coalesce(many, KEEP_MAX);
+        assert_eq!(coalesced.len(), KEEP_MAX);
+        assert_eq!(
+            (coalesced[0].start(), coalesced[KEEP_MAX - 1].end()),
+            (&Index(1), &Index(1_999_999))
+        );
+        assert!(coalesced.is_sorted_by(|a, b| a.end() < b.start()));
     }
 }

@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 
 use crate::groups::Groups;
 use crate::membership::{MemberRequest, address, info_of};
-use crate::startup::Entrance;
+use crate::startup::Startup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -39,7 +39,7 @@ impl fmt::Display for Mismatch {
 }
 
 struct AddressMonitor {
-    entrance: Entrance,
+    startup: Startup,
     groups: Groups,
     /// This node started with a new URL that it has yet to commit. `None` until it is a member.
     has_moved: Option<bool>,
@@ -47,7 +47,7 @@ struct AddressMonitor {
     last_error: String,
 }
 
-impl Entrance {
+impl Startup {
     /// Finds members whose address has changed and commits this node's new address. The future runs
     /// until the group stops.
     ///
@@ -61,10 +61,10 @@ impl Entrance {
     where
         R: Fn(Result<(), String>) + Send + 'static,
     {
-        let (entrance, groups) = (self.clone(), groups.clone());
+        let (startup, groups) = (self.clone(), groups.clone());
         let members = groups.members(self.group);
         let mut monitor =
-            AddressMonitor { entrance, groups, has_moved: None, last_error: String::new() };
+            AddressMonitor { startup, groups, has_moved: None, last_error: String::new() };
         async move {
             let mut reported = Vec::new();
             while let Ok(status) = members.status().await {
@@ -100,10 +100,10 @@ impl AddressMonitor {
 
     fn configured_url(&self, node: NodeId, name: &str) -> Option<&String> {
         if node != self.groups.node() {
-            return self.entrance.cluster.initial_peers.get(name);
+            return self.startup.cluster.initial_peers.get(name);
         }
         // A wildcard listen address says nothing about the URL at which peers reach this node.
-        let own = &self.entrance.own().peer_url;
+        let own = &self.startup.own().peer_url;
         address(own).is_ok_and(|(host, _)| host != "0.0.0.0" && host != "[::]").then_some(own)
     }
 
@@ -137,7 +137,11 @@ impl AddressMonitor {
     }
 
     async fn reaches(&self, url: &str, node: NodeId) -> bool {
-        self.groups.transport().identify(url).await.is_ok_and(|card| card.node() == Some(node))
+        self.groups
+            .transport()
+            .identify(url)
+            .await
+            .is_ok_and(|descriptor| descriptor.node() == Some(node))
     }
 
     async fn commit_own_url(&mut self, status: &Status, mismatches: &[Mismatch]) {
@@ -146,7 +150,7 @@ impl AddressMonitor {
             return;
         }
         // A URL that is derived from `peer_listen` may be unreachable from other hosts.
-        let is_explicit = !self.entrance.cluster.initial_peers.is_empty();
+        let is_explicit = !self.startup.cluster.initial_peers.is_empty();
         let own = mismatches.iter().find(|mismatch| mismatch.node == node);
         let has_moved = *self.has_moved.get_or_insert(is_explicit && own.is_some());
         let Some(own) = own.filter(|_| has_moved && status.leader.is_some()) else {
@@ -160,7 +164,7 @@ impl AddressMonitor {
             self.has_moved = Some(false);
         } else if self.reaches(&own.configured, node).await {
             let request = MemberRequest::Move { node, peer_urls: vec![own.configured.clone()] };
-            let moved = self.groups.members(self.entrance.group).ask(&request).await;
+            let moved = self.groups.members(self.startup.group).change(&request).await;
             if let Some(error) = moved.err().map(|error| error.to_string())
                 && error != self.last_error
             {

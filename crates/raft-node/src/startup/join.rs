@@ -1,8 +1,9 @@
-//! How a new node comes to a running cluster.
+//! Joins an existing cluster.
 //!
-//! Somebody has added a member with this node's address. The node draws a *life* for its empty
-//! directory, goes to any member with it, and is given the id that was made for the address. Until
-//! then it has no log, no listener for peers and no groups: nobody can take it for somebody else.
+//! An operator first adds a member with this node's peer URL. The node generates an incarnation ID
+//! for its empty directory, sends it to any member, and receives the node ID that was reserved for
+//! that URL. Until then it has no log, peer listener or groups, so it cannot be mistaken for
+//! another member.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -15,84 +16,83 @@ use storage::{FileSystem as _, RealFileSystem};
 use tokio::time::Duration;
 use tokio_util::task::TaskTracker;
 
-use crate::OpenError;
+use crate::error::OpenError;
 use crate::identity::{self, Identity};
-use crate::membership::info::MemberInfo;
-use crate::membership::{Changed, Envelope, MemberError, MemberRequest};
+use crate::membership::{Changed, MemberError, MemberInfo, MemberRequest, MembershipRpc};
 use crate::transport::{CallError, Caller};
 
-/// Between two rounds of questions.
-const PAUSE: Duration = Duration::from_millis(500);
-/// How long a member may take to answer.
-const ANSWER: Duration = Duration::from_secs(15);
-const CONNECT: Duration = Duration::from_secs(2);
+/// Delay between two rounds of join requests.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Time that a member has to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A node that wants to join.
+/// The parameters of [`join`].
 #[derive(Clone, Debug)]
-pub struct Joining {
-    /// Where it keeps its data.
+pub struct JoinConfig {
+    /// The node's data directory.
     pub data_dir: PathBuf,
     /// As in [`Config`](crate::Config).
     pub cluster_id: u64,
-    /// The group it joins.
+    /// The group to join.
     pub group: GroupId,
-    /// What it says about itself.
+    /// The node's name and addresses.
     pub own: MemberInfo,
-    /// Peer URLs of members, some of them at least.
+    /// Peer URLs of at least one current member.
     pub peers: BTreeSet<String>,
     /// As in [`Config`](crate::Config).
     pub trust: Arc<Trust>,
 }
 
-/// Why a node cannot join. Waiting would not help.
+/// A permanent failure to join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The directory cannot be used.
+    /// The node ID file cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The directory cannot be made or looked into.
+    /// The directory cannot be created or listed.
     #[error("cannot use the data directory {}", dir.display())]
     Directory {
-        /// Which.
+        /// The data directory.
         dir: PathBuf,
-        /// What is wrong.
+        /// The cause.
         source: std::io::Error,
     },
-    /// Its place is taken.
+    /// The cluster rejected the node, for example because another one has claimed its member slot.
     #[error("cannot join the cluster: {0}")]
     Refused(MemberError),
 }
 
-/// Waits until the cluster has a place for this node, and takes it. Does nothing for a directory
-/// that was used before. `waits` is told what it waits for, each time that changes.
+/// Waits until the cluster has a member slot for this node, and claims it. Does nothing if the
+/// directory was used before. `on_wait` is called whenever the reason for the delay changes.
 ///
 /// # Errors
 ///
-/// When waiting would not help.
+/// Fails if the cluster rejects the node permanently or the directory is unusable.
 pub async fn join(
-    joining: &Joining,
+    config: &JoinConfig,
     tasks: &TaskTracker,
-    mut waits: impl FnMut(&str),
+    mut on_wait: impl FnMut(&str),
 ) -> Result<(), JoinError> {
-    let Some(life) = prepare(joining)? else { return Ok(()) };
-    let info = joining.own.clone();
-    let request = Some(MemberRequest::Claim { life: life.node, info });
-    let envelope = Envelope { group: joining.group.0, request, pass_on: true };
+    let Some(incarnation) = prepare(config)? else { return Ok(()) };
+    let info = config.own.clone();
+    let request = Some(MemberRequest::Claim { life: incarnation.node, info });
+    let rpc = MembershipRpc { group: config.group.0, request, may_forward: true };
     let caller = Caller {
         tasks,
-        cluster: joining.cluster_id,
-        connect_timeout: CONNECT,
-        trust: &joining.trust,
+        cluster: config.cluster_id,
+        connect_timeout: CONNECT_TIMEOUT,
+        trust: &config.trust,
     };
-    let mut said = String::new();
+    let mut reported = String::new();
     loop {
         let mut reasons = BTreeSet::new();
-        for url in &joining.peers {
-            match caller.ask((url, None), &envelope, ANSWER).await {
-                Ok(Ok(changed)) => return settle(joining, &changed),
-                Ok(Err(error)) if is_final(&error) => return Err(JoinError::Refused(error)),
+        for url in &config.peers {
+            match caller.members(url, None, &rpc, RESPONSE_TIMEOUT).await {
+                Ok(Ok(changed)) => return store_identity(config, &changed),
+                Ok(Err(error)) if is_permanent(&error) => return Err(JoinError::Refused(error)),
                 Ok(Err(MemberError::NotAdded { url })) => {
-                    let name = &joining.own.name;
+                    let name = &config.own.name;
                     reasons.insert(format!(
                         "this node has not been added to the cluster yet; send this request to a \
                          member: POST /v1/cluster/members \
@@ -106,21 +106,21 @@ pub async fn join(
             }
         }
         let reason = reasons.into_iter().collect::<Vec<_>>().join("; ");
-        if reason != said {
-            waits(&reason);
-            said = reason;
+        if reason != reported {
+            on_wait(&reason);
+            reported = reason;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// The life of the directory; nothing if it was used before.
-fn prepare(joining: &Joining) -> Result<Option<Identity>, JoinError> {
-    let dir = &joining.data_dir;
+/// Returns the directory's incarnation ID, or `None` if the directory was used before.
+fn prepare(config: &JoinConfig) -> Result<Option<Identity>, JoinError> {
+    let dir = &config.data_dir;
     let failed = |source| JoinError::Directory { dir: dir.clone(), source };
     RealFileSystem.create_dir_all(dir).map_err(failed)?;
-    let identity = identity::load_or_draw(&RealFileSystem, dir)?;
-    // A founder was given no place, but it has a log.
+    let identity = identity::load_or_generate(&RealFileSystem, dir)?;
+    // An initial member never joined, but it has a log.
     let has_log = match RealFileSystem.list(&dir.join("wal")) {
         Ok(names) => !names.is_empty(),
         Err(error) if error.kind() == ErrorKind::NotFound => false,
@@ -130,13 +130,13 @@ fn prepare(joining: &Joining) -> Result<Option<Identity>, JoinError> {
     Ok((!is_used).then_some(identity))
 }
 
-fn settle(joining: &Joining, changed: &Changed) -> Result<(), JoinError> {
+fn store_identity(config: &JoinConfig, changed: &Changed) -> Result<(), JoinError> {
     let identity = Identity { node: changed.node, joined: Some(changed.list.since) };
-    identity::store(&RealFileSystem, &joining.data_dir, identity)?;
+    identity::store(&RealFileSystem, &config.data_dir, identity)?;
     Ok(())
 }
 
-fn is_final(error: &MemberError) -> bool {
+fn is_permanent(error: &MemberError) -> bool {
     matches!(
         error,
         MemberError::Claimed { .. }

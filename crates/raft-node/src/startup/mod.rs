@@ -1,14 +1,15 @@
-//! How a node comes to the cluster that its settings name: alone, as a founder, as one that was
-//! added, or with what was planted in its directory.
+//! Node startup. Depending on its configuration and data directory, a node runs standalone,
+//! bootstraps a new cluster, joins an existing one, or starts from a restored backup.
 //!
-//! In this order: [`Entrance::at`], [`Entrance::join`], [`Groups::open`], [`Entrance::introduce`],
-//! peers are let in, [`Entrance::beginning`], [`Entrance::start`]. A node that waits for its
-//! place has no log yet; one that waits for the other founders must be there for them.
+//! [`Startup`] has the individual steps, and [`LocalMember`] runs them in order. The order matters:
+//! a joining node must get its ID before it opens its log, and a bootstrapping node must serve peer
+//! requests while it waits for the other initial members.
 
-pub(crate) mod addresses;
+mod addresses;
 pub(crate) mod force;
 pub(crate) mod join;
-pub(crate) mod rebuild;
+mod local_member;
+mod rebuild;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,43 +21,41 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::config::cluster::{Cluster, InitialState, others};
+use crate::config::cluster::{Cluster, InitialState, other_urls};
 use crate::error::StartError;
-use crate::from_backup::{PrepareSnapshot, Seed, SeedError};
-use crate::groups::Groups;
-use crate::groups::bootstrap::FoundingError;
-use crate::groups::group::Group;
-use crate::groups::initial_membership::Beginning;
-use crate::membership::Removed;
-use crate::membership::info::MemberInfo;
-use crate::startup::join::{JoinError, Joining, join};
-use crate::startup::rebuild::renew;
+use crate::from_backup::{ImportError, PrepareSnapshot, StagedRestore};
+use crate::groups::{BootstrapError, Group, Groups, InitialMembership, Removed};
+use crate::membership::MemberInfo;
+use crate::startup::join::{JoinConfig, JoinError, join};
+use crate::startup::rebuild::rebuild;
 use crate::state_machine::StateMachine;
 
-/// Why a node does not come to its cluster. Waiting would not help.
+pub use local_member::{LocalMember, LocalMemberError};
+
+/// A permanent failure to bootstrap or join the cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum EntranceError {
-    /// It was not let in.
+pub enum StartupError {
+    /// The node cannot join.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The founders do not agree.
+    /// The initial members disagree.
     #[error(transparent)]
-    Founding(#[from] FoundingError),
-    /// What was planted here cannot be used.
+    Founding(#[from] BootstrapError),
+    /// The restored backup cannot be used.
     #[error(transparent)]
-    Seed(#[from] SeedError),
-    /// It was planted for another member.
+    Seed(#[from] ImportError),
+    /// The backup was restored for another member.
     #[error(
         "the data directory was restored for member {planted}, but this node is named {own}; start \
          it with --node {planted}"
     )]
     OtherName {
-        /// Whose it is.
+        /// The member name given to the restore.
         planted: String,
-        /// As configured.
+        /// The configured name.
         own: String,
     },
-    /// The directory holds something, but not what all members have.
+    /// The directory was used before, but has no data of this cluster.
     #[error(
         "cannot join the cluster: the data directory was used before and holds no data of this \
          cluster; move it aside, or set data_dir to a new directory"
@@ -64,58 +63,62 @@ pub enum EntranceError {
     Used,
 }
 
-fn url(address: &str) -> String {
+fn to_url(address: &str) -> String {
     if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
 }
 
-/// See the module.
+/// The identity and cluster settings with which a node bootstraps or joins its cluster.
 #[derive(Clone, Debug)]
-pub struct Entrance {
-    pub(crate) group: GroupId,
-    pub(crate) cluster: Cluster,
+pub struct Startup {
+    group: GroupId,
+    cluster: Cluster,
     own: MemberInfo,
-    seed: Option<Seed>,
+    staged: Option<StagedRestore>,
     prepare_snapshot: PrepareSnapshot,
     trust: Arc<Trust>,
 }
 
-impl Entrance {
-    /// To the cluster whose members all have `group`. `peer` is where this node listens for others,
-    /// `client` where users reach it, each as a URL or as `host:port`; what the settings say of the former
-    /// goes before.
+impl Startup {
+    /// Prepares the startup of node `name`. `group` is the group that all nodes are members of.
+    ///
+    /// `peer` and `client` are this node's peer and client addresses, each a URL or `host:port`. An
+    /// entry for this node in `cluster.initial_peers` overrides `peer`.
     ///
     /// # Errors
     ///
-    /// When what was planted in `data_dir` cannot be read, or is for another member.
-    pub fn at(
+    /// Fails if a restored backup in `data_dir` is unreadable or belongs to another member.
+    pub fn new(
         data_dir: &Path,
-        (group, cluster): (GroupId, &Cluster),
+        group: GroupId,
+        cluster: &Cluster,
         name: &str,
-        (peer, client): (&str, &str),
-    ) -> Result<Self, EntranceError> {
+        peer: &str,
+        client: &str,
+    ) -> Result<Self, StartupError> {
         let name = cluster.name_or(name).to_owned();
-        let seed = Seed::of(data_dir)?;
-        if let Some(planted) = seed.as_ref().map(|seed| &seed.name)
-            && *planted != name
+        let staged = StagedRestore::of(data_dir)?;
+        if let Some(restored_name) = staged.as_ref().map(|staged| &staged.name)
+            && *restored_name != name
         {
-            return Err(EntranceError::OtherName { planted: planted.clone(), own: name });
+            return Err(StartupError::OtherName { planted: restored_name.clone(), own: name });
         }
-        let first = seed.as_ref().map_or(&cluster.initial_peers, |seed| &seed.founders);
-        let peer_url = first.get(&name).cloned().unwrap_or_else(|| url(peer));
-        let client_urls = vec![url(client)];
+        let initial_peers =
+            staged.as_ref().map_or(&cluster.initial_peers, |staged| &staged.founders);
+        let peer_url = initial_peers.get(&name).cloned().unwrap_or_else(|| to_url(peer));
+        let client_urls = vec![to_url(client)];
         let own = MemberInfo { name, peer_url, client_urls, ..MemberInfo::default() };
         let prepare_snapshot: PrepareSnapshot = |snapshot, _| snapshot;
         Ok(Self {
             group,
             cluster: cluster.clone(),
             own,
-            seed,
+            staged,
             prepare_snapshot,
             trust: Arc::default(),
         })
     }
 
-    /// The same, with a say in whose word counts for who a member on `https` is.
+    /// Sets the TLS configuration for `https` peers.
     #[must_use]
     pub fn trusting(self, trust: Arc<Trust>) -> Self {
         Self { trust, ..self }
@@ -131,79 +134,79 @@ impl Entrance {
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         let mut cluster = self.cluster.clone();
-        cluster.initial_peers.extend(self.seed.iter().flat_map(|seed| seed.founders.clone()));
+        cluster.initial_peers.extend(self.staged.iter().flat_map(|staged| staged.founders.clone()));
         cluster
     }
 
-    /// This node, as it tells others about itself.
+    /// Returns the name and addresses that this node advertises.
     #[must_use]
     pub fn own(&self) -> &MemberInfo {
         &self.own
     }
 
-    /// Waits for the place that somebody makes for this node in a running cluster, if it is to join
-    /// one. `waits` is told what it waits for.
+    /// Waits until an operator has added this node, if it is configured to join an existing
+    /// cluster. `on_wait` receives the reason for a delay.
     ///
     /// # Errors
     ///
-    /// When waiting would not help.
+    /// Fails if the cluster rejects the node permanently or the directory is unusable.
     pub async fn join(
         &self,
         data_dir: &Path,
         tasks: &TaskTracker,
-        mut waits: impl FnMut(&str),
-    ) -> Result<(), EntranceError> {
-        if self.seed.is_some() || self.cluster.initial_state == InitialState::New {
+        mut on_wait: impl FnMut(&str),
+    ) -> Result<(), StartupError> {
+        if self.staged.is_some() || self.cluster.initial_state == InitialState::New {
             return Ok(());
         }
-        let joining = Joining {
+        let config = JoinConfig {
             data_dir: data_dir.to_owned(),
             cluster_id: self.cluster.id(),
             group: self.group,
             own: self.own.clone(),
-            peers: self.others(),
+            peers: self.other_peer_urls(),
             trust: Arc::clone(&self.trust),
         };
-        let waits = |reason: &str| waits(&format!("admission to the cluster: {reason}"));
-        Ok(join(&joining, tasks, waits).await?)
+        let on_wait = |reason: &str| on_wait(&format!("admission to the cluster: {reason}"));
+        Ok(join(&config, tasks, on_wait).await?)
     }
 
-    /// Lets others know who this is, before they are let in.
+    /// Publishes this node's identity. Call it before the peer listener opens.
     pub async fn introduce(&self, groups: &Groups) {
-        let digest = self.seed.as_ref().map(|seed| seed.digest.clone());
+        let digest = self.staged.as_ref().map(|staged| staged.digest.clone());
         groups.introduce(self.own.clone(), digest).await;
     }
 
-    /// How the group begins here, if it does not exist here yet. Founders wait until all are there;
-    /// `waits` is told so.
+    /// Determines the group's initial membership. During bootstrap this waits for all initial
+    /// members and reports that to `on_wait`.
     ///
     /// # Errors
     ///
-    /// When waiting would not help.
-    pub async fn beginning(
+    /// Fails if the initial members disagree, or if the directory contradicts the settings.
+    pub async fn initial_membership(
         &self,
         groups: &Groups,
-        waits: impl FnOnce(&str),
-    ) -> Result<Beginning, EntranceError> {
-        if let Some(seed) = &self.seed {
-            return self.sow(groups, seed, waits).await;
+        on_wait: impl FnOnce(&str),
+    ) -> Result<InitialMembership, StartupError> {
+        if let Some(staged) = &self.staged {
+            return self.restore_backup(groups, staged, on_wait).await;
         }
-        // Also one that was to begin anew when its process ended: it has a promise and no log.
-        let is_known = groups.wal().group(self.group).is_some();
-        if is_known || groups.has(self.group) || groups.was_added() {
-            return Ok(Beginning::Member);
+        // This includes a node that crashed during a rebuild: it has a hard state but no entries.
+        let has_wal_state = groups.wal().group(self.group).is_some();
+        if has_wal_state || groups.has(self.group) || groups.was_added() {
+            return Ok(InitialMembership::Member);
         }
         if self.cluster.initial_state == InitialState::Existing {
-            return Err(EntranceError::Used);
+            return Err(StartupError::Used);
         }
         if self.cluster.initial_peers.len() < 2 {
             return Ok(Membership::of([(groups.node(), self.own.encode())]).into());
         }
-        Ok(self.meet(groups, &self.cluster.initial_peers, waits).await?.into())
+        Ok(self.bootstrap(groups, &self.cluster.initial_peers, on_wait).await?.into())
     }
 
-    /// Starts the group. Where what this node has of it is damaged and there are other nodes, it is
-    /// rebuilt from them; `waits` is told so.
+    /// Starts the group. If the local replica is corrupt and other members exist, rebuilds it from
+    /// them and reports that to `on_wait`.
     ///
     /// # Errors
     ///
@@ -212,66 +215,70 @@ impl Entrance {
         &self,
         groups: &Groups,
         machine: impl Fn() -> M,
-        beginning: Beginning,
-        waits: impl FnMut(&str),
+        initial: InitialMembership,
+        on_wait: impl FnMut(&str),
     ) -> Result<Group<M>, StartError> {
-        let damage = match groups.start_with(self.group, machine(), beginning).await {
-            Err(error) if error.is_damage() && !self.others().is_empty() => error,
+        let corruption = match groups.start_with(self.group, machine(), initial).await {
+            Err(error) if error.is_corruption() && !self.other_peer_urls().is_empty() => error,
             started => return started,
         };
-        renew(groups, self.group, (&damage, self.others()), waits).await?;
-        groups.start_with(self.group, machine(), Beginning::Member).await
+        rebuild(groups, self.group, &corruption, &self.other_peer_urls(), on_wait).await?;
+        groups.start_with(self.group, machine(), InitialMembership::Member).await
     }
 
-    /// Begins with what was planted, when all are there who begin with it.
-    async fn sow(
+    /// Initializes the group from the restored backup, once all initial members agree.
+    async fn restore_backup(
         &self,
         groups: &Groups,
-        seed: &Seed,
-        waits: impl FnOnce(&str),
-    ) -> Result<Beginning, EntranceError> {
+        staged: &StagedRestore,
+        on_wait: impl FnOnce(&str),
+    ) -> Result<InitialMembership, StartupError> {
         let members = match groups.has(self.group) {
-            // The process ended just before it had forgotten the seed.
+            // The process crashed after it initialized the group, before it deleted the staged
+            // files.
             true => Membership::default(),
-            false => self.meet(groups, &seed.founders, waits).await?,
+            false => self.bootstrap(groups, &staged.founders, on_wait).await?,
         };
-        groups.sow_prepared(self.group, members, self.prepare_snapshot).await?;
-        Ok(Beginning::Member)
+        groups.apply_staged_restore_with(self.group, members, self.prepare_snapshot).await?;
+        Ok(InitialMembership::Member)
     }
 
-    async fn meet(
+    async fn bootstrap(
         &self,
         groups: &Groups,
-        founders: &BTreeMap<String, String>,
-        waits: impl FnOnce(&str),
-    ) -> Result<Membership, FoundingError> {
-        waits("all initial members of the cluster");
-        let digest = self.seed.as_ref().map(|seed| seed.digest.as_str());
-        groups.meet_founders(self.group, (&self.own, digest), founders).await
+        initial_peers: &BTreeMap<String, String>,
+        on_wait: impl FnOnce(&str),
+    ) -> Result<Membership, BootstrapError> {
+        on_wait("all initial members of the cluster");
+        let digest = self.staged.as_ref().map(|staged| staged.digest.as_str());
+        groups.bootstrap_membership(self.group, &self.own, digest, initial_peers).await
     }
 
-    /// Looks after this node's membership. What is returned resolves if it is removed.
+    /// Spawns membership maintenance, which runs until `stop`. The returned channel resolves if
+    /// this node is removed from the cluster.
     #[must_use]
-    pub fn keep(
+    pub fn maintain_membership(
         &self,
         groups: &Groups,
-        (tasks, stop): (&TaskTracker, CancellationToken),
+        tasks: &TaskTracker,
+        stop: CancellationToken,
     ) -> oneshot::Receiver<Removed> {
-        let (gone, removed) = oneshot::channel();
-        let keep = groups.members(self.group).keep(self.own.clone(), self.others());
+        let (notify, removed) = oneshot::channel();
+        let maintenance =
+            groups.members(self.group).maintain(self.own.clone(), self.other_peer_urls());
         tasks.spawn(async move {
-            if let Some(removed) = stop.run_until_cancelled(keep).await {
+            if let Some(removed) = stop.run_until_cancelled(maintenance).await {
                 tracing::error!(%removed, "stopping: this node is not a cluster member");
-                // The process may be ending already.
-                let _ = gone.send(removed);
+                // The process may be stopping already.
+                let _ = notify.send(removed);
             }
         });
         removed
     }
 
-    /// Peer URLs of the other first members.
-    fn others(&self) -> BTreeSet<String> {
-        let seed = self.seed.as_ref().map(|seed| &seed.founders);
-        others(seed.unwrap_or(&self.cluster.initial_peers), &self.own.name)
+    /// Returns the peer URLs of the other initial members.
+    fn other_peer_urls(&self) -> BTreeSet<String> {
+        let staged = self.staged.as_ref().map(|staged| &staged.founders);
+        other_urls(staged.unwrap_or(&self.cluster.initial_peers), &self.own.name)
     }
 }

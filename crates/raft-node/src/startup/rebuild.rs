@@ -1,11 +1,10 @@
-//! A group of which this node has a damaged copy begins here anew, from the others.
+//! Rebuilds a corrupt replica as a learner.
 //!
-//! What the node had confirmed, and whom it had voted for, may be lost with what is damaged. If it
-//! went on as the voter that it was, it could help to elect somebody who lacks what it had confirmed,
-//! or vote twice in a term. So it asks the others to make it a learner first
-//! ([`Change::Renew`](consensus::Change::Renew)): that takes a majority without it, and so nothing
-//! that was ever committed depends on it any more. Then it lets go what it has, gets everything from
-//! the leader, and votes again when it has caught up.
+//! The corruption may have destroyed the node's votes and acknowledged entries. As a voter, it
+//! could then vote twice in a term or elect a candidate that lacks a committed entry. It therefore
+//! first requests its own demotion ([`Change::Renew`](consensus::Change::Renew)). That takes a
+//! majority without it, so no committed entry depends on it afterwards. It then deletes its data,
+//! catches up from the leader, and is promoted again.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -15,78 +14,81 @@ use tokio::time::Duration;
 
 use crate::error::{RemoveError, StartError};
 use crate::groups::Groups;
-use crate::membership::{Envelope, MemberError, MemberRequest};
+use crate::membership::{MemberError, MemberRequest, MembershipRpc};
 
-/// Between two rounds of questions.
-const PAUSE: Duration = Duration::from_millis(500);
-/// How long a member may take to answer.
-const ANSWER: Duration = Duration::from_secs(15);
+/// Delay between two rounds of requests.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Time that a member has to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Waits until the nodes at these peer URLs let this one begin anew, and lets go what it has of the
-/// group. `waits` is told what it waits for, each time that changes.
-pub(crate) async fn renew(
+/// Waits until one of `peers` has demoted this node, then deletes the local replica. `on_wait` is
+/// called whenever the reason for the delay changes.
+pub(crate) async fn rebuild(
     groups: &Groups,
     group: GroupId,
-    (damage, peers): (&StartError, BTreeSet<String>),
-    mut waits: impl FnMut(&str),
+    corruption: &StartError,
+    peers: &BTreeSet<String>,
+    mut on_wait: impl FnMut(&str),
 ) -> Result<(), StartError> {
-    let damage = why(damage);
-    tracing::error!(%group, error = damage, "replica is corrupt; rebuilding it from other members");
-    let wait = format!("other members to rebuild this replica from: {damage}");
-    waits(&wait);
-    let mut said = String::new();
-    let renewed = loop {
-        match ask(groups, group, &peers).await {
-            Ok(by) => break by,
-            Err(Refusal::Final(source)) => return Err(StartError::Refused { group, source }),
-            Err(Refusal::Yet(reasons)) if said == reasons => {}
-            Err(Refusal::Yet(reasons)) => {
-                waits(&format!("{wait}: {reasons}"));
-                said = reasons;
+    let corruption = error_chain(corruption);
+    tracing::error!(%group, error = corruption, "replica is corrupt; rebuilding it from other members");
+    let wait = format!("other members to rebuild this replica from: {corruption}");
+    on_wait(&wait);
+    let mut reported = String::new();
+    let (term, index) = loop {
+        match request_demotion(groups, group, peers).await {
+            Ok(position) => break position,
+            Err(DemotionError::Permanent(source)) => {
+                return Err(StartError::Refused { group, source });
+            }
+            Err(DemotionError::Transient(reasons)) if reported == reasons => {}
+            Err(DemotionError::Transient(reasons)) => {
+                on_wait(&format!("{wait}: {reasons}"));
+                reported = reasons;
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     };
-    let begun = groups.begin_anew(group, renewed).await;
-    begun.map_err(|error| match error {
+    let reset = groups.reset_replica(group, term, index).await;
+    reset.map_err(|error| match error {
         RemoveError::Overloaded => StartError::Overloaded,
         RemoveError::Stopped => StartError::Stopped,
         RemoveError::Snapshot(source) => StartError::Snapshot { group, source },
     })
 }
 
-/// With its causes: they name the file.
-fn why(error: &dyn Error) -> String {
-    let cause = error.source().map(|cause| format!(": {}", why(cause)));
+/// Formats an error with its sources, which name the file.
+fn error_chain(error: &dyn Error) -> String {
+    let cause = error.source().map(|cause| format!(": {}", error_chain(cause)));
     error.to_string() + &cause.unwrap_or_default()
 }
 
-/// Why this node is no learner.
-enum Refusal {
-    /// Waiting would not help.
-    Final(MemberError),
-    /// What each of the others says.
-    Yet(String),
+/// Failure to demote this node.
+enum DemotionError {
+    /// Retrying cannot succeed.
+    Permanent(MemberError),
+    /// The error from each peer.
+    Transient(String),
 }
 
-/// The position of the entry by which the others have made this node a learner.
-async fn ask(
+/// Returns the term and index of the entry that demoted this node to a learner.
+async fn request_demotion(
     groups: &Groups,
     group: GroupId,
     peers: &BTreeSet<String>,
-) -> Result<(Term, Index), Refusal> {
+) -> Result<(Term, Index), DemotionError> {
     let request = Some(MemberRequest::Renew { node: groups.node() });
-    let envelope = Envelope { group: group.0, request, pass_on: true };
+    let rpc = MembershipRpc { group: group.0, request, may_forward: true };
     let mut reasons = Vec::new();
     for url in peers {
-        match groups.transport().ask(url, None, &envelope, ANSWER).await {
+        match groups.transport().members(url, None, &rpc, RESPONSE_TIMEOUT).await {
             Ok(Ok(changed)) => return Ok((changed.term, changed.list.since)),
             Ok(Err(error @ (MemberError::Unknown { .. } | MemberError::LastVoter { .. }))) => {
-                return Err(Refusal::Final(error));
+                return Err(DemotionError::Permanent(error));
             }
             Ok(Err(error)) => reasons.push(format!("{url}: {error}")),
             Err(error) => reasons.push(format!("{url}: {error}")),
         }
     }
-    Err(Refusal::Yet(reasons.join("; ")))
+    Err(DemotionError::Transient(reasons.join("; ")))
 }

@@ -1,6 +1,6 @@
-//! What a service replicates.
+//! The replicated state machine that a service implements.
 
-pub(crate) mod snapshot_data;
+mod snapshot_data;
 
 use std::any::Any;
 use std::io::{self, Write};
@@ -10,35 +10,36 @@ use std::sync::{Mutex, MutexGuard};
 use consensus::Index;
 use storage::Entry;
 
-use crate::state_machine::snapshot_data::SnapshotData;
+pub(crate) use snapshot_data::FetchedSnapshot;
+pub use snapshot_data::SnapshotData;
 
-/// Writes a state, in pieces of any size. Fails only if the writer does.
+/// Streams a snapshot to a writer. Fails only if the writer does.
 pub type Encode = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
-/// A deterministic state machine: the same entries give the same state and the same replies on
-/// every node and after every restart. Time and randomness reach it only inside commands.
+/// A deterministic state machine: the same entries produce the same state and replies on every node
+/// and after every restart. Time and randomness must come from the commands.
 ///
-/// A machine may keep a part that is not replicated (leases of deliveries, waiting readers). Only
-/// [`Group::local`](crate::Group::local) may change it, snapshots leave it out, and a restart
-/// forgets it.
+/// It may also have unreplicated state, such as delivery leases or waiting readers. Only
+/// [`Group::local`](crate::Group::local) may change that state; snapshots omit it, and a restart
+/// discards it.
 pub trait StateMachine: Send + 'static {
-    /// What the proposer is told.
+    /// The result that is returned to the proposer.
     type Reply: Send + 'static;
 
-    /// Applies one committed entry. It cannot fail: a command that does not fit the state is
-    /// answered with a reply that says so, and changes nothing.
+    /// Applies one committed entry. This cannot fail: an invalid command must leave the state
+    /// unchanged and return an error reply.
     fn apply(&mut self, entry: &Entry) -> Self::Reply;
 
-    /// Takes the state as of the last applied entry. The clone must be cheap; the returned
-    /// closure encodes it on another thread, straight to the disk.
+    /// Captures the state as of the last applied entry. This must be cheap; the returned closure
+    /// encodes the state on another thread, directly to disk.
     fn snapshot(&self) -> Encode;
 
-    /// Becomes the state that `snapshot` encodes, whatever it was: a fresh machine at a start, or
-    /// one that lags behind its leader.
+    /// Replaces the whole state with `snapshot`, at startup or when a follower installs the
+    /// leader's snapshot.
     ///
     /// # Errors
     ///
-    /// When the bytes are not a snapshot of this kind of machine or of a version it knows.
+    /// Fails if the bytes are not a snapshot of this state machine in a supported version.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError>;
 
     /// As [`restore`](Self::restore), for a snapshot that may be in a file. The default reads it
@@ -51,19 +52,19 @@ pub trait StateMachine: Send + 'static {
         self.restore(&snapshot.read(usize::MAX).map_err(RestoreError::unreadable)?)
     }
 
-    /// The entries at or below the last applied one whose payloads are still read from the log,
-    /// ascending and disjoint. All others may go once a snapshot covers them. What reaches beyond
-    /// the last applied one stands for everything up to it, be it a command or not.
+    /// Returns the applied entries whose payloads the state machine still reads from the log, as
+    /// ascending, disjoint ranges. Compaction may delete all others. A range that extends past the
+    /// last applied entry is truncated to it, and includes entries that are not commands.
     fn retained(&self) -> Vec<RangeInclusive<Index>> {
         Vec::new()
     }
 }
 
-/// A snapshot that does not decode.
+/// Failure to decode a snapshot.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot decode the snapshot: {reason}")]
 pub struct RestoreError {
-    /// What is wrong with it.
+    /// The cause.
     pub reason: String,
 }
 
@@ -73,11 +74,11 @@ impl RestoreError {
     }
 }
 
-/// A machine as the apply task has it. Its type only its [`Group`](crate::Group) knows, which visits
-/// it between two entries.
+/// A type-erased state machine for the apply task. Only its [`Group`](crate::Group) knows the
+/// concrete type.
 pub(crate) trait AnyMachine: Send + Sync {
     fn apply(&self, entry: &Entry) -> Box<dyn Any + Send>;
-    /// For replay, where nobody waits for the reply.
+    /// Applies an entry for which no proposer waits, without boxing the reply.
     fn replay(&self, entry: &Entry);
     fn snapshot(&self) -> Encode;
     fn restore(&self, snapshot: &SnapshotData) -> Result<(), RestoreError>;
@@ -86,27 +87,27 @@ pub(crate) trait AnyMachine: Send + Sync {
 
 impl<M: StateMachine> AnyMachine for Mutex<M> {
     fn apply(&self, entry: &Entry) -> Box<dyn Any + Send> {
-        Box::new(enter(self).apply(entry))
+        Box::new(lock_machine(self).apply(entry))
     }
 
     fn replay(&self, entry: &Entry) {
-        enter(self).apply(entry);
+        lock_machine(self).apply(entry);
     }
 
     fn snapshot(&self) -> Encode {
-        enter(self).snapshot()
+        lock_machine(self).snapshot()
     }
 
     fn restore(&self, snapshot: &SnapshotData) -> Result<(), RestoreError> {
-        enter(self).restore_from(snapshot)
+        lock_machine(self).restore_from(snapshot)
     }
 
     fn retained(&self) -> Vec<RangeInclusive<Index>> {
-        enter(self).retained()
+        lock_machine(self).retained()
     }
 }
 
-/// Waits until nobody is at it: for the apply task, whose end is that of the process.
-pub(crate) fn enter<M>(machine: &Mutex<M>) -> MutexGuard<'_, M> {
+/// Locks a state machine. A poisoned lock panics the apply task, which ends the process.
+pub(crate) fn lock_machine<M>(machine: &Mutex<M>) -> MutexGuard<'_, M> {
     machine.lock().expect("the state machine is not used after a panic")
 }

@@ -89,11 +89,12 @@ impl FetchedSnapshot {
         &self,
         store: &SnapshotStore,
         group: GroupId,
-        through: (Index, Term),
+        index: Index,
+        term: Term,
     ) -> Result<(), SnapshotError> {
         match self {
             Self::Memory(bytes) => {
-                store.save_with(group, through, |file| file.write_all(bytes)).map(drop)
+                store.save_with(group, (index, term), |file| file.write_all(bytes)).map(drop)
             }
             Self::Staged(staged, _) => staged.commit(),
         }

@@ -1,30 +1,27 @@
-//! How long to wait before the next attempt to connect.
+//! Reconnect delays: an immediate first retry, then exponential backoff with full jitter.
 
 use std::time::Duration;
 
-use rand::Rng as _;
-
-/// Full jitter: nodes that lost the same peer do not come back at the same moment.
+/// Counts consecutive failures. The jitter keeps nodes that lost the same peer from reconnecting in
+/// lockstep.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    /// A stream lived long enough to count as a success.
+    /// Restarts the sequence after a success.
     pub(super) fn reset(&mut self) {
         self.failures = 0;
     }
 
-    /// The wait after a failure. The first repeat is immediate: whether it is refused tells
-    /// whether the process is gone.
+    /// Returns the delay after a failure. The first retry is immediate, because a refused
+    /// connection shows at once that the peer's process has exited.
     pub(super) fn next(&mut self, first: Duration, max: Duration) -> Duration {
         let failures = self.failures;
         self.failures = failures.saturating_add(1);
-        let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
-        let ceiling =
-            first.saturating_mul(1u32.checked_shl(doublings).unwrap_or(u32::MAX)).min(max);
-        Duration::from_nanos(rand::rng().random_range(0..=ceiling.as_nanos() as u64))
+        let Some(retry) = failures.checked_sub(1) else { return Duration::ZERO };
+        resilience::retry::Backoff { base: first, cap: max }.delay(retry, rand::random())
     }
 }
 
@@ -36,7 +33,7 @@ mod tests {
     const MAX: Duration = Duration::from_secs(1);
 
     #[test]
-    fn the_first_repeat_is_immediate_and_the_others_are_bounded() {
+    fn first_retry_is_immediate_and_later_delays_are_bounded() {
         let mut backoff = Backoff::default();
         assert_eq!(backoff.next(FIRST, MAX), Duration::ZERO);
         for attempt in 0..100 {
@@ -48,9 +45,9 @@ mod tests {
     }
 
     #[test]
-    fn waits_differ() {
+    fn delays_are_jittered() {
         let mut backoff = Backoff { failures: 20 };
-        let waits: Vec<_> = (0..20).map(|_| backoff.next(FIRST, MAX)).collect();
-        assert!(waits.iter().any(|wait| *wait != waits[0]));
+        let delays: Vec<_> = (0..20).map(|_| backoff.next(FIRST, MAX)).collect();
+        assert!(delays.iter().any(|delay| *delay != delays[0]));
     }
 }

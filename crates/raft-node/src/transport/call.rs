@@ -1,36 +1,36 @@
-//! One request to a node, on a connection of its own: who it is, and who the members are.
+//! JSON requests to a peer (identity, membership, history), each on its own connection.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::Trust;
+use client::peer::{DialError, PeerAddress};
 use consensus::NodeId;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+
 use tokio::time::timeout;
-use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+use tokio_util::task::TaskTracker;
 
 use super::Transport;
-use super::connect::{Address, LinkError, words};
+use super::connect::{LinkError, read_detail};
+use super::history::{Query, Report};
 use super::service::{CLUSTER, HISTORY, IDENTITY, MEMBERS, TO};
-use crate::data_dir::{Query, Report};
-use crate::identity::NodeCard;
-use crate::membership::{Envelope, Outcome};
+use crate::identity::NodeDescriptor;
+use crate::membership::{MembershipReply, MembershipRpc};
 
-/// The longest answer, in bytes.
-const ANSWER_MAX: usize = 256 << 10;
-/// The longest history report, in bytes. It can list every group.
+/// Maximum size of a response in bytes.
+const RESPONSE_MAX: usize = 256 << 10;
+/// Maximum size of a history report in bytes. It can list every group.
 const REPORT_MAX: usize = 64 << 20;
 
-/// Why a request was not answered.
+/// Failure of a request to a peer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
-    /// Nothing was done.
+    /// The request was not executed.
     #[error(transparent)]
     NotSent(LinkError),
-    /// It may have been done.
+    /// The request may have been executed.
     #[error(transparent)]
     Broken(LinkError),
 }
@@ -45,11 +45,10 @@ impl CallError {
     }
 }
 
-/// Who asks, and on whose time.
+/// A client for peer requests. It needs no [`Transport`], so a joining node can use it.
 pub(crate) struct Caller<'a> {
     pub(crate) tasks: &'a TaskTracker,
     pub(crate) cluster: u64,
-    /// For connecting.
     pub(crate) connect_timeout: Duration,
     pub(crate) trust: &'a Trust,
 }
@@ -57,69 +56,67 @@ pub(crate) struct Caller<'a> {
 impl Caller<'_> {
     async fn call(
         &self,
-        (url, to): (&str, Option<NodeId>),
-        (method, path): (Method, &str),
+        url: &str,
+        to: Option<NodeId>,
+        method: Method,
+        path: &str,
         body: Bytes,
         limit: Duration,
     ) -> Result<Bytes, CallError> {
-        let address = Address::of(url).map_err(CallError::NotSent)?;
-        let socket = address.dial(self.trust, self.connect_timeout).await;
-        let socket = socket.map_err(CallError::NotSent)?;
-        let opened = http1::handshake(TokioIo::new(socket)).await;
-        let (mut sender, connection) = opened.map_err(|error| CallError::NotSent(error.into()))?;
-        let _connection = AbortOnDropHandle::new(self.tasks.spawn(async move {
-            // Its end shows at the answer.
-            let _ = connection.await;
-        }));
+        let not_sent = |error: DialError| CallError::NotSent(error.into());
+        let address = PeerAddress::parse(url).map_err(not_sent)?;
+        let dialed = address.dial(self.trust, self.connect_timeout, self.tasks).await;
+        let mut connection = dialed.map_err(not_sent)?;
         let mut request = Request::builder()
             .method(method)
             .uri(path)
-            .header(header::HOST, address.authority)
+            .header(header::HOST, address.authority())
             .header(CLUSTER, format!("{:016x}", self.cluster));
         if let Some(to) = to {
             request = request.header(TO, format!("{:016x}", to.0));
         }
         let request = request.body(Full::new(body));
         let request = request.expect("the request parts are valid");
-        let asked = async {
-            let answer = sender.send_request(request).await;
-            let answer = answer.map_err(|error| CallError::Broken(error.into()))?;
-            let status = answer.status();
+        let exchange = async {
+            let response = connection.sender.send_request(request).await;
+            let response = response.map_err(|error| CallError::Broken(error.into()))?;
+            let status = response.status();
             if !status.is_success() {
-                let detail = words(answer.into_body()).await;
+                let detail = read_detail(response.into_body()).await;
                 return Err(CallError::NotSent(LinkError::Status { status, detail }));
             }
-            let max = if path == HISTORY { REPORT_MAX } else { ANSWER_MAX };
-            let body = Limited::new(answer.into_body(), max).collect().await;
-            let body = body.map_err(|_| CallError::Broken(LinkError::Silent))?;
+            let max = if path == HISTORY { REPORT_MAX } else { RESPONSE_MAX };
+            let body = Limited::new(response.into_body(), max).collect().await;
+            let body = body.map_err(|_| CallError::Broken(LinkError::IdleTimeout))?;
             Ok(body.to_bytes())
         };
-        timeout(limit, asked).await.unwrap_or(Err(CallError::Broken(LinkError::Timeout)))
+        timeout(limit, exchange).await.unwrap_or(Err(CallError::Broken(LinkError::Timeout)))
     }
 
-    /// What the node at this base URL says about itself.
-    pub(crate) async fn identify(&self, url: &str) -> Result<NodeCard, CallError> {
-        let request = (Method::GET, IDENTITY);
-        let body = self.call((url, None), request, Bytes::new(), self.connect_timeout).await?;
-        serde_json::from_slice(&body).map_err(|_| strange(url))
+    /// Fetches the identity of the node at `url`.
+    pub(crate) async fn identify(&self, url: &str) -> Result<NodeDescriptor, CallError> {
+        let body =
+            self.call(url, None, Method::GET, IDENTITY, Bytes::new(), self.connect_timeout).await?;
+        serde_json::from_slice(&body).map_err(|_| undecodable(url))
     }
 
-    /// What becomes of a request about members at the node at this base URL.
-    pub(crate) async fn ask(
+    /// Sends a membership request to the node at `url`. If `to` is set, any other node rejects it.
+    pub(crate) async fn members(
         &self,
-        (url, to): (&str, Option<NodeId>),
-        envelope: &Envelope,
+        url: &str,
+        to: Option<NodeId>,
+        rpc: &MembershipRpc,
         limit: Duration,
-    ) -> Result<Outcome, CallError> {
-        let body = serde_json::to_vec(envelope).expect("serializing a request cannot fail");
-        let request = (Method::POST, MEMBERS);
-        let body = self.call((url, to), request, body.into(), limit).await?;
-        serde_json::from_slice(&body).map_err(|_| strange(url))
+    ) -> Result<MembershipReply, CallError> {
+        let body = serde_json::to_vec(rpc).expect("serializing a request cannot fail");
+
+        let body = self.call(url, to, Method::POST, MEMBERS, body.into(), limit).await?;
+        serde_json::from_slice(&body).map_err(|_| undecodable(url))
     }
 }
 
-fn strange(url: &str) -> CallError {
-    CallError::Broken(LinkError::Strange { url: url.to_owned() })
+fn undecodable(url: &str) -> CallError {
+    CallError::Broken(LinkError::Undecodable { url: url.to_owned() })
 }
 
 impl Transport {
@@ -130,7 +127,7 @@ impl Transport {
     }
 
     /// As [`Caller::identify`].
-    pub(crate) async fn identify(&self, url: &str) -> Result<NodeCard, CallError> {
+    pub(crate) async fn identify(&self, url: &str) -> Result<NodeDescriptor, CallError> {
         self.caller().identify(url).await
     }
 
@@ -143,21 +140,21 @@ impl Transport {
     ) -> Result<Report, CallError> {
         let body = serde_json::to_vec(&query).expect("serializing a request cannot fail");
         let caller = self.caller();
-        let call = caller.call((url, None), (Method::POST, HISTORY), body.into(), limit);
+        let call = caller.call(url, None, Method::POST, HISTORY, body.into(), limit);
         let body = timeout(limit, call).await.unwrap_or(Err(CallError::Broken(LinkError::Timeout)));
-        serde_json::from_slice(&body?).map_err(|_| strange(url))
+        serde_json::from_slice(&body?).map_err(|_| undecodable(url))
     }
 
-    /// As [`Caller::ask`].
-    pub(crate) async fn ask(
+    /// As [`Caller::members`].
+    pub(crate) async fn members(
         &self,
         url: &str,
         to: Option<NodeId>,
-        envelope: &Envelope,
+        rpc: &MembershipRpc,
         limit: Duration,
-    ) -> Result<Outcome, CallError> {
+    ) -> Result<MembershipReply, CallError> {
         // The member may have been found at another URL than the stored one.
         let dialed = to.and_then(|node| self.dialed_url(node));
-        self.caller().ask((dialed.as_deref().unwrap_or(url), to), envelope, limit).await
+        self.caller().members(dialed.as_deref().unwrap_or(url), to, rpc, limit).await
     }
 }

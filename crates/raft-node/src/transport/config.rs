@@ -1,4 +1,4 @@
-//! Settings of the transport. Every limit and every wait is named here.
+//! Limits and timeouts of the transport.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,44 +6,45 @@ use std::time::Duration;
 use client::Trust;
 use consensus::NodeId;
 
-/// How a node talks to its peers.
+/// Transport settings.
 #[derive(Clone, Debug)]
 pub(crate) struct TransportConfig {
-    /// Drawn when the cluster was founded. Nodes of different clusters do not talk.
+    /// The cluster ID. Nodes of different clusters reject each other.
     pub(crate) cluster: u64,
     /// This node.
     pub(crate) node: NodeId,
-    /// A random number that is new in every life of the process.
+    /// Random ID of this process.
     pub(crate) epoch: u64,
-    /// What may wait for one peer, in bytes. More is dropped.
+    /// Maximum bytes queued for one peer. Further messages are dropped.
     pub(crate) outbox_bytes: usize,
-    /// About how long a frame is at most, in bytes, unless a single message is longer. A heartbeat
-    /// waits behind no more than what is being written.
+    /// Target frame size in bytes; a single message may exceed it. A heartbeat waits behind at most
+    /// one frame.
     pub(crate) frame_bytes: usize,
-    /// How long connecting, and each step of opening a stream, may take.
+    /// Timeout for connecting and for each step of opening a stream.
     pub(crate) connect_timeout: Duration,
-    /// A side that has nothing to say says so this often.
+    /// Interval at which an idle side of a stream sends a keepalive.
     pub(crate) keepalive: Duration,
-    /// A side that was not heard for this long is cut off.
-    pub(crate) silence: Duration,
-    /// The longest wait before the first repeated attempt to connect; it doubles each time.
+    /// A stream on which nothing arrives for this long is closed.
+    pub(crate) idle_timeout: Duration,
+    /// Initial reconnect backoff. It doubles after each failure.
     pub(crate) backoff_first: Duration,
-    /// The longest wait before any attempt.
+    /// Maximum reconnect backoff.
     pub(crate) backoff_max: Duration,
-    /// The same after a refusal that only a person can change: another cluster, another version.
+    /// Backoff after a rejection that needs an operator, such as a cluster or version mismatch.
     pub(crate) backoff_mismatch: Duration,
-    /// Snapshots that are served at a time. More are told to come back.
+    /// Maximum number of concurrent snapshot and backfill responses. Further requests get
+    /// `Retry-After`.
     pub(crate) max_snapshot_streams: usize,
-    /// The longest snapshot that is fetched, in bytes: it is held in memory.
+    /// Maximum size of a fetched snapshot in bytes.
     pub(crate) max_snapshot_bytes: u64,
-    /// How fast copies of groups travel, each way.
+    /// Bandwidth limit for replica catch-up, per direction.
     pub(crate) copy_bytes_per_second: u64,
-    /// For peers on `https`.
+    /// TLS configuration for `https` peers.
     pub(crate) trust: Arc<Trust>,
 }
 
 impl TransportConfig {
-    /// The defaults.
+    /// Returns the default settings.
     pub(crate) fn new(cluster: u64, node: NodeId, epoch: u64) -> Self {
         Self {
             cluster,
@@ -53,7 +54,7 @@ impl TransportConfig {
             frame_bytes: 1 << 20,
             connect_timeout: Duration::from_secs(2),
             keepalive: Duration::from_secs(1),
-            silence: Duration::from_secs(5),
+            idle_timeout: Duration::from_secs(5),
             backoff_first: Duration::from_millis(10),
             backoff_max: Duration::from_secs(1),
             backoff_mismatch: Duration::from_secs(10),

@@ -1,12 +1,14 @@
-//! Entries of one member's log for another: those at some indexes that are still there.
+//! The backfill protocol: fetches ranges of log entries from a peer.
 //!
 //! ```text
 //! POST /peer/v1/entries/{group}?through={index}     first u64, last u64, of each range, ascending
 //! 200                                               entries, ascending; then one with index 0
-//! entry: index u64, term u64, length u32, kind u8, crc32c u32 of all else, payload
+//! entry: index u64, term u64, length u32, kind u8, crc32c u32 of all other fields, payload
 //! ```
-//! Numbers are little-endian. The end is said, so that a body that broke off is not taken for whole.
-//! Whoever has not applied everything up to `through` refuses: it cannot know what is still needed.
+//!
+//! Numbers are little-endian. The end marker lets the client detect a truncated body. A peer that
+//! has not applied `through` rejects the request, because it cannot know which entries are still
+//! retained.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,51 +16,51 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use api::problem::Code;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use client::peer::PeerAddress;
 use consensus::{EntryKind, GroupId, Index, NodeId, Term};
 use futures_util::stream;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming as IncomingBody};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+
 use storage::{Entry, Wal};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Transport;
-use super::connect::{Address, LinkError, words};
-use super::idle_timeout::heard_within;
+use super::connect::{LinkError, read_detail};
+use super::idle_timeout::with_idle_timeout;
 use super::peers::Shared;
 use super::respond::{BodyError, PeerBody, problem};
 use super::service;
-use crate::transport::throttle::Pace;
+use crate::transport::throttle::Throttle;
 
 const PREFIX: &str = "/peer/v1/entries/";
-/// Ranges in one request.
+/// Maximum number of ranges per request.
 pub(crate) const RANGES_MAX: usize = 4096;
-/// Bytes of one range.
+/// Encoded size of one range.
 const RANGE: usize = 16;
-/// The longest request, in bytes.
+/// Maximum request size in bytes.
 pub(super) const REQUEST_MAX: usize = RANGES_MAX * RANGE;
-/// Bytes before each payload.
+/// Size of an entry's header.
 const HEAD: usize = 25;
-/// Bytes of entries read from the log at a time.
-const PIECE_BYTES: usize = 256 << 10;
-/// A longer entry is no entry.
+/// Bytes of entries per log read.
+const CHUNK_BYTES: usize = 256 << 10;
+/// A larger entry length indicates corruption.
 const ENTRY_MAX: usize = 256 << 20;
 
-/// The log of this node, and how far its machines are.
+/// The data from which backfill requests are served.
 #[derive(Clone)]
 pub(crate) struct Source {
     pub(crate) wal: Wal,
-    pub(crate) applied: Applied,
+    pub(crate) applied: AppliedIndexes,
 }
 
-/// How far the machines of this node are, and their logs with them.
-pub(crate) type Applied = Arc<Mutex<BTreeMap<GroupId, watch::Receiver<Index>>>>;
+/// The applied index of each running group.
+pub(crate) type AppliedIndexes = Arc<Mutex<BTreeMap<GroupId, watch::Receiver<Index>>>>;
 
-/// Why entries were not fetched.
+/// Failure to fetch entries.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EntriesError {
     #[error("node {0} is not a peer")]
@@ -66,10 +68,10 @@ pub(crate) enum EntriesError {
     #[error(transparent)]
     Link(#[from] LinkError),
     #[error("the response body is truncated or corrupt")]
-    Broken,
+    Corrupt,
 }
 
-/// Group and last index out of path and query.
+/// Extracts the group and `through` from the request target.
 pub(super) fn parse(path: &str, query: Option<&str>) -> Option<(GroupId, Index)> {
     let group = path.strip_prefix(PREFIX)?.parse().ok()?;
     let through = query?.strip_prefix("through=")?.parse().ok()?;
@@ -90,7 +92,8 @@ impl Source {
 pub(super) fn serve(
     shared: &Shared,
     source: Source,
-    (group, through): (GroupId, Index),
+    group: GroupId,
+    through: Index,
     ranges: &Bytes,
 ) -> Response<PeerBody> {
     let Some(ranges) = decode_ranges(ranges.clone(), through) else {
@@ -110,8 +113,13 @@ pub(super) fn serve(
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         return response;
     };
-    let mut response =
-        Response::new(pieces((source.wal, shared.given.clone()), group, ranges, permit));
+    let mut response = Response::new(stream_entries(
+        source.wal,
+        shared.send_throttle.clone(),
+        group,
+        ranges,
+        permit,
+    ));
     let binary = HeaderValue::from_static("application/octet-stream");
     response.headers_mut().insert(header::CONTENT_TYPE, binary);
     response
@@ -130,92 +138,93 @@ fn decode_ranges(mut bytes: Bytes, through: Index) -> Option<Vec<RangeInclusive<
     Some(ranges)
 }
 
-/// The permit goes with the last piece.
-fn pieces(
-    (wal, pace): (Wal, Arc<Pace>),
+/// Streams the entries in chunks, and holds `permit` until the last one.
+fn stream_entries(
+    wal: Wal,
+    throttle: Arc<Throttle>,
     group: GroupId,
     ranges: Vec<RangeInclusive<Index>>,
     permit: OwnedSemaphorePermit,
 ) -> PeerBody {
-    let pieces = stream::try_unfold(Some((ranges, permit)), move |rest| {
-        let (wal, pace) = (wal.clone(), pace.clone());
+    let chunks = stream::try_unfold(Some((ranges, permit)), move |rest| {
+        let (wal, throttle) = (wal.clone(), throttle.clone());
         async move {
             let Some((ranges, permit)) = rest else { return Ok(None) };
             let read = tokio::task::spawn_blocking(move || {
-                let read = wal.read_ranges(group, &ranges, PIECE_BYTES);
+                let read = wal.read_ranges(group, &ranges, CHUNK_BYTES);
                 (ranges, read)
             });
             let (ranges, read) = read.await.map_err(BodyError::from)?;
             let entries = read.map_err(|error| {
-                // The receiver only sees that the body breaks off.
+                // The receiver only sees a truncated body, so log the cause here.
                 tracing::error!(%group, %error, "cannot read log entries for a peer");
                 BodyError::from(error)
             })?;
-            let mut piece = BytesMut::new();
-            entries.iter().for_each(|entry| encode(entry, &mut piece));
-            pace.take(piece.len()).await;
+            let mut chunk = BytesMut::new();
+            entries.iter().for_each(|entry| encode(entry, &mut chunk));
+            throttle.take(chunk.len()).await;
             let rest = match entries.last() {
-                Some(last) => Some((behind(ranges, last.index), permit)),
+                Some(last) => Some((ranges_after(ranges, last.index), permit)),
                 None => {
-                    encode(&Entry::command(Term(0), Index::ZERO, Bytes::new()), &mut piece);
+                    encode(&Entry::command(Term(0), Index::ZERO, Bytes::new()), &mut chunk);
                     None
                 }
             };
-            Ok::<_, BodyError>(Some((Frame::data(piece.freeze()), rest)))
+            Ok::<_, BodyError>(Some((Frame::data(chunk.freeze()), rest)))
         }
     });
-    StreamBody::new(pieces).boxed_unsync()
+    StreamBody::new(chunks).boxed_unsync()
 }
 
-/// What of the ranges lies behind an index.
-fn behind(ranges: Vec<RangeInclusive<Index>>, index: Index) -> Vec<RangeInclusive<Index>> {
-    let left = ranges.into_iter().filter(|range| index < *range.end());
-    left.map(|range| (*range.start()).max(index.next())..=*range.end()).collect()
+/// Returns the part of `ranges` after `index`.
+fn ranges_after(ranges: Vec<RangeInclusive<Index>>, index: Index) -> Vec<RangeInclusive<Index>> {
+    let remaining = ranges.into_iter().filter(|range| index < *range.end());
+    remaining.map(|range| (*range.start()).max(index.next())..=*range.end()).collect()
 }
 
 fn encode(entry: &Entry, to: &mut BytesMut) {
-    let begin = to.len();
+    let start = to.len();
     to.put_u64_le(entry.index.0);
     to.put_u64_le(entry.term.0);
     to.put_u32_le(u32::try_from(entry.payload.len()).expect("an entry is smaller than a segment"));
     to.put_u8(entry.kind as u8);
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&to[begin..]), &entry.payload);
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&to[start..]), &entry.payload);
     to.put_u32_le(crc);
     to.extend_from_slice(&entry.payload);
 }
 
-/// Entries as they arrive.
+/// A streaming response of entries.
 pub(crate) struct Entries {
     body: IncomingBody,
     bytes: BytesMut,
-    silence: std::time::Duration,
+    idle_timeout: std::time::Duration,
     _connection: AbortOnDropHandle<()>,
 }
 
 impl Entries {
-    /// The next one; `None` at the end.
+    /// Returns the next entry, or `None` at the end marker.
     pub(crate) async fn next(&mut self) -> Result<Option<Entry>, EntriesError> {
         loop {
             if let Some(entry) = decode(&mut self.bytes)? {
                 return Ok((entry.index != Index::ZERO).then_some(entry));
             }
-            let next = heard_within(self.silence, self.body.frame()).await;
-            let frame = next.ok_or(LinkError::Silent)?.ok_or(EntriesError::Broken)?;
+            let next = with_idle_timeout(self.idle_timeout, self.body.frame()).await;
+            let frame = next.ok_or(LinkError::IdleTimeout)?.ok_or(EntriesError::Corrupt)?;
             let data = frame.map_err(LinkError::from)?.into_data().unwrap_or_default();
             self.bytes.extend_from_slice(&data);
         }
     }
 }
 
-/// One entry, if it is there whole.
+/// Decodes one entry. Returns `None` if more bytes are needed.
 fn decode(bytes: &mut BytesMut) -> Result<Option<Entry>, EntriesError> {
     let Some(mut head) = bytes.get(..HEAD) else { return Ok(None) };
     let (index, term) = (Index(head.get_u64_le()), Term(head.get_u64_le()));
     let len = head.get_u32_le() as usize;
-    let kind = EntryKind::from_number(head.get_u8()).ok_or(EntriesError::Broken)?;
+    let kind = EntryKind::from_number(head.get_u8()).ok_or(EntriesError::Corrupt)?;
     let crc = head.get_u32_le();
     if len > ENTRY_MAX {
-        return Err(EntriesError::Broken);
+        return Err(EntriesError::Corrupt);
     }
     if bytes.len() < HEAD + len {
         bytes.reserve(HEAD + len - bytes.len());
@@ -225,14 +234,14 @@ fn decode(bytes: &mut BytesMut) -> Result<Option<Entry>, EntriesError> {
     let payload = record.slice(HEAD..);
     let actual = crc32c::crc32c_append(crc32c::crc32c(&record[..HEAD - 4]), &payload);
     if actual != crc {
-        return Err(EntriesError::Broken);
+        return Err(EntriesError::Corrupt);
     }
     Ok(Some(Entry { term, index, kind, payload }))
 }
 
 impl Transport {
-    /// Asks a peer for what its log has of these indexes, ascending, [`RANGES_MAX`] at most, all of
-    /// them at or below `through`, which it has to have applied.
+    /// Requests the entries in `ranges` from a peer that has applied `through`. There may be at
+    /// most [`RANGES_MAX`] ranges, ascending and ending at or below `through`.
     pub(crate) async fn entries(
         &self,
         from: NodeId,
@@ -241,36 +250,31 @@ impl Transport {
         ranges: &[RangeInclusive<Index>],
     ) -> Result<Entries, EntriesError> {
         let peer = self.shared.peer(from).ok_or(EntriesError::UnknownPeer(from))?;
-        let address = Address::of(&peer.url.borrow())?;
+        let address = PeerAddress::parse(&peer.url.borrow()).map_err(LinkError::from)?;
         let config = &self.shared.config;
         let limit = config.connect_timeout;
-        let socket = address.dial(&config.trust, limit).await?;
-        let opened = http1::handshake(TokioIo::new(socket)).await;
-        let (mut sender, connection) = opened.map_err(LinkError::from)?;
-        let connection = AbortOnDropHandle::new(self.shared.tasks.spawn(async move {
-            // Its end shows at the body.
-            let _ = connection.await;
-        }));
+        let dialed = address.dial(&config.trust, limit, &self.shared.tasks).await;
+        let mut connection = dialed.map_err(LinkError::from)?;
         let mut body = BytesMut::with_capacity(ranges.len() * RANGE);
         for range in ranges {
             body.put_u64_le(range.start().0);
             body.put_u64_le(range.end().0);
         }
         let request = Request::post(format!("{PREFIX}{group}?through={through}"))
-            .header(header::HOST, &address.authority)
+            .header(header::HOST, address.authority())
             .header(service::CLUSTER, format!("{:016x}", config.cluster))
             .header(service::TO, format!("{:016x}", from.0))
             .body(Full::new(body.freeze()))
             .expect("the request parts are valid");
-        let answer = timeout(limit, sender.send_request(request)).await;
-        let answer = answer.map_err(|_elapsed| LinkError::Timeout)?.map_err(LinkError::from)?;
-        let (head, body) = answer.into_parts();
+        let response = timeout(limit, connection.sender.send_request(request)).await;
+        let response = response.map_err(|_elapsed| LinkError::Timeout)?.map_err(LinkError::from)?;
+        let (head, body) = response.into_parts();
         if head.status != StatusCode::OK {
-            let detail = timeout(limit, words(body)).await.unwrap_or_default();
+            let detail = timeout(limit, read_detail(body)).await.unwrap_or_default();
             return Err(LinkError::Status { status: head.status, detail }.into());
         }
-        let silence = config.silence;
-        Ok(Entries { body, bytes: BytesMut::new(), silence, _connection: connection })
+        let idle_timeout = config.idle_timeout;
+        Ok(Entries { body, bytes: BytesMut::new(), idle_timeout, _connection: connection.task })
     }
 }
 
@@ -279,20 +283,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_survive_the_way_and_damage_is_noticed() {
+    fn entries_round_trip_and_corruption_is_detected() {
         let entries = [
             Entry::command(Term(3), Index(7), Bytes::from_static(b"body")),
             Entry::command(Term(4), Index(9), Bytes::new()),
         ];
         let mut bytes = BytesMut::new();
         entries.iter().for_each(|entry| encode(entry, &mut bytes));
-        for cut in 0..HEAD + 4 {
-            assert!(decode(&mut BytesMut::from(&bytes[..cut])).unwrap().is_none(), "{cut}");
+        for len in 0..HEAD + 4 {
+            assert!(decode(&mut BytesMut::from(&bytes[..len])).unwrap().is_none(), "{len}");
         }
         for bit in 0..8 * (HEAD + 4) {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(!matches!(decode(&mut damaged), Ok(Some(_))), "bit {bit}");
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(!matches!(decode(&mut corrupt), Ok(Some(_))), "bit {bit}");
         }
         assert_eq!(decode(&mut bytes).unwrap().as_ref(), Some(&entries[0]));
         assert_eq!(decode(&mut bytes).unwrap().as_ref(), Some(&entries[1]));
@@ -300,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_ascend_and_end_at_the_snapshot() {
+    fn ranges_must_ascend_and_end_at_or_below_snapshot() {
         let encode = |ranges: &[(u64, u64)]| -> Bytes {
             ranges.iter().flat_map(|(a, b)| [a.to_le_bytes(), b.to_le_bytes()].concat()).collect()
         };

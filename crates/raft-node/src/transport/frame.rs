@@ -1,138 +1,108 @@
-//! What peers tell each other, as the driver sees it.
+//! Frames and connection events, as the driver sees them.
 
 use bytes::Bytes;
 use consensus::{GroupId, Heartbeat, Index, Message, NodeId, Term};
 use telemetry::trace::TraceContext;
 
-/// Everything that goes to one peer at once, of all groups.
+/// A batch of messages of all groups for one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PeerFrame {
-    /// At most one: a newer one replaces an older one that still waits.
+    /// A newer heartbeat replaces one that is still queued.
     pub(crate) heartbeat: Option<Heartbeat>,
-    /// Consensus messages. The core survives their loss, so the transport may drop them.
+    /// Raft messages. Raft tolerates their loss, so the transport may drop them.
     pub(crate) messages: Vec<(GroupId, Message)>,
     /// Commands for groups that the receiver is believed to lead.
     pub(crate) forwards: Vec<Forward>,
-    /// Answers to the receiver's forwards.
+    /// Replies to the receiver's forwards.
     pub(crate) replies: Vec<ForwardReply>,
-    /// Entries in these messages that somebody traces.
+    /// The traced entries in these messages.
     pub(crate) marks: Vec<Mark>,
 }
 
-/// An entry that is part of a trace.
+/// Identifies a log entry that is part of a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
-    /// Where it belongs.
     pub(crate) group: GroupId,
-    /// Its place in the log.
     pub(crate) index: Index,
-    /// Its proposer's span.
+    /// The parent of the follower's span.
     pub(crate) trace: TraceContext,
 }
 
-/// A command that a follower passes on to the leader.
+/// A proposal that a follower forwards to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Forward {
-    /// Made by the follower, to find the caller when the answer comes. Never used twice in one
-    /// life of the process.
+    /// Correlates the reply. Unique within the follower's process.
     pub(crate) id: u64,
-    /// Where it belongs.
     pub(crate) group: GroupId,
-    /// Opaque.
     pub(crate) command: Bytes,
-    /// It lets others go: it may use the reserve of a full disk.
+    /// The command reclaims space, so it may use the reserve of a full disk.
     pub(crate) freeing: bool,
-    /// The proposer's trace context in text form, or empty. Opaque.
+    /// The proposer's trace context in text form, or empty.
     pub(crate) trace: Bytes,
 }
 
-/// The answer to a [`Forward`].
+/// The leader's reply to a [`Forward`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ForwardReply {
-    /// Of the forward.
+    /// The ID of the forward.
     pub(crate) id: u64,
-    /// What became of it.
     pub(crate) outcome: ForwardOutcome,
 }
 
-/// What became of a [`Forward`]. All but the first and the last mean that nothing was done.
+/// The outcome of a [`Forward`]. Except for `Placed` and `Indeterminate`, the command was not
+/// appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ForwardOutcome {
-    /// It stands in the leader's log. Whether it is committed shows when this index is applied: it
-    /// is, if the entry there has this term.
-    Placed {
-        /// The leader's.
-        term: Term,
-        /// Where.
-        index: Index,
-    },
-    /// Another node leads.
+    /// The leader appended the command. It is committed if the entry that is applied at `index` has
+    /// this `term`.
+    Placed { term: Term, index: Index },
+    /// The receiver is not the leader.
     NotLeader {
-        /// Who, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Too many commands wait at the leader.
+    /// The leader has too many pending proposals.
     Overloaded,
     /// The leader's disk is full.
     DiskFull,
-    /// The leader takes shorter commands only.
+    /// The command exceeds the leader's size limit.
     TooLarge {
-        /// Its limit in bytes.
+        /// The limit in bytes.
         max: u64,
     },
-    /// The group does not run there.
+    /// The group is not running on the receiver.
     Stopped,
-    /// It may have been placed or not. Also what an answer means that this release does not know.
+    /// The command may or may not have been appended. Unknown outcome codes also decode to this.
     Indeterminate,
 }
 
-/// What the transport tells the driver.
+/// An event from the transport for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Incoming {
-    /// A peer says this.
-    Frame {
-        /// Who.
-        from: NodeId,
-        /// What.
-        frame: PeerFrame,
-    },
-    /// A node has opened a stream and says where it is reached.
-    Met {
-        /// Who.
-        node: NodeId,
-        /// Base URL.
-        url: String,
-    },
-    /// From now on what is sent to this node travels.
-    Connected {
-        /// Which.
-        node: NodeId,
-    },
-    /// The stream to this node has ended. What was written to it may have arrived or not.
+    /// A frame has arrived.
+    Frame { from: NodeId, frame: PeerFrame },
+    /// A node has opened a stream and advertised its peer URL.
+    Advertised { node: NodeId, url: String },
+    /// The outbound stream to `node` is open.
+    Connected { node: NodeId },
+    /// The outbound stream to `node` has closed. Frames in flight may or may not have arrived.
     Disconnected {
-        /// Which.
         node: NodeId,
-        /// Forwards that were never written: nothing was done.
+        /// Forwards that were never written.
         unsent: Vec<u64>,
     },
-    /// The stream that this node had opened has ended, behind its last frame: what it had still to
-    /// say may be lost.
-    Unheard {
-        /// Which.
-        node: NodeId,
-    },
-    /// The process there is gone: its machine refuses the connection, and nothing of what it sent
-    /// is still to come. Never told of timeouts or failed name lookups, which prove nothing.
-    Refused {
-        /// Which.
-        node: NodeId,
-    },
+    /// The inbound stream from `node` has closed, so later replies may be lost. This follows its
+    /// last frame.
+    InboundClosed { node: NodeId },
+    /// The peer's process has exited: its host refuses connections and no inbound stream remains.
+    /// Timeouts and DNS failures prove nothing, so they never cause this event.
+    Refused { node: NodeId },
 }
 
-/// What a message beyond its payload counts for in a frame and in an outbox.
+/// Bytes counted per message in addition to its payload.
 const OVERHEAD: usize = 64;
 
-/// Bytes that limits count for a message.
+/// Returns the size of a message for frame and outbox limits.
 pub(super) fn cost((_, message): &(GroupId, Message)) -> usize {
     let membership = match message {
         Message::Snapshot(offer) => {
@@ -145,31 +115,30 @@ pub(super) fn cost((_, message): &(GroupId, Message)) -> usize {
 }
 
 impl Forward {
-    /// Bytes that limits count.
+    /// Returns the size for frame and outbox limits.
     pub(super) fn cost(&self) -> usize {
         OVERHEAD + self.command.len() + self.trace.len()
     }
 }
 
 impl ForwardReply {
-    /// Bytes that limits count.
+    /// The size for frame and outbox limits.
     pub(super) const COST: usize = OVERHEAD;
 }
 
 impl PeerFrame {
-    /// Bytes that limits count, heartbeat aside.
+    /// Returns the size for frame and outbox limits, without the heartbeat.
     pub(super) fn cost(&self) -> usize {
         let messages: usize = self.messages.iter().map(cost).sum();
         let forwards: usize = self.forwards.iter().map(Forward::cost).sum();
         messages + forwards + self.replies.len() * ForwardReply::COST
     }
 
-    /// How many messages, forwards and answers it has.
+    /// Returns the number of messages, forwards and replies.
     pub(super) fn parts(&self) -> usize {
         self.messages.len() + self.forwards.len() + self.replies.len()
     }
 
-    /// It says nothing.
     pub(super) fn is_empty(&self) -> bool {
         self.heartbeat.is_none() && self.parts() == 0
     }

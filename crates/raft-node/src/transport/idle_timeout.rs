@@ -1,18 +1,21 @@
-//! How long the other side may say nothing.
+//! An idle timeout that tolerates pauses of this process.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-/// What the other side says next, or `None` if it says nothing for this long.
+/// Waits for `next`, or returns `None` after `idle_timeout`.
 ///
-/// The wait has two halves: when this process was paused, the first is over at once, and what has
-/// arrived meanwhile is read within the second.
-pub(super) async fn heard_within<F: Future>(silence: Duration, next: F) -> Option<F::Output> {
+/// The wait has two halves. If this process was paused, the first half expires immediately, and
+/// data that arrived during the pause is read in the second.
+pub(super) async fn with_idle_timeout<F: Future>(
+    idle_timeout: Duration,
+    next: F,
+) -> Option<F::Output> {
     let mut next = pin!(next);
-    match timeout(silence / 2, next.as_mut()).await {
-        Ok(heard) => Some(heard),
-        Err(_elapsed) => timeout(silence / 2, next).await.ok(),
+    match timeout(idle_timeout / 2, next.as_mut()).await {
+        Ok(output) => Some(output),
+        Err(_elapsed) => timeout(idle_timeout / 2, next).await.ok(),
     }
 }

@@ -1,4 +1,4 @@
-//! A stream that a peer has opened: its hello, then its frames, in order, into the inbox.
+//! Inbound streams: validates the hello frame, then delivers frames to the driver in order.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::frame::Incoming;
-use super::idle_timeout::heard_within;
+use super::idle_timeout::with_idle_timeout;
 use super::metrics::PeerMetrics;
 use super::peers::Shared;
 use super::respond::{BodyError, PeerBody, problem};
 use super::watermarks::{Conflict, Watermark};
 use super::wire::{DecodeError, Decoder, FRAME_MAX, HELLO_MAX, Hello, Received, VERSION};
 
-/// Numbers the streams of a process.
+/// The number of the next inbound stream.
 static STREAMS: AtomicU64 = AtomicU64::new(1);
 
-/// Why a stream ended.
+/// The reason why an inbound stream ended.
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
     #[error("{0}")]
@@ -37,18 +37,19 @@ enum StreamError {
     #[error("the peer closed the stream")]
     Ended,
     #[error("idle timeout")]
-    Silent,
+    IdleTimeout,
     #[error("replaced by a newer stream from the same node")]
     Superseded,
     #[error("this node is shutting down")]
     Stopped,
 }
 
-/// Answers a peer that opens a stream. The frames are read by a task of their own until the stream
-/// ends; the answer's body lasts as long.
+/// Accepts a stream from a peer and spawns a task that reads it. The response body stays open until
+/// the stream ends.
 pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<PeerBody> {
-    let mut frames = Frames { body, decoder: Decoder::new(HELLO_MAX), metrics: None };
-    let first = timeout(shared.config.connect_timeout, frames.next(shared.config.silence)).await;
+    let mut frames = FrameReader { body, decoder: Decoder::new(HELLO_MAX), metrics: None };
+    let first =
+        timeout(shared.config.connect_timeout, frames.next(shared.config.idle_timeout)).await;
     let hello = match first {
         Err(_elapsed) => {
             let detail = "timed out waiting for the stream's hello frame";
@@ -72,22 +73,22 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
     shared.overrides().note_advertised(hello.from, &hello.url);
     frames.decoder.allow(FRAME_MAX);
     frames.metrics = Some(shared.metrics.peer(hello.from));
-    let (last_words, ended) = oneshot::channel();
+    let (close_reason, ended) = oneshot::channel();
     let keepalive = shared.config.keepalive;
     let number = STREAMS.fetch_add(1, Ordering::Relaxed);
     let superseded = shared.begin_inbound(hello.from, number);
     tracing::info!(peer = %hello.from, epoch = hello.epoch, "peer connected");
     let Hello { from, url, epoch, .. } = hello;
-    let reading = Reading { shared: shared.clone(), from, epoch, url, number, superseded };
+    let inbound = InboundStream { shared: shared.clone(), from, epoch, url, number, superseded };
     shared.tasks.spawn(async move {
-        let error = reading.run(frames).await;
-        // Whoever listens may be gone as well.
-        let _ = last_words.send(error.to_string());
+        let error = inbound.run(frames).await;
+        // The peer may have closed the response already.
+        let _ = close_reason.send(error.to_string());
     });
-    Response::new(answer(keepalive, ended))
+    Response::new(response_body(keepalive, ended))
 }
 
-/// Says why these two do not talk, if they do not.
+/// Validates a hello frame. The error is the reason for the rejection.
 fn check(shared: &Shared, hello: &Hello) -> Result<(), String> {
     let config = &shared.config;
     if hello.cluster != config.cluster {
@@ -147,38 +148,38 @@ fn check_watermark(shared: &Shared, hello: &Hello) -> Result<(), String> {
         .to_owned())
 }
 
-/// The body of the answer: a line break while the stream lasts, then last words.
-fn answer(keepalive: Duration, ended: oneshot::Receiver<String>) -> PeerBody {
-    let words = stream::unfold(Some(ended), move |ended| async move {
+/// Returns the response body: a newline as keepalive while the stream lasts, then the close reason.
+fn response_body(keepalive: Duration, ended: oneshot::Receiver<String>) -> PeerBody {
+    let chunks = stream::unfold(Some(ended), move |ended| async move {
         let mut ended = ended?;
         let data = |text: String| Ok::<_, BodyError>(Frame::data(Bytes::from(text)));
         match timeout(keepalive, &mut ended).await {
             Err(_elapsed) => Some((data("\n".to_owned()), Some(ended))),
-            Ok(words) => Some((data(words.unwrap_or_default() + "\n"), None)),
+            Ok(reason) => Some((data(reason.unwrap_or_default() + "\n"), None)),
         }
     });
-    BodyExt::boxed_unsync(StreamBody::new(words))
+    BodyExt::boxed_unsync(StreamBody::new(chunks))
 }
 
-struct Reading {
+struct InboundStream {
     shared: Arc<Shared>,
     from: NodeId,
     /// Random ID of the sender's process.
     epoch: u64,
-    /// Where it says that it is reached.
+    /// The peer URL that the sender advertises.
     url: String,
     number: u64,
     superseded: CancellationToken,
 }
 
-impl Reading {
-    async fn run(self, mut frames: Frames) -> StreamError {
+impl InboundStream {
+    async fn run(self, mut frames: FrameReader) -> StreamError {
         let from = self.from;
         let error = tokio::select! {
             biased;
             () = self.shared.stop.cancelled() => StreamError::Stopped,
             () = self.superseded.cancelled() => StreamError::Superseded,
-            error = self.pass_on(&mut frames) => error,
+            error = self.deliver(&mut frames) => error,
         };
         let cause = error.source().map(ToString::to_string);
         match &error {
@@ -188,22 +189,22 @@ impl Reading {
             _ => tracing::info!(peer = %from, %error, cause, "peer disconnected"),
         }
         if !matches!(error, StreamError::Stopped) {
-            // Whoever listened may be gone as well.
-            let _ = self.shared.inbox.send(Incoming::Unheard { node: from }).await;
+            // The driver may have exited.
+            let _ = self.shared.inbox.send(Incoming::InboundClosed { node: from }).await;
         }
         self.shared.end_inbound(from, self.number);
         error
     }
 
-    /// Reads as long as the inbox takes it. While that is full nothing is read, so the peer's
-    /// side fills up and drops.
-    async fn pass_on(&self, frames: &mut Frames) -> StreamError {
-        let met = Incoming::Met { node: self.from, url: self.url.clone() };
-        if !self.url.is_empty() && self.shared.inbox.send(met).await.is_err() {
+    /// Delivers frames to the inbox. While that is full nothing is read, which applies backpressure
+    /// to the sender.
+    async fn deliver(&self, frames: &mut FrameReader) -> StreamError {
+        let advertised = Incoming::Advertised { node: self.from, url: self.url.clone() };
+        if !self.url.is_empty() && self.shared.inbox.send(advertised).await.is_err() {
             return StreamError::Stopped;
         }
         loop {
-            let received = match frames.next(self.shared.config.silence).await {
+            let received = match frames.next(self.shared.config.idle_timeout).await {
                 Ok(received) => received,
                 Err(error) => return error,
             };
@@ -222,23 +223,23 @@ impl Reading {
     }
 }
 
-/// Frames out of a body.
-struct Frames {
+/// Decodes frames from a request body.
+struct FrameReader {
     body: PeerBody,
     decoder: Decoder,
-    /// Once it is known whose.
+    /// Set once the sender is known.
     metrics: Option<PeerMetrics>,
 }
 
-impl Frames {
-    async fn next(&mut self, silence: Duration) -> Result<Received, StreamError> {
+impl FrameReader {
+    async fn next(&mut self, idle_timeout: Duration) -> Result<Received, StreamError> {
         loop {
             if let Some(received) = self.decoder.next()? {
                 self.count(&received);
                 return Ok(received);
             }
-            match heard_within(silence, self.body.frame()).await {
-                None => return Err(StreamError::Silent),
+            match with_idle_timeout(idle_timeout, self.body.frame()).await {
+                None => return Err(StreamError::IdleTimeout),
                 Some(None) => return Err(StreamError::Ended),
                 Some(Some(Err(error))) => return Err(StreamError::Broken(error)),
                 Some(Some(Ok(frame))) => {

@@ -1,4 +1,4 @@
-//! What the transport counts, per peer. The label is the node's id: a cluster has few.
+//! Per-peer transport metrics. The label is the node ID, of which a cluster has few.
 
 use std::sync::Arc;
 

@@ -1,20 +1,20 @@
-//! How the nodes of a cluster talk to each other.
+//! The Raft transport between the nodes of a cluster.
 //!
-//! Every node keeps one stream open to every other one: an HTTP POST whose body never ends and
-//! carries checksummed frames, of all groups. So a pair of nodes has two streams, one each way, and
-//! one may die without the other. Snapshots travel apart from them, by GET, so that they hold up
-//! nothing.
+//! Each node keeps one stream open to every peer: an HTTP POST with an endless body of checksummed
+//! frames, shared by all groups. A pair of nodes thus has one stream per direction, and either can
+//! fail alone. Snapshots use separate GET requests to avoid head-of-line blocking.
 //!
 //! ```text
 //! driver ── Transport::send ─▶ outbox ─▶ connection ═ POST ═▶ PeerService ─▶ inbox ─▶ driver
 //!           never waits        bounded, drops                  stops reading, bounded
 //! ```
 //!
-//! **Invariant:** the driver never waits for a peer. Queues push back in one direction only: a full
-//! inbox stops the reading, the peer's outbox fills, and the peer drops. No circle, no deadlock.
-//! **Invariant:** within one stream frames arrive in the order of their sending. Streams end, and
-//! what was on its way is then lost or not: the core survives both.
-//! **Invariant:** whoever is told that a forward is unsent can rely on it: it never left this node.
+//! **Invariant:** the driver never waits for a peer. Backpressure ends at the sender's outbox: a
+//! full inbox stops reading, the outbox fills, and the sender drops messages. This rules out
+//! deadlock.
+//! **Invariant:** frames on one stream arrive in order. When a stream ends, frames in flight may be
+//! lost, which Raft tolerates.
+//! **Invariant:** a forward that is reported as unsent never left this node.
 
 mod backoff;
 mod call;
@@ -23,6 +23,7 @@ mod connect;
 mod entries;
 mod fetch;
 mod frame;
+pub(crate) mod history;
 mod idle_timeout;
 mod inbound;
 mod metrics;
@@ -50,51 +51,52 @@ use tokio_util::task::TaskTracker;
 
 pub(crate) use call::{CallError, Caller};
 pub(crate) use config::TransportConfig;
-pub(crate) use entries::{Applied as AppliedBy, EntriesError, RANGES_MAX, Source};
+pub(crate) use entries::{AppliedIndexes, EntriesError, RANGES_MAX, Source};
 pub(crate) use frame::{Forward, ForwardOutcome, ForwardReply, Incoming, Mark, PeerFrame};
 pub use respond::{BodyError, PeerBody};
 pub(crate) use respond::{json, problem};
+pub(crate) use service::JsonHandler;
 pub use service::PeerService;
 pub(crate) use watermarks::{Conflict, Watermark, Watermarks};
 
-use crate::transport::throttle::Pace;
+use crate::transport::throttle::Throttle;
 use connect::host;
 use metrics::Metrics;
 use outbox::Outbox;
 use peers::{Peer, Shared};
 
-/// What the process lends to its transport.
+/// Process-wide resources that the transport uses.
 #[derive(Clone)]
 pub(crate) struct Host {
-    /// Served to peers.
+    /// The snapshots to serve to peers.
     pub(crate) snapshots: Arc<SnapshotStore>,
-    /// Where the transport's figures go. One transport per registry.
+    /// The metrics registry. Only one transport may register in it.
     pub(crate) metrics: Registry,
     /// Runs the connections.
     pub(crate) tasks: TaskTracker,
-    /// Ends them.
+    /// Closes the connections.
     pub(crate) stop: CancellationToken,
 }
 
-/// Forwards that were not sent, and never will be.
+/// Forwarded proposals that will never be sent.
 pub(crate) struct Unsent {
     pub(crate) forwards: Vec<u64>,
-    /// The peer is not connected; else there is no room for them.
+    /// True if the peer is not connected, false if its outbox is full.
     pub(crate) is_unconnected: bool,
 }
 
-/// The driver's handle. Clones share the connections.
+/// A handle to the transport. Clones share the connections.
 #[derive(Clone)]
 pub(crate) struct Transport {
     shared: Arc<Shared>,
-    /// Guards changes of the peers, not their use.
+    /// Serializes changes to the set of peers. Sending does not take it.
     changing: Arc<Mutex<()>>,
 }
 
 impl Transport {
-    /// No peers yet. What peers say, and what becomes of them, goes to `inbox`, whose room bounds
-    /// the memory that unread frames take: some tens of them, each about as long as
-    /// [`TransportConfig::frame_bytes`] or as its one long message.
+    /// Creates a transport without peers. Frames and connection events go to `inbox`. Its capacity
+    /// bounds the memory of unread frames, each about [`TransportConfig::frame_bytes`] or one
+    /// larger message.
     pub(crate) fn new(config: TransportConfig, inbox: mpsc::Sender<Incoming>, host: &Host) -> Self {
         let (permits, per_second) = (config.max_snapshot_streams, config.copy_bytes_per_second);
         let shared = Shared {
@@ -108,8 +110,8 @@ impl Transport {
             mismatches: Mutex::default(),
             snapshots: host.snapshots.clone(),
             snapshot_permits: Arc::new(Semaphore::new(permits)),
-            taken: Pace::new(per_second),
-            given: Arc::new(Pace::new(per_second)),
+            receive_throttle: Throttle::new(per_second),
+            send_throttle: Arc::new(Throttle::new(per_second)),
             identity: ArcSwap::from_pointee(Value::Null),
             own_url: ArcSwap::default(),
             watermarks: Arc::default(),
@@ -118,45 +120,46 @@ impl Transport {
         Self { shared: Arc::new(shared), changing: Arc::default() }
     }
 
-    /// Says whether a test holds for the host of some peer, or for one of `first`.
+    /// Returns a function that tests whether a predicate holds for the host name of any current
+    /// peer or of any URL in `initial`.
     pub(crate) fn any_peer_at<'a>(
         &self,
-        first: impl Iterator<Item = &'a String>,
+        initial: impl Iterator<Item = &'a String>,
     ) -> impl Fn(&dyn Fn(&str) -> bool) -> bool + Send + Sync + 'static {
-        let first: Vec<String> = first.filter_map(|url| host(url)).collect();
-        // Whoever asks may live longer than the transport.
+        let initial: Vec<String> = initial.filter_map(|url| host(url)).collect();
+        // The function may outlive the transport.
         let shared = Arc::downgrade(&self.shared);
-        move |is| {
-            let is_peers =
-                |peer: &Arc<Peer>| host(&peer.url.borrow()).is_some_and(|host| is(&host));
-            let known =
-                || shared.upgrade().is_some_and(|it| it.peers.load().values().any(is_peers));
-            first.iter().any(|host| is(host)) || known()
+        move |predicate| {
+            let matches =
+                |peer: &Arc<Peer>| host(&peer.url.borrow()).is_some_and(|host| predicate(&host));
+            let any_peer =
+                || shared.upgrade().is_some_and(|it| it.peers.load().values().any(matches));
+            initial.iter().any(|host| predicate(host)) || any_peer()
         }
     }
 
-    /// Sends to one peer, now or never: it does not wait, and what does not fit is dropped, except
-    /// that the newest heartbeat always gets its place. Returns the ids of forwards that will not
-    /// be sent, because there is no connection or no room: their callers have to hear of it.
-    #[must_use = "callers wait for the forwards that were not sent"]
+    /// Queues a frame for a peer without blocking. Messages that do not fit are dropped, but the
+    /// newest heartbeat is always queued. Returns the forwards that were not queued, which the
+    /// caller must fail.
+    #[must_use = "the proposers of unsent forwards must be notified"]
     pub(crate) fn send(&self, to: NodeId, frame: PeerFrame) -> Unsent {
         let peers = self.shared.peers.load();
         let Some(peer) = peers.get(&to) else {
             let forwards = frame.forwards.iter().map(|forward| forward.id).collect();
             return Unsent { forwards, is_unconnected: true };
         };
-        let refused = peer.outbox.put(frame);
-        if refused.dropped > 0 {
-            peer.metrics.dropped_messages.add(refused.dropped);
+        let rejected = peer.outbox.put(frame);
+        if rejected.dropped > 0 {
+            peer.metrics.dropped_messages.add(rejected.dropped);
         }
-        if refused.too_long > 0 {
+        if rejected.too_long > 0 {
             tracing::error!(peer = %to, "dropped a message that exceeds the frame size limit");
         }
-        Unsent { forwards: refused.unsent, is_unconnected: refused.is_unconnected }
+        Unsent { forwards: rejected.unsent, is_unconnected: rejected.is_unconnected }
     }
 
-    /// Whom to talk to, by base URL, such as `http://10.0.0.1:2380`. Connects to who is new,
-    /// leaves who is gone, and goes over to changed addresses.
+    /// Replaces the set of peers, given by base URL such as `http://10.0.0.1:2380`. Connects to new
+    /// peers, disconnects removed ones, and reconnects those whose URL has changed.
     pub(crate) fn set_peers(&self, urls: BTreeMap<NodeId, String>) {
         let changing = self.changing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let old = self.shared.peers.load_full();
@@ -184,10 +187,10 @@ impl Transport {
             };
             new.insert(node, peer);
         }
-        let gone = old.values().filter(|peer| !new.contains_key(&peer.node));
-        let gone: Vec<Arc<Peer>> = gone.cloned().collect();
+        let removed = old.values().filter(|peer| !new.contains_key(&peer.node));
+        let removed: Vec<Arc<Peer>> = removed.cloned().collect();
         self.shared.peers.store(Arc::new(new));
-        for peer in gone {
+        for peer in removed {
             peer.stop.cancel();
             peer.metrics.retire();
         }
@@ -197,7 +200,7 @@ impl Transport {
         drop(changing);
     }
 
-    /// What peers reach, to be mounted on the peer listener.
+    /// Returns the HTTP service to mount on the peer listener.
     pub(crate) fn service(&self) -> PeerService {
         PeerService { shared: self.shared.clone(), members: None, history: None, entries: None }
     }
@@ -206,27 +209,27 @@ impl Transport {
         &self.shared.watermarks
     }
 
-    /// True while `node` has a stream open to this node.
-    pub(crate) fn is_heard(&self, node: NodeId) -> bool {
-        self.shared.is_heard(node)
+    /// Returns true while `node` has a stream open to this node.
+    pub(crate) fn has_inbound_stream(&self, node: NodeId) -> bool {
+        self.shared.has_inbound_stream(node)
     }
 
-    /// The pace of what this node takes to bring its copies up.
-    pub(crate) fn taken(&self) -> &Pace {
-        &self.shared.taken
+    /// Returns the throttle for catch-up data that this node receives.
+    pub(crate) fn receive_throttle(&self) -> &Throttle {
+        &self.shared.receive_throttle
     }
 
-    /// The pace of what this node gives to bring others' copies up.
-    pub(crate) fn given(&self) -> &Arc<Pace> {
-        &self.shared.given
+    /// Returns the throttle for catch-up data that this node sends.
+    pub(crate) fn send_throttle(&self) -> &Arc<Throttle> {
+        &self.shared.send_throttle
     }
 
-    /// Where this node says that it is reached, to whom it opens a stream. Empty: it does not say.
+    /// Sets the URL that this node advertises in its hello frames. Empty advertises none.
     pub(crate) fn set_own_url(&self, url: String) {
         self.shared.own_url.store(Arc::new(url));
     }
 
-    /// What `GET /peer/v1/identity` answers from now on.
+    /// Sets the response to `GET /peer/v1/identity`.
     pub(crate) fn set_identity(&self, identity: Value) {
         self.shared.identity.store(Arc::new(identity));
     }

@@ -1,11 +1,11 @@
-//! What waits to be written to one peer.
+//! The bounded send queue for one peer.
 //!
-//! The driver puts in and never waits; the connection takes out as fast as the network goes. What
-//! does not fit is dropped, or refused where somebody waits for it: a full queue must never stop
-//! the other side's queue from being emptied (B31).
+//! The driver enqueues without blocking, and the connection dequeues as fast as the network allows.
+//! When the queue is full, messages are dropped and forwards are rejected. Blocking instead could
+//! deadlock two nodes whose queues are both full.
 //!
-//! **Invariant:** at most one heartbeat waits, the newest, and it leaves with the next frame.
-//! **Invariant:** messages leave in the order in which they came.
+//! **Invariant:** only the newest heartbeat is queued, and it leaves with the next frame.
+//! **Invariant:** messages leave in FIFO order.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,114 +16,113 @@ use tokio::sync::Notify;
 use super::frame::{self, Forward, ForwardReply, Mark, PeerFrame};
 use super::wire::FRAME_MAX;
 
-/// What is kept for a peer without a connection: enough for the votes and probes of many groups
-/// while it connects, too little to drown it in old news when it comes back.
+/// Queue limit while disconnected: enough for the votes and probes of many groups, but too small to
+/// flood a returning peer with stale messages.
 const UNCONNECTED_BYTES: usize = 256 * 1024;
-/// Answers may exceed the bound by this: they are short, and a caller waits for each.
+/// Replies may exceed the limit by this much, because they are small and a proposer waits for each.
 const REPLIES_EXTRA_BYTES: usize = 1 << 20;
-/// Traces that wait for a frame.
+/// Maximum number of queued trace marks.
 const MARKS_MAX: usize = 64;
-/// A message that would not fit into a frame, whatever else is in it.
+/// Maximum size of a message, which leaves space for the rest of its frame.
 const MESSAGE_MAX: usize = FRAME_MAX - (64 << 10);
 
 pub(super) struct Outbox {
-    waiting: Mutex<Waiting>,
-    /// Wakes the one connection when there is something to take.
+    queues: Mutex<Queues>,
+    /// Wakes the connection when the queue is not empty.
     filled: Notify,
     max_bytes: usize,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct Queues {
     is_connected: bool,
-    /// Counts connections: one that has ended takes nothing any more.
+    /// The number of the current connection. An earlier one can no longer dequeue.
     connection: u64,
     heartbeat: Option<Heartbeat>,
     messages: VecDeque<(GroupId, Message)>,
     forwards: VecDeque<Forward>,
     replies: VecDeque<ForwardReply>,
-    /// They leave with the next frame, and are lost where there is no connection.
+    /// Sent with the next frame. Not queued while disconnected.
     marks: Vec<Mark>,
-    /// Of messages, forwards and replies.
+    /// The total size of messages, forwards and replies.
     bytes: usize,
     forwards_first: bool,
 }
 
-/// What did not get in.
+/// The items that the outbox rejected or dropped.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Refused {
+pub(super) struct Rejected {
     /// Forwards that will not be written.
     pub(super) unsent: Vec<u64>,
-    /// For want of a connection; else for want of room.
+    /// True if the peer is disconnected, false if the queue was full.
     pub(super) is_unconnected: bool,
-    /// Messages and answers that are gone, older ones included.
+    /// The number of dropped messages and replies, including older ones that were evicted.
     pub(super) dropped: u64,
-    /// Of these, messages that no frame could hold.
+    /// The number of dropped messages that exceeded the frame size limit.
     pub(super) too_long: u64,
 }
 
 impl Outbox {
     pub(super) fn new(max_bytes: usize) -> Self {
-        Self { waiting: Mutex::default(), filled: Notify::new(), max_bytes }
+        Self { queues: Mutex::default(), filled: Notify::new(), max_bytes }
     }
 
-    /// Puts a frame's parts in line. Never waits.
-    pub(super) fn put(&self, frame: PeerFrame) -> Refused {
-        let mut refused = Refused::default();
-        let mut waiting = self.lock();
-        let max = if waiting.is_connected { self.max_bytes } else { usize::MAX };
+    /// Enqueues the contents of a frame without blocking.
+    pub(super) fn put(&self, frame: PeerFrame) -> Rejected {
+        let mut rejected = Rejected::default();
+        let mut queues = self.lock();
+        let max = if queues.is_connected { self.max_bytes } else { usize::MAX };
         if frame.heartbeat.is_some() {
-            waiting.heartbeat = frame.heartbeat;
+            queues.heartbeat = frame.heartbeat;
         }
         for reply in frame.replies {
-            if waiting.bytes + ForwardReply::COST <= max.saturating_add(REPLIES_EXTRA_BYTES) {
-                waiting.bytes += ForwardReply::COST;
-                waiting.replies.push_back(reply);
+            if queues.bytes + ForwardReply::COST <= max.saturating_add(REPLIES_EXTRA_BYTES) {
+                queues.bytes += ForwardReply::COST;
+                queues.replies.push_back(reply);
             } else {
-                refused.dropped += 1;
+                rejected.dropped += 1;
             }
         }
-        if waiting.is_connected {
-            let room = MARKS_MAX.saturating_sub(waiting.marks.len());
-            waiting.marks.extend(frame.marks.into_iter().take(room));
+        if queues.is_connected {
+            let capacity = MARKS_MAX.saturating_sub(queues.marks.len());
+            queues.marks.extend(frame.marks.into_iter().take(capacity));
         }
         for message in frame.messages {
             let cost = frame::cost(&message);
             if cost > MESSAGE_MAX {
-                refused.too_long += 1;
-                refused.dropped += 1;
-            } else if waiting.bytes + cost <= max {
-                waiting.bytes += cost;
-                waiting.messages.push_back(message);
+                rejected.too_long += 1;
+                rejected.dropped += 1;
+            } else if queues.bytes + cost <= max {
+                queues.bytes += cost;
+                queues.messages.push_back(message);
             } else {
-                refused.dropped += 1;
+                rejected.dropped += 1;
             }
         }
-        refused.is_unconnected = !waiting.is_connected;
+        rejected.is_unconnected = !queues.is_connected;
         for forward in frame.forwards {
             let cost = forward.cost();
-            if waiting.is_connected && cost <= MESSAGE_MAX && waiting.bytes + cost <= max {
-                waiting.bytes += cost;
-                waiting.forwards.push_back(forward);
+            if queues.is_connected && cost <= MESSAGE_MAX && queues.bytes + cost <= max {
+                queues.bytes += cost;
+                queues.forwards.push_back(forward);
             } else {
-                refused.unsent.push(forward.id);
+                rejected.unsent.push(forward.id);
             }
         }
-        if !waiting.is_connected {
-            refused.dropped += waiting.trim(UNCONNECTED_BYTES.min(self.max_bytes));
+        if !queues.is_connected {
+            rejected.dropped += queues.trim(UNCONNECTED_BYTES.min(self.max_bytes));
         }
-        drop(waiting);
+        drop(queues);
         self.filled.notify_one();
-        refused
+        rejected
     }
 
-    /// What goes into the next frame of this connection: about `max_bytes`, or one message that is
-    /// longer. Waits until there is something; `None` once another connection took its place.
-    /// Dropping the future loses nothing.
+    /// Waits for the next frame of about `max_bytes`, or of one larger message. Returns `None` once
+    /// `connection` is no longer current. Cancel safe.
     pub(super) async fn take(&self, connection: u64, max_bytes: usize) -> Option<PeerFrame> {
         loop {
             if !self.is_current(connection) {
-                // It may be the other one's wake-up that came here.
+                // Pass on a wakeup that was meant for the current connection.
                 self.filled.notify_one();
                 return None;
             }
@@ -135,71 +134,76 @@ impl Outbox {
     }
 
     fn is_current(&self, connection: u64) -> bool {
-        let waiting = self.lock();
-        waiting.is_connected && waiting.connection == connection
+        let queues = self.lock();
+        queues.is_connected && queues.connection == connection
     }
 
     fn try_take(&self, max_bytes: usize) -> Option<PeerFrame> {
-        let mut waiting = self.lock();
-        if waiting.heartbeat.is_none() && waiting.bytes == 0 {
+        let mut queues = self.lock();
+        if queues.heartbeat.is_none() && queues.bytes == 0 {
             return None;
         }
         let mut frame = PeerFrame {
-            heartbeat: waiting.heartbeat.take(),
-            marks: std::mem::take(&mut waiting.marks),
+            heartbeat: queues.heartbeat.take(),
+            marks: std::mem::take(&mut queues.marks),
             ..PeerFrame::default()
         };
-        waiting.forwards_first = !waiting.forwards_first;
-        let forwards_first = waiting.forwards_first;
-        let Waiting { messages, forwards, replies, .. } = &mut *waiting;
+        queues.forwards_first = !queues.forwards_first;
+        let forwards_first = queues.forwards_first;
+        let Queues { messages, forwards, replies, .. } = &mut *queues;
         let count = replies.len().min(max_bytes / ForwardReply::COST);
         frame.replies.extend(replies.drain(..count));
-        let left = max_bytes - count * ForwardReply::COST;
-        // They take turns at going first, and who goes first may be longer than a frame should be:
-        // so neither waits for all of the other.
+        let remaining = max_bytes - count * ForwardReply::COST;
+        // Messages and forwards alternate in going first, and the first item may exceed the frame
+        // size, so neither can starve the other.
         if messages.is_empty() || (forwards_first && !forwards.is_empty()) {
-            let taken = take_first(forwards, Forward::cost, left, &mut frame.forwards);
-            take_some(messages, frame::cost, left.saturating_sub(taken), &mut frame.messages);
+            let taken = take_first(forwards, Forward::cost, remaining, &mut frame.forwards);
+            take_some(messages, frame::cost, remaining.saturating_sub(taken), &mut frame.messages);
         } else {
-            let taken = take_first(messages, frame::cost, left, &mut frame.messages);
-            take_some(forwards, Forward::cost, left.saturating_sub(taken), &mut frame.forwards);
+            let taken = take_first(messages, frame::cost, remaining, &mut frame.messages);
+            take_some(
+                forwards,
+                Forward::cost,
+                remaining.saturating_sub(taken),
+                &mut frame.forwards,
+            );
         }
-        waiting.bytes -= frame.cost();
+        queues.bytes -= frame.cost();
         Some(frame)
     }
 
-    /// The peer takes what is written from now on. Names the connection.
+    /// Marks the peer as connected and returns the new connection's number.
     pub(super) fn connect(&self) -> u64 {
-        let mut waiting = self.lock();
-        waiting.is_connected = true;
-        waiting.connection += 1;
-        waiting.connection
+        let mut queues = self.lock();
+        queues.is_connected = true;
+        queues.connection += 1;
+        queues.connection
     }
 
-    /// Nothing is written any more. Forwards do not wait for another connection: their callers
-    /// are better off asking elsewhere. Says whether there was a connection, and what is unsent.
-    pub(super) fn disconnect(&self) -> (bool, Refused) {
-        let mut waiting = self.lock();
-        let was_connected = std::mem::replace(&mut waiting.is_connected, false);
-        let forwards = std::mem::take(&mut waiting.forwards);
-        waiting.bytes -= forwards.iter().map(Forward::cost).sum::<usize>();
-        let dropped = waiting.trim(UNCONNECTED_BYTES.min(self.max_bytes));
+    /// Marks the peer as disconnected and removes the queued forwards, which are better retried
+    /// elsewhere. Returns whether it was connected, and the removed items.
+    pub(super) fn disconnect(&self) -> (bool, Rejected) {
+        let mut queues = self.lock();
+        let was_connected = std::mem::replace(&mut queues.is_connected, false);
+        let forwards = std::mem::take(&mut queues.forwards);
+        queues.bytes -= forwards.iter().map(Forward::cost).sum::<usize>();
+        let dropped = queues.trim(UNCONNECTED_BYTES.min(self.max_bytes));
         let unsent = forwards.iter().map(|forward| forward.id).collect();
-        (was_connected, Refused { unsent, dropped, is_unconnected: true, ..Refused::default() })
+        (was_connected, Rejected { unsent, dropped, is_unconnected: true, ..Rejected::default() })
     }
 
-    /// Never held across an await, and consistent after a panic elsewhere.
     pub(super) fn is_connected(&self) -> bool {
         self.lock().is_connected
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The guard is never held across an `await`, and the state stays consistent after a panic.
+    fn lock(&self) -> MutexGuard<'_, Queues> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Waiting {
-    /// Drops the oldest until the rest is at most `max` bytes. Says how many.
+impl Queues {
+    /// Drops the oldest items until at most `max` bytes remain, and returns their number.
     fn trim(&mut self, max: usize) -> u64 {
         let mut dropped = 0;
         while self.bytes > max {
@@ -215,7 +219,7 @@ impl Waiting {
     }
 }
 
-/// Moves what fits into `max` bytes, but at least the first. Says how many bytes that is.
+/// Moves the first item and any others that fit into `max` bytes. Returns the bytes moved.
 fn take_first<T>(
     from: &mut VecDeque<T>,
     cost: impl Fn(&T) -> usize,
@@ -228,7 +232,7 @@ fn take_first<T>(
     taken + take_some(from, cost, max.saturating_sub(taken), to)
 }
 
-/// Moves what fits into `max` bytes, and says how many bytes that is.
+/// Moves the items that fit into `max` bytes. Returns the bytes moved.
 fn take_some<T>(
     from: &mut VecDeque<T>,
     cost: impl Fn(&T) -> usize,
@@ -304,11 +308,11 @@ mod tests {
     }
 
     #[test]
-    fn whatever_waits_leaves_together_in_order() {
+    fn queued_items_leave_in_one_frame_in_order() {
         let outbox = Outbox::new(1 << 20);
         let connection = outbox.connect();
         for term in 1..=10 {
-            assert_eq!(outbox.put(step_down(term)), Refused::default());
+            assert_eq!(outbox.put(step_down(term)), Rejected::default());
         }
         let _ = outbox.put(reply(1));
         let frame = take(&outbox, connection).unwrap();
@@ -318,22 +322,22 @@ mod tests {
     }
 
     #[test]
-    fn a_full_outbox_drops_messages_and_refuses_forwards_but_takes_the_newest_heartbeat() {
+    fn full_outbox_drops_messages_rejects_forwards_and_keeps_newest_heartbeat() {
         let outbox = Outbox::new(FRAME);
         let connection = outbox.connect();
-        let mut refused = Refused::default();
+        let mut rejected = Rejected::default();
         for term in 0..100 {
-            refused.dropped += outbox.put(step_down(term)).dropped;
+            rejected.dropped += outbox.put(step_down(term)).dropped;
         }
-        assert_eq!(refused.dropped, 100 - 16);
+        assert_eq!(rejected.dropped, 100 - 16);
         assert_eq!(outbox.put(forward(7, 1)).unsent, [7]);
         for sent_ms in 0..10 {
-            assert_eq!(outbox.put(beat(sent_ms)), Refused::default());
+            assert_eq!(outbox.put(beat(sent_ms)), Rejected::default());
         }
         let frame = take(&outbox, connection).unwrap();
         assert_eq!(frame.heartbeat.map(|heartbeat| heartbeat.sent_ms), Some(9));
         assert_eq!(terms(&frame), (0..16).collect::<Vec<_>>());
-        assert_eq!(outbox.put(step_down(1)), Refused::default(), "there is room again");
+        assert_eq!(outbox.put(step_down(1)), Rejected::default(), "the queue has capacity again");
     }
 
     #[test]
@@ -346,12 +350,12 @@ mod tests {
         }
         let first = take(&outbox, connection).unwrap();
         assert_eq!(first.messages.len(), 1, "the long one alone");
-        let mut got = 1;
+        let mut received = 1;
         while let Some(frame) = take(&outbox, connection) {
             assert!(frame.cost() <= FRAME);
-            got += frame.messages.len();
+            received += frame.messages.len();
         }
-        assert_eq!(got, 99);
+        assert_eq!(received, 99);
     }
 
     #[test]
@@ -360,18 +364,18 @@ mod tests {
         let connection = outbox.connect();
         let _ = outbox.put(forward(1, 3 * FRAME));
         let _ = outbox.put(append(1, 3 * FRAME));
-        let mut got = (0, 0);
+        let mut received = (0, 0);
         for _ in 0..4 {
             let _ = outbox.put(append(2, 900));
             let _ = outbox.put(forward(2, 900));
             let frame = take(&outbox, connection).unwrap();
-            got = (got.0 + frame.messages.len(), got.1 + frame.forwards.len());
+            received = (received.0 + frame.messages.len(), received.1 + frame.forwards.len());
         }
-        assert!(got.0 >= 2 && got.1 >= 2, "{got:?}");
+        assert!(received.0 >= 2 && received.1 >= 2, "{received:?}");
     }
 
     #[test]
-    fn without_a_connection_the_newest_messages_wait_and_forwards_do_not() {
+    fn disconnected_outbox_keeps_newest_messages_and_rejects_forwards() {
         let outbox = Outbox::new(64 << 20);
         assert_eq!(outbox.put(forward(3, 1)).unsent, [3]);
         let dropped: u64 = (0..10_000).map(|term| outbox.put(step_down(term)).dropped).sum();
@@ -383,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_connection_names_the_forwards_that_never_left() {
+    fn disconnect_returns_unsent_forwards() {
         let outbox = Outbox::new(1 << 20);
         let connection = outbox.connect();
         let _ = outbox.put(forward(1, 10));
@@ -398,26 +402,25 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_connection_takes_nothing_from_its_successor() {
+    fn closed_connection_does_not_take_frames_of_successor() {
         let outbox = Outbox::new(1 << 20);
         let old = outbox.connect();
-        let waiting = outbox.take(old, FRAME);
-        let mut waiting = std::pin::pin!(waiting);
-        assert!(waiting.as_mut().now_or_never().is_none());
+        let mut pending = std::pin::pin!(outbox.take(old, FRAME));
+        assert!(pending.as_mut().now_or_never().is_none());
         outbox.disconnect();
         let new = outbox.connect();
         let _ = outbox.put(step_down(1));
-        assert_eq!(waiting.now_or_never(), Some(None));
+        assert_eq!(pending.now_or_never(), Some(None));
         let mut next = std::pin::pin!(outbox.take(new, FRAME));
         assert_eq!(terms(&next.as_mut().now_or_never().flatten().unwrap()), [1]);
     }
 
     #[test]
-    fn a_message_that_no_frame_can_hold_is_dropped_and_said_so() {
+    fn oversized_message_is_dropped_and_reported() {
         let outbox = Outbox::new(usize::MAX / 2);
         outbox.connect();
-        let refused = outbox.put(append(1, FRAME_MAX));
-        assert_eq!((refused.dropped, refused.too_long), (1, 1));
+        let rejected = outbox.put(append(1, FRAME_MAX));
+        assert_eq!((rejected.dropped, rejected.too_long), (1, 1));
         assert_eq!(outbox.put(forward(9, FRAME_MAX)).unsent, [9]);
     }
 }

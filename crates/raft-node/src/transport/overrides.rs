@@ -57,12 +57,12 @@ impl Shared {
     }
 
     /// The body of `GET /peer/v1/identity`.
-    pub(super) fn identity_card(&self) -> Value {
-        let mut card = Value::clone(&self.identity.load());
-        if let Some(fields) = card.as_object_mut().filter(|_| self.overrides().is_forcing) {
+    pub(super) fn identity_json(&self) -> Value {
+        let mut descriptor = Value::clone(&self.identity.load());
+        if let Some(fields) = descriptor.as_object_mut().filter(|_| self.overrides().is_forcing) {
             fields.insert("forcing".to_owned(), Value::Bool(true));
         }
-        card
+        descriptor
     }
 }
 
@@ -81,12 +81,12 @@ impl Transport {
         self.shared.overrides().is_fenced(node)
     }
 
-    /// Tells other nodes whether this one is about to force a new cluster.
+    /// Sets the `forcing` flag in this node's identity response.
     pub(crate) fn set_forcing(&self, is_forcing: bool) {
         self.shared.overrides().is_forcing = is_forcing;
     }
 
-    /// Whether the outgoing stream to `node` is open.
+    /// Returns true if the outbound stream to `node` is open.
     pub(crate) fn is_connected(&self, node: NodeId) -> bool {
         self.shared.peer(node).is_some_and(|peer| peer.outbox.is_connected())
     }

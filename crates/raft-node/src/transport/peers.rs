@@ -1,4 +1,4 @@
-//! Whom this node talks to.
+//! Shared transport state: the peers and their inbound streams.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,9 +16,9 @@ use super::frame::Incoming;
 use super::metrics::{Metrics, PeerMetrics};
 use super::outbox::Outbox;
 use super::watermarks::Watermarks;
-use crate::transport::throttle::Pace;
+use crate::transport::throttle::Throttle;
 
-/// What all parts of a transport share.
+/// The state that all parts of a transport share.
 pub(super) struct Shared {
     pub(super) config: TransportConfig,
     pub(super) inbox: mpsc::Sender<Incoming>,
@@ -28,40 +28,40 @@ pub(super) struct Shared {
     pub(super) peers: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
     /// Streams that peers have opened, by sender.
     pub(super) inbound: Mutex<BTreeMap<NodeId, Inbound>>,
-    /// Whose streams were refused, and why: said once.
+    /// The last logged rejection of each sender.
     pub(super) mismatches: Mutex<BTreeMap<NodeId, String>>,
     pub(super) snapshots: Arc<SnapshotStore>,
-    /// One for each snapshot that is being sent.
+    /// Limits the concurrent snapshot and backfill responses.
     pub(super) snapshot_permits: Arc<Semaphore>,
-    /// What this node takes, and what it gives, to bring copies up.
-    pub(super) taken: Pace,
-    pub(super) given: Arc<Pace>,
-    /// What this node says about itself.
+    /// Bandwidth limits for replica catch-up.
+    pub(super) receive_throttle: Throttle,
+    pub(super) send_throttle: Arc<Throttle>,
+    /// The response to `GET /peer/v1/identity`.
     pub(super) identity: ArcSwap<Value>,
-    /// Where this node is reached.
+    /// The peer URL that this node advertises.
     pub(super) own_url: ArcSwap<String>,
     pub(super) watermarks: Arc<Watermarks>,
     pub(super) overrides: Mutex<super::overrides::Overrides>,
 }
 
-/// Refused callers that are remembered. Ids are theirs to choose.
+/// Maximum number of remembered rejections. Callers choose their node IDs.
 const MISMATCHES_MAX: usize = 64;
 
-/// One peer as its sender sees it.
+/// The outbound state of one peer.
 pub(super) struct Peer {
     pub(super) node: NodeId,
     pub(super) outbox: Outbox,
     pub(super) url: watch::Sender<String>,
-    /// It was heard of: whoever waits for the next attempt to connect makes it now.
+    /// Cuts the reconnect backoff short.
     pub(super) retry: Notify,
-    /// Ends with its membership.
+    /// Cancelled when the peer is removed.
     pub(super) stop: CancellationToken,
     pub(super) metrics: PeerMetrics,
 }
 
 /// A stream that a peer has opened.
 pub(super) struct Inbound {
-    /// Which: a newer one takes its place.
+    /// Distinguishes this stream from a newer one of the same peer.
     pub(super) number: u64,
     pub(super) superseded: CancellationToken,
 }
@@ -71,12 +71,12 @@ impl Shared {
         self.peers.load().get(&node).cloned()
     }
 
-    /// Whether what a node has sent may still be on its way to the inbox.
-    pub(super) fn is_heard(&self, node: NodeId) -> bool {
+    /// Returns true if `node` has an inbound stream, from which frames may still arrive.
+    pub(super) fn has_inbound_stream(&self, node: NodeId) -> bool {
         self.inbound.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&node)
     }
 
-    /// A peer opens a stream: an older one of the same peer is dead or about to be.
+    /// Registers an inbound stream and cancels any older one from the same peer.
     pub(super) fn begin_inbound(&self, node: NodeId, number: u64) -> CancellationToken {
         let superseded = CancellationToken::new();
         let inbound = Inbound { number, superseded: superseded.clone() };
@@ -98,19 +98,19 @@ impl Shared {
         self.retry(node);
     }
 
-    /// A stream was refused. The same again is not worth another line.
+    /// Logs a rejected stream, unless the sender's previous rejection had the same reason.
     pub(super) fn report_mismatch(&self, from: NodeId, detail: &str) {
-        let mut known = self.mismatches.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.get(&from).is_some_and(|known| known == detail) {
+        let mut logged = self.mismatches.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.get(&from).is_some_and(|logged| logged == detail) {
             return;
         }
-        if known.len() < MISMATCHES_MAX {
-            known.insert(from, detail.to_owned());
+        if logged.len() < MISMATCHES_MAX {
+            logged.insert(from, detail.to_owned());
             tracing::warn!(peer = %from, detail, "rejected a peer connection");
         }
     }
 
-    /// Something happened at that node: a waiting attempt to connect to it is worth making now.
+    /// Retries the connection to `node` now, because its inbound stream has opened or closed.
     fn retry(&self, node: NodeId) {
         if let Some(peer) = self.peer(node) {
             peer.retry.notify_waiters();

@@ -1,4 +1,4 @@
-//! Answers to peers.
+//! Builds HTTP responses to peers.
 
 use api::problem::{Code, ProblemDetails};
 use bytes::Bytes;
@@ -7,12 +7,12 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
 use serde_json::Value;
 
-/// Why a body broke off.
+/// The error of a failed body stream.
 pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
-/// The body of an answer.
+/// The body of a response to a peer.
 pub type PeerBody = UnsyncBoxBody<Bytes, BodyError>;
 
-/// A body that is there already.
+/// Returns a body from bytes in memory.
 pub(super) fn full(bytes: impl Into<Bytes>) -> PeerBody {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
@@ -24,7 +24,7 @@ pub(crate) fn json(value: &Value) -> Response<PeerBody> {
     response
 }
 
-/// An error as the public API would say it.
+/// Returns a problem response in the format of the public API.
 pub(crate) fn problem(code: Code, detail: impl Into<String>) -> Response<PeerBody> {
     of(&ProblemDetails::new(code, detail))
 }

@@ -1,4 +1,4 @@
-//! What peers ask of this node: one service to mount on the peer listener.
+//! The HTTP service of the peer listener, which routes the requests under `/peer/v1/`.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use api::problem::Code;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Response, header};
 use http_body::Body;
 use http_body_util::{BodyExt as _, Limited};
@@ -14,53 +15,57 @@ use http_body_util::{BodyExt as _, Limited};
 use super::peers::Shared;
 use super::respond::{self, BodyError, PeerBody, problem};
 use super::{connect, entries, inbound, snapshots};
-use crate::membership::Asked;
 
-/// Who describes itself here, as JSON.
+/// Maps a JSON request body to its response.
+pub(crate) type JsonHandler =
+    Arc<dyn Fn(Bytes) -> BoxFuture<'static, Response<PeerBody>> + Send + Sync>;
+
+/// Returns this node's identity as JSON.
 pub(super) const IDENTITY: &str = "/peer/v1/identity";
-/// Requests about the members of a group are POSTed here.
+/// Accepts membership requests.
 pub(super) const MEMBERS: &str = "/peer/v1/members";
-/// Queries about the caller's history are POSTed here.
+/// Accepts queries about the caller's history.
 pub(super) const HISTORY: &str = "/peer/v1/history";
-/// The longest of them, in bytes.
+/// Maximum size of a JSON request in bytes.
 const REQUEST_MAX: usize = 64 << 10;
-/// The cluster that the caller means, 16 hex digits. On requests, optional.
+/// Optional request header: the expected cluster ID, as 16 hex digits.
 pub(super) const CLUSTER: &str = "x-quartet-cluster";
-/// The node that the caller means, 16 hex digits. On requests, optional.
+/// Optional request header: the expected node ID, as 16 hex digits.
 pub(super) const TO: &str = "x-quartet-to";
 
-/// Answers what peers ask under `/peer/v1/`: streams, snapshots, who this node is.
+/// Serves the peer endpoints under `/peer/v1/`: streams, snapshots, entries, membership, history
+/// and identity.
 ///
 /// With axum: `Router::new().route_service("/peer/v1/{*path}", service)`. The listener must not
-/// bound the length of a request's body, for that of a stream has no end.
+/// limit the request body size, because a stream never ends.
 #[derive(Clone)]
 pub struct PeerService {
     pub(super) shared: Arc<Shared>,
-    /// Answers requests about members.
-    pub(super) members: Option<Asked>,
+    /// Handles membership requests.
+    pub(super) members: Option<JsonHandler>,
     /// Handles queries about the caller's history.
-    pub(super) history: Option<Asked>,
-    /// Has entries for members that lack some.
+    pub(super) history: Option<JsonHandler>,
+    /// Serves backfill requests.
     pub(super) entries: Option<entries::Source>,
 }
 
 impl PeerService {
-    /// With somebody who answers requests about members.
-    pub(crate) fn with_members(self, asked: Asked) -> Self {
-        Self { members: Some(asked), ..self }
+    /// Adds the handler of membership requests.
+    pub(crate) fn with_members(self, handler: JsonHandler) -> Self {
+        Self { members: Some(handler), ..self }
     }
 
     /// Adds the handler of history queries.
-    pub(crate) fn with_history(self, handler: Asked) -> Self {
+    pub(crate) fn with_history(self, handler: JsonHandler) -> Self {
         Self { history: Some(handler), ..self }
     }
 
-    /// With a log that entries are read from.
+    /// Adds the source of backfill responses.
     pub(crate) fn with_entries(self, source: entries::Source) -> Self {
         Self { entries: Some(source), ..self }
     }
 
-    /// Answers one request.
+    /// Handles one request.
     pub async fn handle<B>(&self, request: Request<B>) -> Response<PeerBody>
     where
         B: Body<Data = Bytes> + Send + 'static,
@@ -81,18 +86,18 @@ impl PeerService {
         }
         if path == IDENTITY {
             return if is_get {
-                respond::json(&self.shared.identity_card())
+                respond::json(&self.shared.identity_json())
             } else {
                 not_allowed("GET")
             };
         }
         if path == MEMBERS || path == HISTORY {
             let handler = if path == MEMBERS { &self.members } else { &self.history };
-            let Some(asked) = handler.clone().filter(|_| head.method == Method::POST) else {
+            let Some(handler) = handler.clone().filter(|_| head.method == Method::POST) else {
                 return not_allowed("POST");
             };
             return match Limited::new(body, REQUEST_MAX).collect().await {
-                Ok(body) => asked(body.to_bytes()).await,
+                Ok(body) => handler(body.to_bytes()).await,
                 Err(_) => {
                     problem(Code::InvalidRequest, "the request body is too large or truncated")
                 }
@@ -102,11 +107,11 @@ impl PeerService {
             let Some(source) = self.entries.clone().filter(|_| head.method == Method::POST) else {
                 return not_allowed("POST");
             };
-            let Some(asked) = entries::parse(path, head.uri.query()) else {
+            let Some((group, through)) = entries::parse(path, head.uri.query()) else {
                 return problem(Code::InvalidRequest, "the group and `through` are required");
             };
             return match Limited::new(body, entries::REQUEST_MAX).collect().await {
-                Ok(body) => entries::serve(&self.shared, source, asked, &body.to_bytes()),
+                Ok(body) => entries::serve(&self.shared, source, group, through, &body.to_bytes()),
                 Err(_) => {
                     problem(Code::InvalidRequest, "the request body is too large or truncated")
                 }
@@ -118,25 +123,25 @@ impl PeerService {
                 snapshots::serve(&self.shared, group, index, &head.headers).await
             }
             None => {
-                let here = "unknown peer endpoint; clients must use the client port (`listen`)";
-                problem(Code::NotFound, here)
+                let detail = "unknown peer endpoint; clients must use the client port (`listen`)";
+                problem(Code::NotFound, detail)
             }
         }
     }
 
-    /// A caller that says whom it means is not served by somebody else.
+    /// Rejects a request that is addressed to another cluster or node.
     fn check(&self, headers: &HeaderMap) -> Result<(), String> {
         let config = &self.shared.config;
         for (name, ours) in [(CLUSTER, config.cluster), (TO, config.node.0)] {
-            let Some(asked) = headers.get(name) else { continue };
+            let Some(requested) = headers.get(name) else { continue };
             let ours = format!("{ours:016x}");
-            if asked.as_bytes() != ours.as_bytes() {
+            if requested.as_bytes() != ours.as_bytes() {
                 let hint = match name {
                     CLUSTER => "; compare cluster.token on both nodes",
                     _ => "",
                 };
                 return Err(format!(
-                    "the request has {name} {asked:?}, but this node has {ours}{hint}"
+                    "the request has {name} {requested:?}, but this node has {ours}{hint}"
                 ));
             }
         }

@@ -1,4 +1,4 @@
-//! Snapshots for peers, whole or from where a transfer broke off.
+//! Serves snapshots to peers, with range requests for resuming a transfer.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,20 +19,20 @@ use super::respond::{self, BodyError, PeerBody, problem};
 
 const PREFIX: &str = "/peer/v1/snapshots/";
 /// Bytes read from the disk at a time.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The term of the last entry that a snapshot covers.
 pub(super) const TERM: HeaderName = HeaderName::from_static("x-quartet-term");
 /// CRC-32C of the whole snapshot, 8 hex digits.
 pub(super) const CRC: HeaderName = HeaderName::from_static("x-quartet-crc32c");
-/// Who asks, for the figures.
+/// The requester's node ID, for metrics.
 pub(super) const FROM: &str = "x-quartet-from";
 
 pub(super) fn path(group: GroupId, index: Index) -> String {
     format!("{PREFIX}{group}/{index}")
 }
 
-/// Group and index out of a path.
+/// Extracts the group and index from a path.
 pub(super) fn parse(path: &str) -> Option<(GroupId, Index)> {
     let (group, index) = path.strip_prefix(PREFIX)?.split_once('/')?;
     Some((GroupId(group.parse().ok()?), Index(index.parse().ok()?)))
@@ -59,7 +59,7 @@ pub(super) async fn serve(
         Err(panic) => return unreadable(group, &panic),
     };
     let etag = etag(&reader);
-    if headers.get(header::IF_MATCH).is_some_and(|asked| *asked != etag) {
+    if headers.get(header::IF_MATCH).is_some_and(|expected| *expected != etag) {
         let detail = "the snapshot has changed; restart the transfer";
         return problem(Code::PreconditionFailed, detail);
     }
@@ -77,7 +77,7 @@ pub(super) async fn serve(
     };
     let sent = sent_counter(shared, headers);
     let (term, crc) = (reader.term(), reader.crc());
-    let mut response = Response::new(pieces(shared, reader, from..end, (permit, sent)));
+    let mut response = Response::new(stream_range(shared, reader, from..end, permit, sent));
     if range.is_some() {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         let content_range = format!("bytes {from}-{}/{len}", end - 1);
@@ -92,7 +92,7 @@ pub(super) async fn serve(
     response
 }
 
-/// Names these very bytes.
+/// Returns a strong validator of the snapshot's contents.
 fn etag(reader: &SnapshotReader) -> HeaderValue {
     let (index, term, crc) = (reader.index(), reader.term(), reader.crc());
     HeaderValue::try_from(format!("\"{index}-{term}-{crc:08x}\"")).expect("the ETag is valid ASCII")
@@ -104,7 +104,7 @@ fn insert(response: &mut Response<PeerBody>, name: HeaderName, value: impl ToStr
     }
 }
 
-/// `bytes=<from>-[<last>]`. Anything else is as if it were not there, as RFC 9110 allows.
+/// Parses `bytes=<from>-[<last>]`. Other forms are ignored, as RFC 9110 allows.
 fn parse_range(range: &str) -> Option<(u64, Option<u64>)> {
     let (from, last) = range.strip_prefix("bytes=")?.split_once('-')?;
     let from = from.parse().ok()?;
@@ -142,34 +142,35 @@ fn sent_counter(shared: &Shared, headers: &HeaderMap) -> Option<Counter> {
     Some(shared.peer(node)?.metrics.snapshot_sent_bytes.clone())
 }
 
-/// These bytes, a piece at a time. The permit goes with the last one.
-fn pieces(
+/// Streams `range` in chunks, and holds `permit` until the last one.
+fn stream_range(
     shared: &Shared,
     reader: SnapshotReader,
     range: Range<u64>,
-    held: (OwnedSemaphorePermit, Option<Counter>),
+    permit: OwnedSemaphorePermit,
+    sent: Option<Counter>,
 ) -> PeerBody {
-    let (reader, pace, end) = (Arc::new(reader), shared.given.clone(), range.end);
-    let pieces = stream::try_unfold((range.start, held), move |(at, held)| {
-        let (reader, pace) = (reader.clone(), pace.clone());
+    let (reader, throttle, end) = (Arc::new(reader), shared.send_throttle.clone(), range.end);
+    let chunks = stream::try_unfold((range.start, permit, sent), move |(at, permit, sent)| {
+        let (reader, throttle) = (reader.clone(), throttle.clone());
         async move {
             if at == end {
                 return Ok(None);
             }
-            let len = usize::try_from(end - at).unwrap_or(usize::MAX).min(PIECE_BYTES);
-            pace.take(len).await;
+            let len = usize::try_from(end - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
+            throttle.take(len).await;
             let read = tokio::task::spawn_blocking(move || reader.read(at, len));
-            let piece: Bytes = read.await.map_err(BodyError::from)?.map_err(log)?;
-            if let Some(sent) = &held.1 {
-                sent.add(piece.len() as u64);
+            let chunk: Bytes = read.await.map_err(BodyError::from)?.map_err(log)?;
+            if let Some(sent) = &sent {
+                sent.add(chunk.len() as u64);
             }
-            Ok::<_, BodyError>(Some((Frame::data(piece), (at + len as u64, held))))
+            Ok::<_, BodyError>(Some((Frame::data(chunk), (at + len as u64, permit, sent))))
         }
     });
-    BodyExt::boxed_unsync(StreamBody::new(pieces))
+    BodyExt::boxed_unsync(StreamBody::new(chunks))
 }
 
-/// The receiver only sees that the body breaks off.
+/// Logs the cause, since the receiver only sees a truncated body.
 fn log(error: SnapshotError) -> BodyError {
     tracing::error!(%error, "cannot read a snapshot during a transfer");
     error.into()

@@ -22,7 +22,7 @@ const PEERS_MAX: usize = 256;
 /// Maximum number of conflicts that wait to be examined.
 const CONFLICTS_MAX: usize = 16;
 
-/// How far a node's write-ahead log has been durable.
+/// The durable position of a node's write-ahead log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Watermark {
     /// Random ID of the process that reported it.
@@ -126,9 +126,9 @@ impl Watermarks {
         let mut peers = self.peers();
         let has_capacity = peers.len() < PEERS_MAX;
         match peers.get_mut(&node) {
-            Some(known) if known.is_ahead_of(&start) => return false,
-            Some(known) if known.epoch == start.epoch => {}
-            Some(known) => *known = Watermark { is_sole_voter: known.is_sole_voter, ..start },
+            Some(stored) if stored.is_ahead_of(&start) => return false,
+            Some(stored) if stored.epoch == start.epoch => {}
+            Some(stored) => *stored = Watermark { is_sole_voter: stored.is_sole_voter, ..start },
             None if has_capacity => drop(peers.insert(node, start)),
             None => {}
         }
@@ -137,9 +137,9 @@ impl Watermarks {
 
     /// Records the watermark of a frame from the process `epoch` of `node`.
     pub(super) fn advance(&self, node: NodeId, epoch: u64, progress: schema::Progress) {
-        if let Some(known) = self.peers().get_mut(&node).filter(|known| known.epoch == epoch) {
-            known.lsn = known.lsn.max(progress.lsn);
-            known.is_sole_voter = progress.is_sole_voter;
+        if let Some(stored) = self.peers().get_mut(&node).filter(|stored| stored.epoch == epoch) {
+            stored.lsn = stored.lsn.max(progress.lsn);
+            stored.is_sole_voter = progress.is_sole_voter;
         }
     }
 }

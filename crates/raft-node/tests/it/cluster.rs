@@ -1,5 +1,4 @@
-//! Hosts that talk to each other over real connections: snapshots between them, and members that
-//! come and go.
+//! Multi-node tests over real connections: bootstrap, snapshot transfer and membership changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,7 +10,7 @@ use bytes::Bytes;
 use consensus::{GroupId, Index, Membership, NodeId, PeerStatus};
 use futures_util::future::join_all;
 use raft_node::{
-    Commands, Config, Failure, Group, Joining, MemberError, MemberInfo, MemberRequest, Members,
+    Commands, Config, Failure, Group, JoinConfig, MemberError, MemberInfo, MemberRequest, Members,
     ProposeError, QueryError, ReadError, join,
 };
 use telemetry::testing::RecordedSpan;
@@ -23,7 +22,7 @@ use tokio_util::task::TaskTracker;
 
 use super::fixture::serve;
 use super::journal::{Gate, Journal};
-use super::{GROUP, Host, PATIENCE, until};
+use super::{GROUP, Host, TIMEOUT, until};
 
 /// One node of a cluster, on a fixed address.
 pub(crate) struct Node {
@@ -34,13 +33,13 @@ pub(crate) struct Node {
     connections: TaskTracker,
 }
 
-/// What outlives a node's process.
-pub(crate) struct Place {
+/// The directory and socket of a node, which survive a restart.
+pub(crate) struct NodeResources {
     pub(crate) dir: TempDir,
     pub(crate) socket: TcpListener,
 }
 
-impl Place {
+impl NodeResources {
     pub(crate) async fn new() -> Self {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         Self { dir: tempfile::tempdir().unwrap(), socket }
@@ -63,17 +62,17 @@ impl Place {
 }
 
 impl Node {
-    pub(crate) async fn open(place: Place, config: Config) -> (Self, TempDir) {
+    pub(crate) async fn open(resources: NodeResources, config: Config) -> (Self, TempDir) {
         let host = Host::open(config);
-        host.groups.introduce(place.info(), None).await;
-        let address = place.socket.local_addr().unwrap();
+        host.groups.introduce(resources.info(), None).await;
+        let address = resources.socket.local_addr().unwrap();
         let connections = TaskTracker::new();
-        let listener = serve(place.socket, host.groups.peer_service(), connections.clone());
-        (Self { host, group: None, address, listener, connections }, place.dir)
+        let listener = serve(resources.socket, host.groups.peer_service(), connections.clone());
+        (Self { host, group: None, address, listener, connections }, resources.dir)
     }
 
-    pub(crate) async fn start(&mut self, machine: Journal, founders: Membership) {
-        let group = self.host.groups.start_with(GROUP, machine, founders.into()).await.unwrap();
+    pub(crate) async fn start(&mut self, machine: Journal, initial: Membership) {
+        let group = self.host.groups.start_with(GROUP, machine, initial.into()).await.unwrap();
         self.group = Some(group);
     }
 
@@ -87,8 +86,8 @@ impl Node {
 
     pub(crate) async fn write(&self, text: &str) {
         let group = self.group.as_ref().unwrap();
-        // On a busy machine a node may be late for longer than the others wait for it.
-        until("it is written", async || {
+        // Under CPU starvation an election can interrupt the proposal.
+        until("the proposal succeeds", async || {
             match group.propose(Bytes::copy_from_slice(text.as_bytes())).await {
                 Ok(_) => true,
                 Err(ProposeError::Indeterminate) => {
@@ -104,7 +103,7 @@ impl Node {
     pub(crate) async fn lines(&self) -> Vec<String> {
         let group = self.group.as_ref().unwrap();
         let mut lines = Err(QueryError::Stopped);
-        until("it is read", async || {
+        until("the query succeeds", async || {
             lines = group.query(|journal| journal.lines.clone()).await;
             !matches!(lines, Err(QueryError::NotLeader { .. }))
         })
@@ -123,61 +122,61 @@ impl Node {
     }
 }
 
-/// Three founders, each started with its settings.
+/// Bootstraps a cluster of 3 nodes.
 pub(crate) async fn trio(configure: impl Fn(Config) -> Config) -> (Vec<Node>, Vec<TempDir>) {
-    let (mut nodes, mut dirs, mut founders) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut nodes, mut dirs, mut initial) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..3 {
-        let place = Place::new().await;
-        let (info, config) = (place.info(), configure(place.config()));
-        let (node, dir) = Node::open(place, config).await;
-        founders.push((node.node(), info.encode()));
+        let resources = NodeResources::new().await;
+        let (info, config) = (resources.info(), configure(resources.config()));
+        let (node, dir) = Node::open(resources, config).await;
+        initial.push((node.node(), info.encode()));
         nodes.push(node);
         dirs.push(dir);
     }
     for node in &mut nodes {
-        node.start(Journal::default(), Membership::of(founders.clone())).await;
+        node.start(Journal::default(), Membership::of(initial.clone())).await;
     }
     (nodes, dirs)
 }
 
-/// Who has answered one founder may be somebody else when the next one asks.
+/// The node's ID changes between the polls of two other members.
 #[tokio::test(flavor = "multi_thread")]
-async fn founders_agree_also_when_one_of_them_loses_its_disk_between_two_meetings() {
+async fn bootstrap_agrees_when_member_loses_disk_midway() {
     let (mut nodes, mut dirs, mut infos) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..3 {
-        let place = Place::new().await;
-        infos.push(place.info());
-        let config = place.config();
-        let (node, dir) = Node::open(place, config).await;
+        let resources = NodeResources::new().await;
+        infos.push(resources.info());
+        let config = resources.config();
+        let (node, dir) = Node::open(resources, config).await;
         nodes.push(node);
         dirs.push(dir);
     }
-    let founders: BTreeMap<String, String> =
+    let initial: BTreeMap<String, String> =
         infos.iter().map(|info| (info.name.clone(), info.peer_url.clone())).collect();
     let [first, second] = [0, 1].map(|at: usize| nodes[at].host.groups.clone());
-    let early = first.meet_founders(GROUP, (&infos[0], None), &founders);
+    let early = first.bootstrap_membership(GROUP, &infos[0], None, &initial);
     tokio::pin!(early);
-    // Time enough to meet those that are there.
-    let met = tokio::time::timeout(Duration::from_millis(500), &mut early).await;
-    assert!(met.is_err(), "the others have not met anybody yet");
+    // Long enough to poll the other two nodes.
+    let result = tokio::time::timeout(Duration::from_millis(500), &mut early).await;
+    assert!(result.is_err(), "the other members have not started to bootstrap");
 
     let address = nodes.pop().unwrap().stop().await;
     dirs.pop();
     let dir = tempfile::tempdir().unwrap();
-    let place = Place { dir, socket: TcpListener::bind(address).await.unwrap() };
-    let config = place.config();
-    let (node, dir) = Node::open(place, config).await;
+    let resources = NodeResources { dir, socket: TcpListener::bind(address).await.unwrap() };
+    let config = resources.config();
+    let (node, dir) = Node::open(resources, config).await;
     nodes.push(node);
     dirs.push(dir);
     let third = nodes[2].host.groups.clone();
     let all = async {
         tokio::join!(
             early,
-            second.meet_founders(GROUP, (&infos[1], None), &founders),
-            third.meet_founders(GROUP, (&infos[2], None), &founders),
+            second.bootstrap_membership(GROUP, &infos[1], None, &initial),
+            third.bootstrap_membership(GROUP, &infos[2], None, &initial),
         )
     };
-    let (one, two, three) = tokio::time::timeout(PATIENCE, all).await.expect("they agree");
+    let (one, two, three) = tokio::time::timeout(TIMEOUT, all).await.expect("the members agree");
     let membership = one.unwrap();
     assert_eq!(two.unwrap(), membership);
     assert_eq!(three.unwrap(), membership);
@@ -185,9 +184,9 @@ async fn founders_agree_also_when_one_of_them_loses_its_disk_between_two_meeting
     assert_eq!(membership.voters.iter().copied().collect::<BTreeSet<_>>(), ids);
 }
 
-/// Two nodes that have gone on without the third, far enough for their logs to begin behind what it
-/// has, and the place where it comes back.
-async fn left_behind() -> (Vec<Node>, Vec<TempDir>, Place) {
+/// Returns two running nodes, and the resources of a third that is too far behind to catch up from
+/// the log.
+async fn left_behind() -> (Vec<Node>, Vec<TempDir>, NodeResources) {
     let short = |config| Config { snapshot_entries: 20, ..config };
     let (mut nodes, mut dirs) = trio(short).await;
     for n in 0..10 {
@@ -195,18 +194,18 @@ async fn left_behind() -> (Vec<Node>, Vec<TempDir>, Place) {
     }
     let (late, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
     let expected = nodes[0].lines().await;
-    until("the third has them", async || late.lines().await == expected).await;
+    until("the third member has caught up", async || late.lines().await == expected).await;
     let address = late.stop().await;
     for n in 0..100 {
         nodes[0].write(&format!("later {n}")).await;
     }
-    (nodes, dirs, Place { dir, socket: TcpListener::bind(address).await.unwrap() })
+    (nodes, dirs, NodeResources { dir, socket: TcpListener::bind(address).await.unwrap() })
 }
 
-/// The third, which was stopped, has what the others have when it comes back.
-async fn comes_back(address: SocketAddr, dir: TempDir, config: Config, nodes: Vec<Node>) {
-    let place = Place { dir, socket: TcpListener::bind(address).await.unwrap() };
-    let (mut late, _dir) = Node::open(place, config).await;
+/// Restarts the stopped node and asserts that it catches up.
+async fn assert_catches_up(address: SocketAddr, dir: TempDir, config: Config, nodes: Vec<Node>) {
+    let resources = NodeResources { dir, socket: TcpListener::bind(address).await.unwrap() };
+    let (mut late, _dir) = Node::open(resources, config).await;
     late.start(Journal::default(), Membership::default()).await;
     assert_eq!(late.lines().await, nodes[0].lines().await);
     late.stop().await;
@@ -215,20 +214,20 @@ async fn comes_back(address: SocketAddr, dir: TempDir, config: Config, nodes: Ve
     }
 }
 
-/// A snapshot of its own that is still being written when a newer one of the leader is installed
-/// must not cut the log, which does not reach that far yet.
+/// The log does not reach the fetched snapshot yet, so the older local snapshot must not compact
+/// it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_a_fetched_one_overtakes_cuts_nothing() {
-    let (nodes, _dirs, place) = left_behind().await;
-    // It replays what it has, and begins a snapshot that does not end.
-    let config = Config { snapshot_entries: 1, ..place.config() };
+async fn local_snapshot_superseded_by_fetched_one_does_not_compact() {
+    let (nodes, _dirs, resources) = left_behind().await;
+    // The node replays its log and starts a snapshot that blocks.
+    let config = Config { snapshot_entries: 1, ..resources.config() };
     let gate = Gate::closed();
     let machine = Journal { gate: Some(gate.clone()), ..Journal::default() };
-    let (mut late, dir) = Node::open(place, config.clone()).await;
+    let (mut late, dir) = Node::open(resources, config.clone()).await;
     late.start(machine, Membership::default()).await;
-    until("its own snapshot is begun", async || gate.is_waited_for()).await;
+    until("the local snapshot has started", async || gate.is_waited_for()).await;
     let group = late.group.clone().unwrap();
-    until("the leader's is installed", async || {
+    until("the leader's snapshot is installed", async || {
         group.local(|journal| journal.restored > 0).await.unwrap()
     })
     .await;
@@ -236,20 +235,20 @@ async fn a_snapshot_that_a_fetched_one_overtakes_cuts_nothing() {
     gate.open();
     nodes[0].write("last").await;
     let expected = nodes[0].lines().await;
-    until("it goes on behind it", async || late.lines().await == expected).await;
+    until("replication resumes", async || late.lines().await == expected).await;
 
-    comes_back(late.stop().await, dir, config, nodes).await;
+    assert_catches_up(late.stop().await, dir, config, nodes).await;
 }
 
-/// While the disk of a member takes no snapshot, the leader offers a newer one: that one counts.
+/// The follower cannot save the first snapshot, and the leader offers a newer one meanwhile.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fetched_snapshot_that_a_newer_one_overtakes_holds_nobody_up() {
-    let (nodes, _dirs, place) = left_behind().await;
-    let config = place.config();
-    let (mut late, dir) = Node::open(place, config.clone()).await;
-    // Where the file would be written there is something else.
-    let in_the_way = dir.path().join(format!("snapshots/{:016x}.snapshot-new", GROUP.0));
-    std::fs::create_dir(&in_the_way).unwrap();
+async fn newer_fetched_snapshot_supersedes_unsaved_one() {
+    let (nodes, _dirs, resources) = left_behind().await;
+    let config = resources.config();
+    let (mut late, dir) = Node::open(resources, config.clone()).await;
+    // A directory at the temporary path makes the save fail.
+    let obstacle = dir.path().join(format!("snapshots/{:016x}.snapshot-new", GROUP.0));
+    std::fs::create_dir(&obstacle).unwrap();
     late.start(Journal::default(), Membership::default()).await;
     let group = late.group.clone().unwrap();
     let restored = async || group.local(|journal| journal.restored).await.unwrap();
@@ -259,26 +258,27 @@ async fn a_fetched_snapshot_that_a_newer_one_overtakes_holds_nobody_up() {
         nodes[0].write(&format!("last {n}")).await;
     }
     until("a newer one is installed", async || first < restored().await).await;
-    std::fs::remove_dir(&in_the_way).unwrap();
+    std::fs::remove_dir(&obstacle).unwrap();
     let expected = nodes[0].lines().await;
-    until("it goes on behind it", async || late.lines().await == expected).await;
+    until("replication resumes", async || late.lines().await == expected).await;
     drop(group);
 
-    comes_back(late.stop().await, dir, config, nodes).await;
+    assert_catches_up(late.stop().await, dir, config, nodes).await;
 }
 
-/// Whoever cannot take a snapshot over takes part no more, and keeps what it has.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_machine_refuses_a_snapshot_ends_and_loses_nothing() {
-    let (nodes, _dirs, place) = left_behind().await;
-    // Meanwhile it writes a snapshot of its own.
-    let config = Config { snapshot_entries: 1, ..place.config() };
+async fn member_that_rejects_snapshot_stops_and_keeps_data() {
+    let (nodes, _dirs, resources) = left_behind().await;
+    // A local snapshot is being written at the same time.
+    let config = Config { snapshot_entries: 1, ..resources.config() };
     let gate = Gate::closed();
-    let machine = Journal { gate: Some(gate.clone()), refuses: true, ..Journal::default() };
-    let (mut late, dir) = Node::open(place, config.clone()).await;
+    let machine =
+        Journal { gate: Some(gate.clone()), rejects_snapshot: true, ..Journal::default() };
+    let (mut late, dir) = Node::open(resources, config.clone()).await;
     late.start(machine, Membership::default()).await;
     let group = late.group.clone().unwrap();
-    let ended = tokio::time::timeout(PATIENCE, group.ended()).await.expect("it says so");
+    let ended =
+        tokio::time::timeout(TIMEOUT, group.ended()).await.expect("the group reports its failure");
     assert!(matches!(ended, Failure::Group(GROUP)), "{ended}");
     assert_eq!(group.local(|_| ()).await, Err(QueryError::Stopped));
     assert!(!group.leadership().borrow().is_here);
@@ -286,39 +286,38 @@ async fn a_member_whose_machine_refuses_a_snapshot_ends_and_loses_nothing() {
     gate.open();
     let file = dir.path().join(format!("snapshots/{:016x}.snapshot", GROUP.0));
     until("its own snapshot is written", async || file.exists()).await;
-    // By then the end of the writing is noticed, too.
+    // This round trip ensures that the apply task has handled the finished snapshot.
     late.host.groups.start(GroupId(2), Journal::default()).await.unwrap();
     nodes[0].write("last").await;
 
     let address = late.stop().await;
     assert!(file.exists(), "the group was not removed");
-    comes_back(address, dir, config, nodes).await;
+    assert_catches_up(address, dir, config, nodes).await;
 }
 
-/// A leader whose disk gives back other bytes than it got must not be followed for as long as its
-/// node lives.
+/// Its node keeps sending heartbeats, so the group must step down explicitly.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_log_is_damaged_makes_way() {
+async fn leader_with_corrupt_log_steps_down() {
     let small = storage::Config { cache_bytes: 4 << 10, ..storage::Config::default() };
     let (nodes, dirs) = trio(|config| Config { wal: small.clone(), ..config }).await;
     nodes[0].write("needle").await;
     nodes[0].write(&"x".repeat(64 << 10)).await;
     let leads = |node: &Node| node.group.as_ref().unwrap().leadership().borrow().is_here;
-    until("somebody leads", async || nodes.iter().any(leads)).await;
+    until("a leader is elected", async || nodes.iter().any(leads)).await;
     let position = nodes.iter().position(leads).unwrap();
     let (leader, other) = (&nodes[position], &nodes[(position + 1) % 3]);
-    damage(&dirs[position].path().join("wal"), b"needle");
+    corrupt(&dirs[position].path().join("wal"), b"needle");
     let group = leader.group.as_ref().unwrap();
     let ended = group.ended();
     let read = group.read(Index(1), 1 << 20).await;
     assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{read:?}");
-    // It notices with its next write, and then somebody else takes it.
-    until("somebody else takes it", async || {
+    // The leader detects the corruption at its next write, and another member takes over.
+    until("a new leader accepts a write", async || {
         let after = Bytes::from_static(b"after");
         other.group.as_ref().unwrap().propose(after).await.is_ok()
     })
     .await;
-    let ended = tokio::time::timeout(PATIENCE, ended).await.expect("it says so");
+    let ended = tokio::time::timeout(TIMEOUT, ended).await.expect("the group reports its failure");
     assert!(matches!(ended, Failure::Group(GROUP)), "{ended}");
     assert!(!leads(leader));
     assert_eq!(other.lines().await.last().map(String::as_str), Some("after"));
@@ -327,96 +326,95 @@ async fn a_leader_whose_log_is_damaged_makes_way() {
     }
 }
 
-/// Changes a byte of the log, wherever it holds these.
-fn damage(dir: &Path, needle: &[u8]) {
+/// Flips a bit at every occurrence of `needle` in the WAL files.
+fn corrupt(dir: &Path, needle: &[u8]) {
     for file in std::fs::read_dir(dir).unwrap() {
         let path = file.unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
-        let places: Vec<usize> =
+        let offsets: Vec<usize> =
             (0..bytes.len()).filter(|at| bytes[*at..].starts_with(needle)).collect();
-        if !places.is_empty() {
-            places.iter().for_each(|at| bytes[*at] ^= 1);
+        if !offsets.is_empty() {
+            offsets.iter().for_each(|at| bytes[*at] ^= 1);
             std::fs::write(&path, bytes).unwrap();
         }
     }
 }
 
-/// What a follower takes by its own settings may be more than the leader takes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_refuses_what_is_passed_on_to_it_by_its_own_limit() {
+async fn leader_applies_own_size_limit_to_forwarded_proposal() {
     let limits = std::sync::atomic::AtomicUsize::new(100);
     let next = || limits.fetch_add(100, Ordering::Relaxed);
     let (nodes, _dirs) = trio(|config| Config { max_command_bytes: next(), ..config }).await;
-    // The first has the lowest limit, and is to lead.
+    // Make the node with the lowest limit the leader.
     nodes[0].write("first").await;
     let [low, high] = [0, 2].map(|at: usize| &nodes[at]);
     let to = low.node();
     let transfer = MemberRequest::Transfer { to };
     let leads = || low.group.as_ref().unwrap().leadership().borrow().is_here;
     until("the first leads", async || {
-        leads() || high.members().ask(&transfer).await.is_ok() && leads()
+        leads() || high.members().change(&transfer).await.is_ok() && leads()
     })
     .await;
     let long = Bytes::from(vec![b'x'; 150]);
-    let refused = high.group.as_ref().unwrap().propose(long).await;
-    assert_eq!(refused.map(|_| ()), Err(ProposeError::TooLarge { len: 150, max: 100 }));
+    let rejected = high.group.as_ref().unwrap().propose(long).await;
+    assert_eq!(rejected.map(|_| ()), Err(ProposeError::TooLarge { len: 150, max: 100 }));
     for node in nodes {
         node.stop().await;
     }
 }
 
-/// All of a member's life: a place is made, claimed by one life only, becomes a voter, leads, and
-/// is removed by itself.
+/// Covers the member lifecycle: add, join, promote, transfer leadership, remove.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_place_belongs_to_whoever_claims_it_first() {
+async fn member_slot_belongs_to_first_claimant() {
     let (nodes, _dirs) = trio(|config| config).await;
     nodes[0].write("first").await;
-    let place = Place::new().await;
+    let resources = NodeResources::new().await;
     let tasks = TaskTracker::new();
-    let joining = Joining {
-        data_dir: place.dir.path().to_owned(),
+    let joining = JoinConfig {
+        data_dir: resources.dir.path().to_owned(),
         cluster_id: 7,
         group: GROUP,
-        own: place.info(),
+        own: resources.info(),
         peers: BTreeSet::from([format!("http://{}", nodes[1].address)]),
         trust: Default::default(),
     };
-    let node = Members::draw();
-    let info = place.info();
+    let node = Members::new_id();
+    let info = resources.info();
     let (name, peer_urls) = (info.name.clone(), vec![info.peer_url.clone()]);
-    let wish = MemberRequest::Add { node, name, peer_urls, votes: false };
-    // Any member takes it, and as often as it comes.
-    for asked in &nodes {
-        asked.members().ask(&wish).await.unwrap();
+    let request = MemberRequest::Add { node, name, peer_urls, votes: false };
+    // Any member accepts the request, and it is idempotent.
+    for member in &nodes {
+        member.members().change(&request).await.unwrap();
     }
     let promote = MemberRequest::Promote { node };
-    let behind = nodes[1].members().ask(&promote).await.unwrap_err();
+    let behind = nodes[1].members().change(&promote).await.unwrap_err();
     assert!(matches!(behind, MemberError::Behind { reachable: false, .. }), "{behind}");
 
     join(&joining, &tasks, |reason| panic!("nothing to wait for: {reason}")).await.unwrap();
-    // Repeated, it is there already; another life at the same address is not it.
+    // Joining is idempotent, but another directory at the same address is rejected.
     join(&joining, &tasks, |_| ()).await.unwrap();
     let other = tempfile::tempdir().unwrap();
-    let wiped = Joining { data_dir: other.path().to_owned(), ..joining.clone() };
-    let refused = join(&wiped, &tasks, |_| ()).await.unwrap_err();
-    assert!(refused.to_string().contains("a different data directory"), "{refused}");
+    let wiped = JoinConfig { data_dir: other.path().to_owned(), ..joining.clone() };
+    let rejected = join(&wiped, &tasks, |_| ()).await.unwrap_err();
+    assert!(rejected.to_string().contains("a different data directory"), "{rejected}");
 
-    let config = place.config();
-    let (mut new, _dir) = Node::open(place, config).await;
+    let config = resources.config();
+    let (mut new, _dir) = Node::open(resources, config).await;
     assert_eq!((new.node(), new.host.groups.was_added()), (node, true));
     new.start(Journal::default(), Membership::default()).await;
-    until("it has all", async || new.lines().await == ["first"]).await;
-    new.members().ask(&promote).await.unwrap();
-    let again = nodes[2].members().ask(&promote).await;
+    until("the new member has caught up", async || new.lines().await == ["first"]).await;
+    new.members().change(&promote).await.unwrap();
+    let again = nodes[2].members().change(&promote).await;
     assert_eq!(again, Err(MemberError::NotLearner { node }));
 
-    nodes[0].members().ask(&MemberRequest::Transfer { to: node }).await.unwrap();
+    nodes[0].members().change(&MemberRequest::Transfer { to: node }).await.unwrap();
     new.write("second").await;
-    let keeper = new.members().keep(info, BTreeSet::new());
+    let maintenance = new.members().maintain(info, BTreeSet::new());
     let remove = MemberRequest::Remove { node, force: false };
-    let left = new.members().ask(&remove).await.unwrap();
+    let left = new.members().change(&remove).await.unwrap();
     assert_eq!(left.list.members.len(), 3);
-    let removed = tokio::time::timeout(PATIENCE, keeper).await.expect("it notices");
+    let removed =
+        tokio::time::timeout(TIMEOUT, maintenance).await.expect("the removal is detected");
     assert_eq!(removed.node, node);
     nodes[1].write("third").await;
     assert_eq!(nodes[2].lines().await, ["first", "second", "third"]);
@@ -426,54 +424,54 @@ async fn a_place_belongs_to_whoever_claims_it_first() {
     }
 }
 
-/// A founder has its place and needs no other, whatever its settings say by now.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_founder_that_is_told_to_join_what_it_has_founded_goes_on_with_its_data() {
+async fn initial_member_configured_to_join_keeps_its_data() {
     let (mut nodes, mut dirs) = trio(|config| config).await;
     nodes[0].write("first").await;
-    let (founder, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
-    let node = founder.node();
-    let address = founder.stop().await;
+    let (member, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
+    let node = member.node();
+    let address = member.stop().await;
 
-    let place = Place { dir, socket: TcpListener::bind(address).await.unwrap() };
-    let joining = Joining {
-        data_dir: place.dir.path().to_owned(),
+    let resources = NodeResources { dir, socket: TcpListener::bind(address).await.unwrap() };
+    let joining = JoinConfig {
+        data_dir: resources.dir.path().to_owned(),
         cluster_id: 7,
         group: GROUP,
-        own: place.info(),
+        own: resources.info(),
         peers: BTreeSet::from([format!("http://{}", nodes[0].address)]),
         trust: Default::default(),
     };
-    let waits = |reason: &str| panic!("nothing to wait for: {reason}");
-    join(&joining, &TaskTracker::new(), waits).await.unwrap();
-    let config = place.config();
-    let (mut founder, _dir) = Node::open(place, config).await;
-    assert_eq!((founder.node(), founder.host.groups.was_added()), (node, false));
-    founder.start(Journal::default(), Membership::default()).await;
-    assert_eq!(founder.lines().await, ["first"]);
-    founder.stop().await;
+    let on_wait = |reason: &str| panic!("nothing to wait for: {reason}");
+    join(&joining, &TaskTracker::new(), on_wait).await.unwrap();
+    let config = resources.config();
+    let (mut member, _dir) = Node::open(resources, config).await;
+    assert_eq!((member.node(), member.host.groups.was_added()), (node, false));
+    member.start(Journal::default(), Membership::default()).await;
+    assert_eq!(member.lines().await, ["first"]);
+    member.stop().await;
     for node in nodes {
         node.stop().await;
     }
 }
 
-/// A follower that was away while it was removed cannot know: it asks.
+/// The removal is not in its log, so it must query its peers.
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_was_removed_while_away_is_told() {
+async fn member_removed_while_offline_detects_removal() {
     let (mut nodes, mut dirs) = trio(|config| config).await;
     nodes[0].write("first").await;
     let (away, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
     let node = away.node();
     let address = away.stop().await;
     let remove = MemberRequest::Remove { node, force: false };
-    until("the removal is taken", async || nodes[0].members().ask(&remove).await.is_ok()).await;
+    until("the removal succeeds", async || nodes[0].members().change(&remove).await.is_ok()).await;
 
-    let place = Place { dir, socket: TcpListener::bind(address).await.unwrap() };
-    let (info, config) = (place.info(), place.config());
-    let (mut back, _dir) = Node::open(place, config).await;
+    let resources = NodeResources { dir, socket: TcpListener::bind(address).await.unwrap() };
+    let (info, config) = (resources.info(), resources.config());
+    let (mut back, _dir) = Node::open(resources, config).await;
     back.start(Journal::default(), Membership::default()).await;
-    let keeper = back.members().keep(info, BTreeSet::new());
-    let removed = tokio::time::timeout(PATIENCE, keeper).await.expect("it notices");
+    let maintenance = back.members().maintain(info, BTreeSet::new());
+    let removed =
+        tokio::time::timeout(TIMEOUT, maintenance).await.expect("the removal is detected");
     assert_eq!(removed.node, node);
     nodes[0].write("second").await;
     back.stop().await;
@@ -483,7 +481,7 @@ async fn whoever_was_removed_while_away_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_takes_away_the_majority_by_mistake() {
+async fn removal_that_would_lose_quorum_is_rejected() {
     let (mut nodes, _dirs) = trio(|config| config).await;
     nodes[0].write("first").await;
     let dead = nodes.pop().unwrap();
@@ -491,25 +489,25 @@ async fn nobody_takes_away_the_majority_by_mistake() {
     dead.stop().await;
     let alive = nodes[1].node();
     let remove = |node, force| MemberRequest::Remove { node, force };
-    // Not by asking for the removal: while all seem to be there, it is carried out.
-    until("its leader knows it to be dead", async || {
-        let mut known = Vec::new();
+    // Poll the status, because the removal would succeed while all members seem reachable.
+    until("the leader sees the member as unreachable", async || {
+        let mut statuses = Vec::new();
         for node in &nodes {
-            known.push(node.group.as_ref().unwrap().status().await.unwrap());
+            statuses.push(node.group.as_ref().unwrap().status().await.unwrap());
         }
         let is_gone = |peer: &PeerStatus| peer.node == gone && !peer.reachable;
-        known.iter().any(|status| status.peers.iter().any(is_gone))
+        statuses.iter().any(|status| status.peers.iter().any(is_gone))
     })
     .await;
-    let refused = nodes[0].members().ask(&remove(alive, false)).await;
-    assert_eq!(refused, Err(MemberError::Unhealthy { healthy: 1, voters: 2, needed: 2 }));
-    let list = nodes[0].members().ask(&remove(gone, false)).await.unwrap().list;
+    let rejected = nodes[0].members().change(&remove(alive, false)).await;
+    assert_eq!(rejected, Err(MemberError::Unhealthy { healthy: 1, voters: 2, needed: 2 }));
+    let list = nodes[0].members().change(&remove(gone, false)).await.unwrap().list;
     assert_eq!(list.members.len(), 2);
-    let list = nodes[0].members().ask(&remove(alive, false)).await.unwrap().list;
+    let list = nodes[0].members().change(&remove(alive, false)).await.unwrap().list;
     assert_eq!(list.members.len(), 1);
     let last = list.members[0].node;
-    let refused = nodes[0].members().ask(&remove(last, true)).await;
-    assert_eq!(refused, Err(MemberError::LastVoter { node: last }));
+    let rejected = nodes[0].members().change(&remove(last, true)).await;
+    assert_eq!(rejected, Err(MemberError::LastVoter { node: last }));
     assert_eq!(nodes[0].lines().await, ["first"]);
     for node in nodes {
         node.stop().await;
@@ -580,53 +578,53 @@ fn members_in(span: &RecordedSpan, attribute: &str) -> BTreeSet<String> {
     list.flat_map(|list| list.split(',')).map(str::to_owned).collect()
 }
 
-/// What came with the second release begins with a 2.
+/// Commands that start with "2" require version 2.
 fn release(newest: u32) -> Commands {
     Commands { newest, needed: |command| if command.starts_with(b"2") { 2 } else { 0 } }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_command_waits_for_the_last_member_to_be_upgraded() {
+async fn new_command_is_rejected_until_last_member_is_upgraded() {
     let count = AtomicU32::new(0);
-    // The last one is older.
+    // The third member runs the older release.
     let newest = || if count.fetch_add(1, Ordering::Relaxed) < 2 { 2 } else { 1 };
     let (mut nodes, mut dirs) =
         trio(|config| Config { commands: release(newest()), ..config }).await;
-    let keep = |node: &Node| {
+    let maintain = |node: &Node| {
         let (name, peer_url) = (node.address.to_string(), format!("http://{}", node.address));
         let info = MemberInfo { name, peer_url, ..MemberInfo::default() };
-        node.members().keep(info, BTreeSet::new())
+        node.members().maintain(info, BTreeSet::new())
     };
     let propose = async |node: &Node| {
         let command = Bytes::from_static(b"2: new");
         node.group.as_ref().unwrap().propose(command).await.map(|_| ())
     };
     let member = nodes[2].node();
-    let refused = async {
+    let rejected = async {
         nodes[0].write("1: known to all").await;
-        until("the older one is named", async || {
-            let refused = propose(&nodes[0]).await.unwrap_err();
-            refused == ProposeError::Outdated { member }
+        until("the error names the older member", async || {
+            let rejected = propose(&nodes[0]).await.unwrap_err();
+            rejected == ProposeError::Outdated { member }
         })
         .await;
         nodes[1].write("1: still taken").await;
     };
     tokio::select! {
-        _ = join_all(nodes.iter().map(keep)) => panic!("nobody was removed"),
-        () = refused => (),
+        _ = join_all(nodes.iter().map(maintain)) => panic!("no member should be removed"),
+        () = rejected => (),
     }
 
     let (older, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
     let socket = TcpListener::bind(older.stop().await).await.unwrap();
-    let place = Place { dir, socket };
-    let config = Config { commands: release(2), ..place.config() };
-    let (mut upgraded, _dir) = Node::open(place, config).await;
+    let resources = NodeResources { dir, socket };
+    let config = Config { commands: release(2), ..resources.config() };
+    let (mut upgraded, _dir) = Node::open(resources, config).await;
     upgraded.start(Journal::default(), Membership::default()).await;
     nodes.push(upgraded);
-    let taken = until("it is taken", async || propose(&nodes[0]).await.is_ok());
+    let accepted = until("the new command is accepted", async || propose(&nodes[0]).await.is_ok());
     tokio::select! {
-        _ = join_all(nodes.iter().map(keep)) => panic!("nobody was removed"),
-        () = taken => (),
+        _ = join_all(nodes.iter().map(maintain)) => panic!("no member should be removed"),
+        () = accepted => (),
     }
     assert_eq!(nodes[2].lines().await, ["1: known to all", "1: still taken", "2: new"]);
     for node in nodes {

@@ -1,4 +1,4 @@
-//! Nodes that know each other by a book of addresses, as those of a catalog do.
+//! Test nodes that find each other through an address book, as brokers do.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,23 +18,23 @@ use tokio_util::task::TaskTracker;
 
 use super::Host;
 
-/// A place for a node: what outlives its process.
-pub(crate) struct Stand {
+/// The directory and address of a node, which survive a restart.
+pub(crate) struct NodeSlot {
     pub(crate) dir: TempDir,
     address: SocketAddr,
     pub(crate) node: NodeId,
 }
 
-/// A node that runs.
-pub(crate) struct Running {
+/// A running node.
+pub(crate) struct RunningNode {
     host: Host,
     listener: CancellationToken,
     connections: TaskTracker,
 }
 
-impl Stand {
-    /// With a running node.
-    pub(crate) async fn new(configure: impl Fn(Config) -> Config) -> (Self, Running) {
+impl NodeSlot {
+    /// Creates the resources and starts a node on them.
+    pub(crate) async fn new(configure: impl Fn(Config) -> Config) -> (Self, RunningNode) {
         let dir = tempfile::tempdir().unwrap();
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
@@ -42,8 +42,8 @@ impl Stand {
         (Self { dir, address, node: running.groups().node() }, running)
     }
 
-    /// The node starts again.
-    pub(crate) async fn open(&self, configure: impl Fn(Config) -> Config) -> Running {
+    /// Restarts the node.
+    pub(crate) async fn open(&self, configure: impl Fn(Config) -> Config) -> RunningNode {
         let socket = TcpListener::bind(self.address).await.unwrap();
         open(socket, configure(config(self.dir.path())))
     }
@@ -53,26 +53,26 @@ fn config(dir: &Path) -> Config {
     Config { cluster_id: 7, heartbeat_ms: 50, election_ms: 1000, ..Config::new(dir.to_owned()) }
 }
 
-fn open(socket: TcpListener, config: Config) -> Running {
+fn open(socket: TcpListener, config: Config) -> RunningNode {
     let host = Host::open(config);
     let connections = TaskTracker::new();
     let listener = serve(socket, host.groups.peer_service(), connections.clone());
-    Running { host, listener, connections }
+    RunningNode { host, listener, connections }
 }
 
-impl Running {
+impl RunningNode {
     pub(crate) fn groups(&self) -> &Groups {
         &self.host.groups
     }
 
-    /// Messages of groups that it has sent.
+    /// Returns the number of Raft messages sent.
     pub(crate) fn messages(&self) -> u64 {
         let metrics = self.host.metrics.encode(Format::Prometheus);
         let sent = metrics.lines().filter(|line| line.starts_with("raft_peer_sent_messages_total"));
         sent.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64).sum()
     }
 
-    /// The process ends, whatever it is doing.
+    /// Stops the node without a drain.
     pub(crate) async fn stop(self) {
         let Self { host, listener, connections } = self;
         listener.cancel();
@@ -82,12 +82,14 @@ impl Running {
     }
 }
 
-/// Where all of them are.
-pub(crate) fn book<'a>(stands: impl IntoIterator<Item = &'a Stand>) -> BTreeMap<NodeId, String> {
-    stands.into_iter().map(|stand| (stand.node, format!("http://{}", stand.address))).collect()
+/// Returns the peer URL of every node.
+pub(crate) fn peer_urls<'a>(
+    slots: impl IntoIterator<Item = &'a NodeSlot>,
+) -> BTreeMap<NodeId, String> {
+    slots.into_iter().map(|slot| (slot.node, format!("http://{}", slot.address))).collect()
 }
 
-/// Serves a node's peers until told to stop.
+/// Serves peer requests until the returned token is cancelled.
 pub(crate) fn serve(
     socket: TcpListener,
     service: PeerService,
@@ -99,13 +101,13 @@ pub(crate) fn serve(
         loop {
             let Ok((stream, _)) = socket.accept().await else { return };
             let service = service.clone();
-            let answer = service_fn(move |request| {
+            let handler = service_fn(move |request| {
                 let service = service.clone();
                 async move { Ok::<_, Infallible>(service.handle(request).await) }
             });
             let mut server = http1::Builder::new();
             let served =
-                server.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), answer);
+                server.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), handler);
             connections.spawn(ended.clone().run_until_cancelled_owned(served));
         }
     }));

@@ -1,4 +1,4 @@
-//! The smallest machine that shows order, repetition and loss: it keeps every command it saw.
+//! A minimal state machine that records every command, to expose reordering, duplication and loss.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -6,25 +6,25 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use consensus::Index;
 use raft_node::{Encode, Entry, RestoreError, StateMachine};
 
-/// A command that no journal survives.
+/// A command that makes `apply` panic.
 pub(crate) const FAULT: &str = "fault";
-/// As [`FAULT`], when a snapshot with this line is encoded.
+/// A command that makes the next snapshot panic.
 pub(crate) const LATE_FAULT: &str = "late fault";
 
 #[derive(Default)]
 pub(crate) struct Journal {
     pub(crate) lines: Vec<String>,
-    /// How many lines came from a snapshot.
+    /// The number of lines that came from a snapshot.
     pub(crate) restored: usize,
-    /// Takes no snapshot for good.
-    pub(crate) refuses: bool,
-    /// Where its first line stands, as long as it is known.
+    /// Makes `restore` fail.
+    pub(crate) rejects_snapshot: bool,
+    /// The index of the first command.
     pub(crate) first: Option<Index>,
-    /// Its snapshots wait here.
+    /// Blocks snapshot encoding.
     pub(crate) gate: Option<Arc<Gate>>,
 }
 
-/// Holds up whoever comes, until it is opened.
+/// Blocks threads until it is opened.
 #[derive(Default)]
 pub(crate) struct Gate {
     state: Mutex<GateState>,
@@ -61,11 +61,11 @@ impl Gate {
 }
 
 impl StateMachine for Journal {
-    /// The number of lines with this one.
+    /// The number of lines, including this one.
     type Reply = u64;
 
     fn apply(&mut self, entry: &Entry) -> u64 {
-        assert_ne!(entry.payload, FAULT, "told to panic");
+        assert_ne!(entry.payload, FAULT, "injected panic");
         self.first.get_or_insert(entry.index);
         self.lines.push(String::from_utf8_lossy(&entry.payload).into_owned());
         self.lines.len() as u64
@@ -76,14 +76,14 @@ impl StateMachine for Journal {
         let gate = self.gate.clone();
         Box::new(move |file| {
             gate.inspect(|gate| gate.pass());
-            assert!(lines.iter().all(|line| line != LATE_FAULT), "told to panic");
+            assert!(lines.iter().all(|line| line != LATE_FAULT), "injected panic");
             write!(file, "{first}\n{}", lines.join("\n"))
         })
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        if self.refuses {
-            return Err(RestoreError { reason: "told to refuse".into() });
+        if self.rejects_snapshot {
+            return Err(RestoreError { reason: "injected failure".into() });
         }
         let text = String::from_utf8_lossy(snapshot);
         let (first, lines) = text.split_once('\n').expect("a snapshot of a journal");
@@ -93,7 +93,7 @@ impl StateMachine for Journal {
         Ok(())
     }
 
-    /// Its first line, as a message would be that nobody acknowledges.
+    /// Retains the first command, like a message that is never acknowledged.
     fn retained(&self) -> Vec<RangeInclusive<Index>> {
         self.first.iter().map(|first| *first..=*first).collect()
     }

@@ -1,4 +1,5 @@
-//! The host of groups over the real file system: durable, in order, rebuilt after a restart.
+//! Integration tests on the real file system. This file covers single-node durability, ordering and
+//! restart.
 
 #[cfg(test)]
 mod backfill;
@@ -23,7 +24,8 @@ use consensus::{GroupId, Index};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use raft_node::{
-    Config, Failure, Group, Groups, Host as Lent, OpenError, ProposeError, QueryError, StartError,
+    Config, Failure, Group, Groups, Host as HostResources, OpenError, ProposeError, QueryError,
+    StartError,
 };
 use telemetry::metrics::Registry;
 use tempfile::TempDir;
@@ -34,19 +36,22 @@ use tokio_util::task::TaskTracker;
 use journal::{FAULT, Gate, Journal, LATE_FAULT};
 
 const GROUP: GroupId = GroupId(1);
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+async fn until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let poll = async {
-        while !holds().await {
-            tokio::time::sleep(PAUSE).await;
+        while !condition().await {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, poll).await.is_ok(), "never came true: {what}");
+    assert!(
+        tokio::time::timeout(TIMEOUT, poll).await.is_ok(),
+        "timed out waiting until {description}"
+    );
 }
 
-/// A host of groups that ends when told to, as a process does.
+/// An in-process node without a peer listener.
 struct Host {
     groups: Groups,
     tasks: TaskTracker,
@@ -64,7 +69,7 @@ impl Host {
         let metrics = Registry::default();
         let groups = Groups::open(
             config,
-            Lent {
+            HostResources {
                 tasks: tasks.clone(),
                 stop: stop.clone(),
                 links: stop.clone(),
@@ -74,7 +79,7 @@ impl Host {
         Ok(Self { groups, tasks, stop, metrics })
     }
 
-    /// Ends the owner tasks and gives the directory back.
+    /// Stops the node's tasks and unlocks its directory.
     async fn close(self) {
         self.stop.cancel();
         self.tasks.close();
@@ -82,15 +87,15 @@ impl Host {
     }
 
     async fn journal(&self) -> Group<Journal> {
-        self.groups.start(GROUP, Journal::default()).await.expect("a sound group starts")
+        self.groups.start(GROUP, Journal::default()).await.expect("the group starts")
     }
 
-    /// A group whose first snapshot is being written until its gate is opened.
-    async fn held_up(&self, group: GroupId) -> (Group<Journal>, Arc<Gate>) {
+    /// Starts a group whose first snapshot blocks until the returned gate is opened.
+    async fn start_with_blocked_snapshot(&self, group: GroupId) -> (Group<Journal>, Arc<Gate>) {
         let gate = Gate::closed();
         let machine = Journal { gate: Some(gate.clone()), ..Journal::default() };
-        let group = self.groups.start(group, machine).await.expect("a sound group starts");
-        until("its snapshot is begun", async || gate.is_waited_for()).await;
+        let group = self.groups.start(group, machine).await.expect("the group starts");
+        until("the snapshot has started", async || gate.is_waited_for()).await;
         (group, gate)
     }
 }
@@ -101,15 +106,15 @@ fn config(dir: &TempDir) -> Config {
 
 async fn propose(group: &Group<Journal>, text: &str) -> u64 {
     let command = Bytes::copy_from_slice(text.as_bytes());
-    group.propose(command).await.expect("nothing hinders it").reply
+    group.propose(command).await.expect("the proposal succeeds").reply
 }
 
 async fn lines(group: &Group<Journal>) -> Vec<String> {
-    group.query(|journal| journal.lines.clone()).await.expect("it runs")
+    group.query(|journal| journal.lines.clone()).await.expect("the group is running")
 }
 
 #[tokio::test]
-async fn an_answered_command_is_seen_by_the_next_query() {
+async fn acknowledged_command_is_visible_to_next_query() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(config(&dir));
     let group = host.journal().await;
@@ -119,7 +124,7 @@ async fn an_answered_command_is_seen_by_the_next_query() {
 }
 
 #[tokio::test]
-async fn commands_survive_a_restart_in_order() {
+async fn commands_survive_restart_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(config(&dir));
     let group = host.journal().await;
@@ -136,9 +141,9 @@ async fn commands_survive_a_restart_in_order() {
     host.close().await;
 }
 
-/// Every start leaves a blank entry in the log.
+/// Every start appends a no-op entry.
 #[tokio::test]
-async fn whoever_reads_entries_back_gets_commands_only() {
+async fn read_returns_only_commands() {
     let dir = tempfile::tempdir().unwrap();
     for text in ["a", "b", "c"] {
         let host = Host::open(config(&dir));
@@ -161,7 +166,7 @@ async fn whoever_reads_entries_back_gets_commands_only() {
 }
 
 #[tokio::test]
-async fn every_life_of_a_group_has_a_term_of_its_own() {
+async fn restart_increases_term() {
     let dir = tempfile::tempdir().unwrap();
     let mut terms = Vec::new();
     for _ in 0..3 {
@@ -173,15 +178,15 @@ async fn every_life_of_a_group_has_a_term_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn commands_wait_for_machines_that_are_behind() {
-    /// More than the apply task takes.
+async fn proposals_wait_while_apply_task_is_backlogged() {
+    /// More than the capacity of the apply task's inbox.
     const VISITS: usize = 5_000;
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(config(&dir));
     let (group, gate) = (host.journal().await, Gate::closed());
     let (busy, closed) = (group.clone(), gate.clone());
     let busy = host.tasks.spawn(async move { busy.local(move |_| closed.pass()).await });
-    until("somebody is at the machine", async || gate.is_waited_for()).await;
+    until("the state machine is locked", async || gate.is_waited_for()).await;
     let mut visits: Vec<_> = (0..VISITS).map(|_| Box::pin(group.local(|_| ()))).collect();
     for visit in &mut visits {
         assert!(unconstrained(visit.as_mut()).now_or_never().is_none());
@@ -190,16 +195,16 @@ async fn commands_wait_for_machines_that_are_behind() {
     let before = commit().await;
     let mut first = Box::pin(group.propose(Bytes::from_static(b"first")));
     assert!(first.as_mut().now_or_never().is_none());
-    until("it is committed", async || before < commit().await).await;
+    until("the first proposal commits", async || before < commit().await).await;
 
     let mut second = Box::pin(group.propose(Bytes::from_static(b"second")));
     assert!(second.as_mut().now_or_never().is_none());
-    // Asked after it, so the driver has taken it.
+    // The inbox is FIFO, so the driver has received the proposal when this returns.
     commit().await;
-    let refused = second.as_mut().now_or_never();
-    // Before anything fails: the test would not end.
+    let result = second.as_mut().now_or_never();
+    // Open the gate before asserting, or a failure would hang the test.
     gate.open();
-    assert!(refused.is_none(), "{refused:?}");
+    assert!(result.is_none(), "{result:?}");
     busy.await.unwrap().unwrap();
     join_all(visits).await;
     assert_eq!((first.await.unwrap().reply, second.await.unwrap().reply), (1, 2));
@@ -220,11 +225,11 @@ async fn concurrent_commands_are_each_applied_once() {
         }
     });
     join_all(writers).await;
-    let mut seen = lines(&group).await;
-    assert_eq!(seen.len(), 640);
-    seen.sort();
-    seen.dedup();
-    assert_eq!(seen.len(), 640);
+    let mut observed = lines(&group).await;
+    assert_eq!(observed.len(), 640);
+    observed.sort();
+    observed.dedup();
+    assert_eq!(observed.len(), 640);
     host.close().await;
 }
 
@@ -243,7 +248,7 @@ async fn groups_do_not_mix() {
 }
 
 #[tokio::test]
-async fn a_snapshot_takes_the_place_of_the_log_and_retained_entries_stay_readable() {
+async fn snapshot_compacts_log_and_retained_entries_stay_readable() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { snapshot_bytes: 1_000, ..config(&dir) };
     let host = Host::open(config.clone());
@@ -270,7 +275,7 @@ async fn a_snapshot_takes_the_place_of_the_log_and_retained_entries_stay_readabl
 }
 
 #[tokio::test]
-async fn a_group_runs_once() {
+async fn starting_running_group_fails() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(config(&dir));
     let _group = host.journal().await;
@@ -280,7 +285,7 @@ async fn a_group_runs_once() {
 }
 
 #[tokio::test]
-async fn a_removed_group_answers_nobody_and_stays_removed() {
+async fn removed_group_rejects_requests_and_stays_removed() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(config(&dir));
     let group = host.journal().await;
@@ -297,7 +302,7 @@ async fn a_removed_group_answers_nobody_and_stays_removed() {
 }
 
 #[tokio::test]
-async fn a_machine_that_refuses_its_snapshot_can_be_started_again() {
+async fn group_can_start_again_after_snapshot_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { snapshot_bytes: 1, ..config(&dir) };
     let host = Host::open(config.clone());
@@ -307,78 +312,78 @@ async fn a_machine_that_refuses_its_snapshot_can_be_started_again() {
     host.close().await;
 
     let host = Host::open(config);
-    let refusing = Journal { refuses: true, ..Journal::default() };
-    let refused = host.groups.start(GROUP, refusing).await;
-    assert!(matches!(refused, Err(StartError::Restore { .. })));
+    let rejecting = Journal { rejects_snapshot: true, ..Journal::default() };
+    let result = host.groups.start(GROUP, rejecting).await;
+    assert!(matches!(result, Err(StartError::Restore { .. })));
     assert_eq!(lines(&host.journal().await).await, ["a"]);
     host.close().await;
 }
 
-/// Waiting for a machine that is gone would be waiting for ever.
+/// Otherwise callers would wait forever.
 #[tokio::test]
-async fn a_machine_that_panics_ends_the_process() {
+async fn state_machine_panic_is_fatal() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(config(&dir));
     let group = host.journal().await;
     let failed = host.groups.failed();
     let fault = group.propose(Bytes::from_static(FAULT.as_bytes())).await;
     assert_eq!(fault, Err(ProposeError::Indeterminate));
-    let failed = tokio::time::timeout(PATIENCE, failed).await.expect("it is told");
+    let failed = tokio::time::timeout(TIMEOUT, failed).await.expect("the failure is reported");
     assert!(matches!(failed, Failure::Task("apply")), "{failed}");
     let end = async {
         let more = async || group.propose(Bytes::from_static(b"more")).await;
         while more().await != Err(ProposeError::Stopped) {}
     };
-    tokio::time::timeout(PATIENCE, end).await.expect("the driver ends with it");
+    tokio::time::timeout(TIMEOUT, end).await.expect("the driver exits too");
     assert_eq!(group.query(|_| ()).await, Err(QueryError::Stopped));
     host.close().await;
 }
 
-/// The group would have no further snapshot, and its log would grow until the disk is full.
+/// Otherwise the group would never be snapshotted again, and its log would fill the disk.
 #[tokio::test]
-async fn a_snapshot_that_panics_ends_the_process() {
+async fn snapshot_panic_is_fatal() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(Config { snapshot_bytes: 1, ..config(&dir) });
     let group = host.journal().await;
     let failed = host.groups.failed();
     propose(&group, LATE_FAULT).await;
-    let failed = tokio::time::timeout(PATIENCE, failed).await.expect("it is told");
+    let failed = tokio::time::timeout(TIMEOUT, failed).await.expect("the failure is reported");
     assert!(matches!(failed, Failure::Task("snapshot")), "{failed}");
     host.close().await;
 }
 
-/// No entry comes afterwards that would be an occasion.
+/// No later entry arrives that could trigger the second snapshot.
 #[tokio::test]
-async fn what_a_group_took_while_its_snapshot_was_written_is_snapshotted_too() {
+async fn entries_applied_during_snapshot_trigger_another_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(Config { snapshot_bytes: 1, ..config(&dir) });
-    let (group, gate) = host.held_up(GROUP).await;
+    let (group, gate) = host.start_with_blocked_snapshot(GROUP).await;
     let failed = host.groups.failed();
     propose(&group, LATE_FAULT).await;
     gate.open();
-    let failed = tokio::time::timeout(PATIENCE, failed).await.expect("it is snapshotted");
+    let failed = tokio::time::timeout(TIMEOUT, failed).await.expect("the snapshot is attempted");
     assert!(matches!(failed, Failure::Task("snapshot")), "{failed}");
     host.close().await;
 }
 
 #[tokio::test]
-async fn a_snapshot_that_has_to_wait_for_those_of_others_has_its_turn() {
+async fn snapshot_queued_by_concurrency_limit_runs_later() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(Config { snapshot_bytes: 1, ..config(&dir) });
-    let (_first, gate) = host.held_up(GroupId(2)).await;
-    let (_second, other) = host.held_up(GroupId(3)).await;
+    let (_first, gate) = host.start_with_blocked_snapshot(GroupId(2)).await;
+    let (_second, other) = host.start_with_blocked_snapshot(GroupId(3)).await;
     let group = host.journal().await;
     let failed = host.groups.failed();
     propose(&group, LATE_FAULT).await;
     gate.open();
     other.open();
-    let failed = tokio::time::timeout(PATIENCE, failed).await.expect("it is snapshotted");
+    let failed = tokio::time::timeout(TIMEOUT, failed).await.expect("the snapshot is attempted");
     assert!(matches!(failed, Failure::Task("snapshot")), "{failed}");
     host.close().await;
 }
 
 #[tokio::test]
-async fn a_second_host_on_the_same_directory_is_refused() {
+async fn second_open_of_same_directory_fails() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(config(&dir));
     let second = Host::try_open(config(&dir));
@@ -387,53 +392,53 @@ async fn a_second_host_on_the_same_directory_is_refused() {
 }
 
 #[tokio::test]
-async fn a_command_over_the_limit_is_refused_with_the_limit() {
+async fn oversized_command_is_rejected_with_limit() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(Config { max_command_bytes: 10, ..config(&dir) });
     let group = host.journal().await;
-    let refused = group.propose(Bytes::from(vec![b'x'; 11])).await;
-    assert_eq!(refused, Err(ProposeError::TooLarge { len: 11, max: 10 }));
+    let result = group.propose(Bytes::from(vec![b'x'; 11])).await;
+    assert_eq!(result, Err(ProposeError::TooLarge { len: 11, max: 10 }));
     host.close().await;
 }
 
-/// Whoever sent one would be told for ever to slow down.
+/// Otherwise such a command would be rejected as `Overloaded` forever.
 #[tokio::test]
-async fn commands_that_the_log_could_never_take_are_refused_at_the_start() {
+async fn command_limit_above_wal_queue_fails_at_open() {
     let dir = tempfile::tempdir().unwrap();
     let wal = config(&dir).wal;
     let max_command_bytes = wal.queue_bytes;
-    let refused = Host::try_open(Config { max_command_bytes, ..config(&dir) }).err();
-    let Some(OpenError::Commands { most, .. }) = refused else { panic!("{refused:?}") };
+    let result = Host::try_open(Config { max_command_bytes, ..config(&dir) }).err();
+    let Some(OpenError::Commands { most, .. }) = result else { panic!("{result:?}") };
     let host = Host::open(Config { max_command_bytes: most, ..config(&dir) });
     let group = host.journal().await;
-    group.propose(Bytes::from(vec![b'x'; most])).await.expect("the longest is taken");
+    group.propose(Bytes::from(vec![b'x'; most])).await.expect("a command at the limit is accepted");
     host.close().await;
 }
 
 #[tokio::test]
-async fn whoever_waits_for_news_is_woken() {
+async fn applied_watcher_is_woken_by_new_entries() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(config(&dir));
     let group = host.journal().await;
     let mut applied = group.applied();
     let before = *applied.borrow_and_update();
     let woken = async {
-        let seen = applied.wait_for(|applied| Index(before.0 + 2) <= *applied).await;
-        *seen.expect("the group runs")
+        let observed = applied.wait_for(|applied| Index(before.0 + 2) <= *applied).await;
+        *observed.expect("the group runs")
     };
-    let (seen, ()) = tokio::join!(woken, async {
+    let (observed, ()) = tokio::join!(woken, async {
         propose(&group, "a").await;
         propose(&group, "b").await;
     });
-    assert_eq!(seen, Index(before.0 + 2));
+    assert_eq!(observed, Index(before.0 + 2));
     host.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_burst_waits_for_the_next_segment_instead_of_being_refused() {
+async fn burst_waits_for_next_segment_instead_of_failing() {
     let directory = TempDir::new().expect("a temporary directory");
     let mut config = Config::new(directory.path().to_owned());
-    // Each round takes a good part of a segment, so that segments are made all the time.
+    // Each batch fills much of a segment, so segments roll over constantly.
     (config.wal.segment_bytes, config.wal.queue_bytes) = (512 << 10, 128 << 10);
     config.max_command_bytes = 16 << 10;
     let host = Host::open(config);
@@ -443,7 +448,7 @@ async fn a_burst_waits_for_the_next_segment_instead_of_being_refused() {
         async move {
             for _ in 0..40 {
                 let command = Bytes::from(vec![b'a' + writer % 26; 3 << 10]);
-                group.propose(command).await.expect("there is room in a moment");
+                group.propose(command).await.expect("the proposal waits for capacity");
             }
         }
     });

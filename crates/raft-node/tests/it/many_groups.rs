@@ -6,36 +6,36 @@ use bytes::Bytes;
 use consensus::{GroupId, Index, NodeId};
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use raft_node::{Beginning, Config, Group};
+use raft_node::{Config, Group, InitialMembership};
 
 use super::Host;
-use super::fixture::{Running, Stand, book};
+use super::fixture::{NodeSlot, RunningNode, peer_urls};
 use super::journal::Journal;
 use super::until;
 
 const GROUPS: u64 = 2_000;
-/// Groups that are started at a time on each node.
-const AT_A_TIME: usize = 64;
+/// Concurrent group starts per node.
+const START_CONCURRENCY: usize = 64;
 
-/// Groups that are founded are led soon, most of them by whom their founders agreed on; then they
-/// need nothing more: what nodes send each other does not grow with the number of groups.
+/// New groups quickly elect leaders, mostly the preferred ones. Idle groups then send nothing, so
+/// peer traffic does not grow with their number.
 #[tokio::test(flavor = "multi_thread")]
-async fn two_thousand_groups_are_led_and_fall_silent() {
-    let (mut stands, mut nodes) = (Vec::new(), Vec::new());
+async fn two_thousand_groups_elect_leaders_and_quiesce() {
+    let (mut slots, mut nodes) = (Vec::new(), Vec::new());
     for _ in 0..3 {
-        let (stand, node) = Stand::new(|config| config).await;
-        stands.push(stand);
+        let (slot, node) = NodeSlot::new(|config| config).await;
+        slots.push(slot);
         nodes.push(node);
     }
     for node in &nodes {
-        node.groups().know(book(&stands)).await;
+        node.groups().set_peer_urls(peer_urls(&slots)).await;
     }
-    let of: Vec<NodeId> = stands.iter().map(|stand| stand.node).collect();
+    let of: Vec<NodeId> = slots.iter().map(|slot| slot.node).collect();
     let started = nodes.iter().map(|node| start(node, of.clone()));
     let started: Vec<Vec<Group<Journal>>> = futures_util::future::join_all(started).await;
     let first = |at: usize| at % of.len();
     for _ in 0..4 {
-        // A busy machine may take longer than one patience.
+        // Under CPU starvation this can take longer than one timeout.
         let led = count_led(&started);
         if led == started[0].len() {
             break;
@@ -46,12 +46,12 @@ async fn two_thousand_groups_are_led_and_fall_silent() {
     let as_agreed = (0..started[0].len())
         .filter(|at| started[first(*at)][*at].leadership().borrow().is_here)
         .count();
-    assert!(started[0].len() / 2 < as_agreed, "only {as_agreed} are led by their first founder");
+    assert!(started[0].len() / 2 < as_agreed, "only {as_agreed} are led by their preferred leader");
 
-    // An idle group sends nothing: frames are heartbeats, one for each pair of nodes.
-    let sent = |nodes: &[Running]| -> u64 { nodes.iter().map(Running::messages).sum() };
+    // An idle group sends nothing. Heartbeats are per pair of nodes.
+    let sent = |nodes: &[RunningNode]| -> u64 { nodes.iter().map(RunningNode::messages).sum() };
     let mut before = 0;
-    until("they fall silent", async || {
+    until("the groups quiesce", async || {
         let now = sent(&nodes);
         tokio::time::sleep(Duration::from_millis(500)).await;
         before = now;
@@ -59,7 +59,7 @@ async fn two_thousand_groups_are_led_and_fall_silent() {
     })
     .await;
 
-    // Everything at once: whoever leads hands over.
+    // Drain the first node.
     nodes[0].groups().resign_all().await;
     until("the others lead", async || {
         started[0].iter().all(|group| !group.leadership().borrow().is_here)
@@ -74,9 +74,8 @@ async fn two_thousand_groups_are_led_and_fall_silent() {
     }
 }
 
-/// A group in which nothing happens any more does not keep the log of a busy one.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quiet_group_lets_old_segments_go() {
+async fn idle_group_does_not_pin_old_segments() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path().to_owned());
     config.max_command_bytes = 32 << 10;
@@ -88,7 +87,7 @@ async fn a_quiet_group_lets_old_segments_go() {
     let quiet = host.groups.start(GroupId(1), Journal::default()).await.unwrap();
     let busy = host.groups.start(GroupId(2), Journal::default()).await.unwrap();
     quiet.propose(Bytes::from_static(b"once")).await.unwrap();
-    until("the quiet one is snapshotted", async || {
+    until("the idle group is snapshotted", async || {
         busy.propose(vec![b'.'; 8 << 10].into()).await.unwrap();
         quiet.status().await.unwrap().base > Index::ZERO
     })
@@ -98,17 +97,17 @@ async fn a_quiet_group_lets_old_segments_go() {
     host.close().await;
 }
 
-async fn start(node: &Running, of: Vec<NodeId>) -> Vec<Group<Journal>> {
+async fn start(node: &RunningNode, of: Vec<NodeId>) -> Vec<Group<Journal>> {
     let groups = node.groups();
     let start = |at: u64| {
         let first = of[at as usize % of.len()];
-        let beginning = Beginning::Founders { of: of.clone(), first };
+        let initial = InitialMembership::Founders { of: of.clone(), first };
         async move {
             let group = GroupId(100 + at);
-            groups.start_with(group, Journal::default(), beginning).await.unwrap()
+            groups.start_with(group, Journal::default(), initial).await.unwrap()
         }
     };
-    stream::iter(0..GROUPS).map(start).buffered(AT_A_TIME).collect().await
+    stream::iter(0..GROUPS).map(start).buffered(START_CONCURRENCY).collect().await
 }
 
 fn count_led(started: &[Vec<Group<Journal>>]) -> usize {

@@ -1,5 +1,5 @@
-//! Plants known bugs and demands that a test fails: `cargo test -p raft-node --features mutants
-//! --test it mutants`. One after the other: a bug is planted in the whole process.
+//! Checks that the tests detect each injected bug: `cargo test -p raft-node --features mutants
+//! --test it mutants`. The mutants run sequentially, because the switch is process-wide.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -7,7 +7,7 @@ use raft_node::mutants::{Mutant, plant};
 
 use super::backfill;
 
-/// Whether a test fails with this bug.
+/// Returns true if `test` fails with `mutant` enabled.
 fn is_found(mutant: Mutant, test: impl Future<Output = ()>) -> bool {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     plant(Some(mutant));

@@ -1,28 +1,28 @@
-//! A member whose files are damaged gets everything anew from the others.
+//! A member with corrupt files is rebuilt from the other members.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use consensus::{Index, Membership, Term};
-use raft_node::{Beginning, Cluster, Config, Entrance, MemberRequest, StartError};
+use raft_node::{Cluster, Config, InitialMembership, MemberRequest, StartError, Startup};
 use tokio::net::TcpListener;
 
 use super::GROUP;
-use super::cluster::{Node, Place, trio};
+use super::cluster::{Node, NodeResources, trio};
 use super::journal::Journal;
 use super::until;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_a_damaged_log_is_rebuilt_from_the_others() {
+async fn member_with_corrupt_log_is_rebuilt() {
     rebuilt("wal").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_a_damaged_snapshot_is_rebuilt_from_the_others() {
+async fn member_with_corrupt_snapshot_is_rebuilt() {
     rebuilt("snapshots").await;
 }
 
-async fn rebuilt(damaged: &str) {
+async fn rebuilt(subdir: &str) {
     let (mut nodes, mut dirs) = trio(|config| Config { snapshot_entries: 20, ..config }).await;
     let peers: BTreeMap<String, String> = nodes
         .iter()
@@ -33,32 +33,35 @@ async fn rebuilt(damaged: &str) {
     }
     let (late, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
     let (expected, node) = (nodes[0].lines().await, late.node());
-    until("the third has them", async || late.lines().await == expected).await;
+    until("the third member has caught up", async || late.lines().await == expected).await;
     let address = late.stop().await;
-    let file = flip(&dir.path().join(damaged));
+    let file = flip(&dir.path().join(subdir));
 
-    let place = Place { dir, socket: TcpListener::bind(address).await.unwrap() };
-    let config = place.config();
-    let (mut late, dir) = Node::open(place, config).await;
+    let resources = NodeResources { dir, socket: TcpListener::bind(address).await.unwrap() };
+    let config = resources.config();
+    let (mut late, dir) = Node::open(resources, config).await;
     let groups = &late.host.groups;
-    let refused = groups.start_with(GROUP, Journal::default(), Beginning::Member).await;
-    let refused = refused.map(drop).unwrap_err();
-    assert!(refused.is_damage(), "{refused}");
+    let error = groups.start_with(GROUP, Journal::default(), InitialMembership::Member).await;
+    let error = error.map(drop).unwrap_err();
+    assert!(error.is_corruption(), "{error}");
     let own = address.to_string();
     let settings = Cluster { initial_peers: peers, ..Cluster::default() };
-    let entrance = Entrance::at(dir.path(), (GROUP, &settings), &own, (&own, &own)).unwrap();
-    let mut said = Vec::new();
-    let waits = |what: &str| said.push(what.to_owned());
-    let started = entrance.start(groups, Journal::default, Beginning::Member, waits).await;
+    let startup = Startup::new(dir.path(), GROUP, &settings, &own, &own, &own).unwrap();
+    let mut reasons = Vec::new();
+    let on_wait = |reason: &str| reasons.push(reason.to_owned());
+    let started = startup.start(groups, Journal::default, InitialMembership::Member, on_wait).await;
     late.group = Some(started.unwrap());
-    assert!(said[0].contains(&file), "{file} is not named: {said:?}");
+    assert!(reasons[0].contains(&file), "{file} is not named: {reasons:?}");
     assert_eq!(late.lines().await, expected);
-    let promise = late.host.groups.wal().group(GROUP).unwrap().hard_state;
-    assert!(promise.forgotten > (Term(0), Index::ZERO), "it elects nobody who lacks its renewal");
+    let hard_state = late.host.groups.wal().group(GROUP).unwrap().hard_state;
+    assert!(
+        hard_state.forgotten > (Term(0), Index::ZERO),
+        "a candidate must have the demotion entry"
+    );
 
-    // It votes again when it has caught up, and then one of the others may go.
-    until("it votes", async || {
-        nodes[0].members().ask(&MemberRequest::Promote { node }).await.is_ok()
+    // Once promoted again, it forms a quorum with either of the others.
+    until("the member is promoted", async || {
+        nodes[0].members().change(&MemberRequest::Promote { node }).await.is_ok()
     })
     .await;
     nodes.remove(0).stop().await;
@@ -71,25 +74,25 @@ async fn rebuilt(damaged: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_no_others_is_not_renewed() {
-    let place = Place::new().await;
-    let (config, own) = (place.config(), place.info());
-    let (mut node, dir) = Node::open(place, config.clone()).await;
+async fn sole_member_with_corrupt_log_fails_to_start() {
+    let resources = NodeResources::new().await;
+    let (config, own) = (resources.config(), resources.info());
+    let (mut node, dir) = Node::open(resources, config.clone()).await;
     node.start(Journal::default(), Membership::of([(node.node(), own.encode())])).await;
     node.write("line").await;
     let address = node.stop().await;
     flip(&dir.path().join("wal"));
-    let place = Place { dir, socket: TcpListener::bind(address).await.unwrap() };
-    let (node, dir) = Node::open(place, config).await;
-    let entrance =
-        Entrance::at(dir.path(), (GROUP, &Cluster::default()), &own.name, ("h:1", "h:2")).unwrap();
+    let resources = NodeResources { dir, socket: TcpListener::bind(address).await.unwrap() };
+    let (node, dir) = Node::open(resources, config).await;
+    let startup =
+        Startup::new(dir.path(), GROUP, &Cluster::default(), &own.name, "h:1", "h:2").unwrap();
     let groups = &node.host.groups;
-    let started = entrance.start(groups, Journal::default, Beginning::Member, |_| ()).await;
+    let started = startup.start(groups, Journal::default, InitialMembership::Member, |_| ()).await;
     assert!(matches!(started.map(drop), Err(StartError::Damaged { group: GROUP, .. })));
     node.stop().await;
 }
 
-/// Flips a bit in the middle of what is written in the newest file there. Returns its name.
+/// Flips a bit in the middle of the newest file in `dir`, and returns the file's name.
 fn flip(dir: &Path) -> String {
     let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let is_used = |path: &std::path::PathBuf| {

@@ -15,8 +15,8 @@ use storage::{FileSystem as _, RealFileSystem};
 
 use super::ForceError;
 use crate::groups::Groups;
-use crate::membership::{Envelope, info_of};
-use crate::startup::Entrance;
+use crate::membership::{MembershipRpc, info_of};
+use crate::startup::Startup;
 
 /// Marks a fenced data directory and holds the survivor's name. It keeps the old majority from
 /// forming again while the survivor is unreachable.
@@ -49,7 +49,7 @@ impl Fenced {
     }
 }
 
-impl Entrance {
+impl Startup {
     /// Resolves when this node finds that it is fenced. The process must then stop.
     pub fn fenced(&self, groups: &Groups) -> impl Future<Output = Fenced> + Send + use<> {
         let (groups, group) = (groups.clone(), self.group);
@@ -91,8 +91,8 @@ async fn find_survivor(groups: &Groups, group: GroupId) -> Option<String> {
 async fn has_fenced_us(groups: &Groups, group: GroupId, status: &Status, node: NodeId) -> bool {
     let transport = groups.transport();
     let Some(url) = transport.dialed_url(node) else { return false };
-    let query = Envelope { group: group.0, request: None, pass_on: false };
-    let Ok(Ok(reply)) = transport.ask(&url, Some(node), &query, QUERY_TIMEOUT).await else {
+    let query = MembershipRpc { group: group.0, request: None, may_forward: false };
+    let Ok(Ok(reply)) = transport.members(&url, Some(node), &query, QUERY_TIMEOUT).await else {
         return false;
     };
     reply.term.generation() > status.term.generation() && reply.list.member(groups.node()).is_none()

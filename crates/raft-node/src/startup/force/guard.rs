@@ -1,4 +1,4 @@
-//! Refuses a forced recovery that would split a working cluster.
+//! Rejects a forced recovery that would split a working cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,9 @@ use tokio::time::{Duration, Instant};
 use super::ForceError;
 use crate::config::cluster;
 use crate::groups::Groups;
-use crate::identity::NodeCard;
+use crate::identity::NodeDescriptor;
 use crate::membership::{self, info_of};
-use crate::startup::Entrance;
+use crate::startup::Startup;
 
 /// Time for which the other members are probed, so that members that start together see each other.
 const PROBE_WINDOW: Duration = Duration::from_secs(2);
@@ -19,7 +19,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Probes the other members of `old`, at their stored and their configured URLs.
 pub(super) async fn check(
-    entrance: &Entrance,
+    startup: &Startup,
     groups: &Groups,
     old: &Membership,
 ) -> Result<(), ForceError> {
@@ -28,17 +28,17 @@ pub(super) async fn check(
         return Ok(());
     }
     let mut urls = membership::others(old, me);
-    urls.extend(cluster::others(&entrance.cluster.initial_peers, &entrance.own().name));
+    urls.extend(cluster::other_urls(&startup.cluster.initial_peers, &startup.own().name));
     let mut running = BTreeSet::new();
-    for (node, card) in probe(groups, &urls).await {
+    for (node, descriptor) in probe(groups, &urls).await {
         if node == me || !old.is_member(node) {
             continue;
         }
         let member = info_of(old, node).name;
-        match card.members(entrance.group) {
+        match descriptor.members(startup.group) {
             Some(members) if members.contains(&me) => drop(running.insert(node)),
             Some(_) => return Err(ForceError::Superseded { member }),
-            None if card.forcing => return Err(ForceError::Concurrent { member }),
+            None if descriptor.forcing => return Err(ForceError::Concurrent { member }),
             None => {}
         }
     }
@@ -54,7 +54,7 @@ pub(super) async fn check(
 }
 
 /// Returns the last identity that each node reported during the probe window.
-async fn probe(groups: &Groups, urls: &BTreeSet<String>) -> BTreeMap<NodeId, NodeCard> {
+async fn probe(groups: &Groups, urls: &BTreeSet<String>) -> BTreeMap<NodeId, NodeDescriptor> {
     let deadline = Instant::now() + PROBE_WINDOW;
     let probes = urls.iter().map(|url| async move {
         let mut last = None;
@@ -66,6 +66,6 @@ async fn probe(groups: &Groups, urls: &BTreeSet<String>) -> BTreeMap<NodeId, Nod
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
     });
-    let cards = join_all(probes).await.into_iter().flatten();
-    cards.filter_map(|card| Some((card.node()?, card))).collect()
+    let descriptors = join_all(probes).await.into_iter().flatten();
+    descriptors.filter_map(|descriptor| Some((descriptor.node()?, descriptor))).collect()
 }

@@ -1,6 +1,6 @@
 //! `--force-new-cluster`: one member continues alone after the permanent loss of a majority.
 //!
-//! 1. [`guard`] refuses if the old cluster can still work.
+//! 1. [`guard`] aborts if the old cluster can still work.
 //! 2. The [`record`] notes the intent.
 //! 3. [`rewrite`] replaces the log of the group that all nodes have with a snapshot in which this
 //!    node is the only member. Renaming that snapshot into place is the commit point.
@@ -22,16 +22,15 @@ use consensus::{Membership, NodeId};
 use crate::data_dir::{DataDirGuard, DirectoryError};
 use crate::error::StartError;
 use crate::groups::Groups;
-use crate::membership::info::MemberInfo;
-use crate::membership::info_of;
-use crate::startup::Entrance;
+use crate::membership::{MemberInfo, info_of};
+use crate::startup::Startup;
 use crate::state_machine::StateMachine;
 use record::{Intent, Record};
 use rewrite::StoredGroup;
 
 pub use fence::Fenced;
 
-/// Whether the operator started this node with `--force-new-cluster`.
+/// Indicates whether the operator started this node with `--force-new-cluster`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForceRequest {
     /// A normal start.
@@ -127,30 +126,16 @@ impl PendingRecovery {
     }
 }
 
-impl Groups {
-    /// Whether `node` is a former member that a forced recovery on this node has removed.
-    #[must_use]
-    pub fn is_fenced(&self, node: NodeId) -> bool {
-        self.transport().is_fenced(node)
-    }
-
-    /// Whether this node has an open stream to `node`.
-    #[must_use]
-    pub fn is_connected(&self, node: NodeId) -> bool {
-        self.transport().is_connected(node)
-    }
-}
-
-impl Entrance {
+impl Startup {
     /// Executes or resumes a forced recovery, and restores the fence of earlier ones. Call it at
-    /// every start, after the peer listener is open and before [`Entrance::beginning`].
+    /// every start, after the peer listener is open and before [`Startup::initial_membership`].
     ///
     /// A recovery applies the whole log to `machine`, which must be empty, and lets `amend` change
     /// the result before it becomes the state of the new cluster.
     ///
     /// # Errors
     ///
-    /// Fails if this node is fenced, if the recovery is refused, or if the disk fails.
+    /// Fails if this node is fenced, if the recovery is unsafe, or if the disk fails.
     pub async fn recover<M: StateMachine>(
         &self,
         data_dir: &DataDirGuard,
@@ -226,7 +211,7 @@ impl Entrance {
 
     fn sole_membership(&self, groups: &Groups, old: &Membership) -> Membership {
         let life = info_of(old, groups.node()).life;
-        let info = MemberInfo { life, ..groups.told_by(self.own().clone()) };
+        let info = MemberInfo { life, ..groups.with_version(self.own().clone()) };
         Membership::of([(groups.node(), info.encode())])
     }
 }

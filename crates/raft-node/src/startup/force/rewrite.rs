@@ -8,17 +8,17 @@ use consensus::{GroupId, HardState, Index, Membership, Term};
 use storage::{Wal, Write};
 
 use super::ForceError;
-use crate::apply::snapshotter::Envelope;
 use crate::error::StartError;
 use crate::groups::Groups;
-use crate::snapshots::load::{self, OnDisk};
+use crate::snapshots::SnapshotFile;
+use crate::snapshots::load::{self, LoadedGroup};
 use crate::state_machine::StateMachine;
 
 /// A group as it is on disk, before it has started.
 pub(super) struct StoredGroup {
     groups: Groups,
     id: GroupId,
-    disk: OnDisk,
+    disk: LoadedGroup,
 }
 
 impl StoredGroup {
@@ -73,7 +73,7 @@ impl StoredGroup {
             amend(&mut machine);
             let encode = machine.snapshot();
             let saved = self.groups.snapshots().save_with(group, (index, term), |file| {
-                Envelope::write_head(&membership, file)?;
+                SnapshotFile::write_header(&membership, file)?;
                 encode(file)
             });
             saved.map_err(write_error)

@@ -1,15 +1,15 @@
-//! Streams come, go, and come back.
+//! Connection, disconnection and reconnection.
 
 use super::network::Proxy;
 use super::*;
 
-/// Neither what a peer says nor that it says no more.
-fn is_about_links(event: &Incoming) -> bool {
-    !matches!(event, Incoming::Frame { .. } | Incoming::Unheard { .. })
+/// Returns true for events about the outbound stream.
+fn is_outbound_event(event: &Incoming) -> bool {
+    !matches!(event, Incoming::Frame { .. } | Incoming::InboundClosed { .. })
 }
 
 #[tokio::test]
-async fn what_is_sent_arrives_in_order_both_ways() {
+async fn messages_arrive_in_order_in_both_directions() {
     const COUNT: u64 = 2000;
     let (mut one, mut two) = pair().await;
     for index in 1..=COUNT {
@@ -17,24 +17,24 @@ async fn what_is_sent_arrives_in_order_both_ways() {
         two.send(one.id, small(index));
     }
     for node in [&mut one, &mut two] {
-        let mut got = Vec::new();
-        while got.len() < COUNT as usize {
-            got.extend(node.next_messages().await.iter().map(index_of));
+        let mut received = Vec::new();
+        while received.len() < COUNT as usize {
+            received.extend(node.next_messages().await.iter().map(index_of));
         }
-        assert_eq!(got, (1..=COUNT).collect::<Vec<_>>());
+        assert_eq!(received, (1..=COUNT).collect::<Vec<_>>());
     }
-    let figures = one.figures(two.id);
-    assert_eq!(figures.sent_messages.get(), COUNT);
-    assert_eq!(figures.received_messages.get(), COUNT);
-    assert!(figures.sent_frames.get() <= COUNT, "what waits leaves together");
+    let peer_metrics = one.peer_metrics(two.id);
+    assert_eq!(peer_metrics.sent_messages.get(), COUNT);
+    assert_eq!(peer_metrics.received_messages.get(), COUNT);
+    assert!(peer_metrics.sent_frames.get() <= COUNT, "queued messages share frames");
 }
 
 #[tokio::test]
-async fn three_nodes_hear_the_right_sender() {
+async fn frames_are_attributed_to_their_sender() {
     let mut nodes = vec![Node::start(1).await, Node::start(2).await, Node::start(3).await];
     let all: Vec<_> = nodes.iter().map(|node| (node.id, node.address)).collect();
     for node in &nodes {
-        node.know(&all);
+        node.set_peers(&all);
     }
     for node in &mut nodes {
         let mut left: Vec<NodeId> = all.iter().map(|(id, _)| *id).collect();
@@ -48,58 +48,58 @@ async fn three_nodes_hear_the_right_sender() {
     for from in [0, 1] {
         nodes[from].send(NodeId(3), small(from as u64 + 1));
     }
-    let mut heard = BTreeMap::new();
-    while heard.len() < 2 {
+    let mut senders = BTreeMap::new();
+    while senders.len() < 2 {
         if let Incoming::Frame { from, frame } = nodes[2].next().await {
-            heard.insert(from.0, index_of(&frame.messages[0].1));
+            senders.insert(from.0, index_of(&frame.messages[0].1));
         }
     }
-    assert_eq!(heard, BTreeMap::from([(1, 1), (2, 2)]));
+    assert_eq!(senders, BTreeMap::from([(1, 1), (2, 2)]));
 }
 
 #[tokio::test]
-async fn a_killed_peer_is_refused_at_once_and_heard_again_when_it_is_back() {
+async fn killed_peer_is_reported_refused_once_and_reconnects() {
     let (mut one, mut two) = pair().await;
     let node = two.id;
-    // As when a process dies: its listener and all of its sockets.
+    // Simulate a process exit: close the listener and all sockets.
     two.transport.set_peers(BTreeMap::new());
     two.kill_listener().await;
-    let lost = one.until(is_about_links).await;
+    let lost = one.until(is_outbound_event).await;
     assert_eq!(lost, Incoming::Disconnected { node, unsent: vec![] });
-    let refused = one.until(is_about_links).await;
+    let refused = one.until(is_outbound_event).await;
     assert_eq!(refused, Incoming::Refused { node });
-    // Sent into the void, and kept: there is little of it.
+    // Queued while disconnected, within the small limit.
     one.send(node, small(5));
 
     two.revive_listener().await;
-    let back = one.until(is_about_links).await;
-    assert_eq!(back, Incoming::Connected { node }, "refusal is told once");
+    let back = one.until(is_outbound_event).await;
+    assert_eq!(back, Incoming::Connected { node }, "Refused is reported once");
     one.send(node, small(6));
-    let mut got = Vec::new();
-    while got.len() < 2 {
-        got.extend(two.next_messages().await.iter().map(index_of));
+    let mut received = Vec::new();
+    while received.len() < 2 {
+        received.extend(two.next_messages().await.iter().map(index_of));
     }
-    assert_eq!(got, [5, 6]);
+    assert_eq!(received, [5, 6]);
 }
 
-/// Whoever waits for an answer learns that it will not come.
+/// The driver relies on this event to fail forwards whose replies are lost.
 #[tokio::test]
-async fn the_end_of_a_peers_stream_is_told_behind_its_last_frame() {
+async fn inbound_close_is_reported_after_last_frame() {
     let (mut one, mut two) = pair().await;
     two.send(one.id, small(1));
     assert_eq!(one.next_messages().await.len(), 1);
-    // Only the stream of the other ends; this node still reaches it.
+    // Close only the inbound stream. The outbound one keeps working.
     two.transport.set_peers(BTreeMap::new());
     let event = one.until(|event| !matches!(event, Incoming::Frame { .. })).await;
-    assert_eq!(event, Incoming::Unheard { node: two.id });
+    assert_eq!(event, Incoming::InboundClosed { node: two.id });
     one.send(two.id, small(2));
     assert_eq!(two.next_messages().await.len(), 1);
 }
 
 #[tokio::test]
-async fn a_peer_that_is_still_heard_is_not_gone() {
+async fn peer_with_open_inbound_stream_is_not_reported_refused() {
     let (mut one, mut two) = pair().await;
-    // Only its listener closes; its own stream to us stays open.
+    // Close only the listener. The peer's stream to this node stays open.
     two.kill_listener().await;
     one.until(|event| matches!(event, Incoming::Disconnected { .. })).await;
     for sent_ms in 1..=3 {
@@ -107,22 +107,22 @@ async fn a_peer_that_is_still_heard_is_not_gone() {
         let event = one.next().await;
         assert!(matches!(event, Incoming::Frame { .. }), "{event:?}");
     }
-    // Now it dies for good.
+    // Now close that stream too.
     two.transport.set_peers(BTreeMap::new());
-    let event = one.until(is_about_links).await;
+    let event = one.until(is_outbound_event).await;
     assert_eq!(event, Incoming::Refused { node: two.id });
 }
 
 #[tokio::test]
-async fn timeouts_and_unknown_names_are_no_proof_of_death() {
+async fn timeout_and_dns_failure_are_not_reported_refused() {
     let mut settings = config(1);
     settings.connect_timeout = Duration::from_millis(100);
     let mut one = Node::start_with(settings, 64).await;
-    // It accepts, by its backlog, and never answers.
+    // The kernel accepts connections into the backlog, but nothing responds.
     let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let urls = BTreeMap::from([
         (NodeId(2), url(mute.local_addr().unwrap())),
-        (NodeId(3), "http://nobody.invalid:1".to_owned()),
+        (NodeId(3), "http://unknown.invalid:1".to_owned()),
         (NodeId(4), "not an address".to_owned()),
     ]);
     one.transport.set_peers(urls);
@@ -131,45 +131,45 @@ async fn timeouts_and_unknown_names_are_no_proof_of_death() {
 }
 
 #[tokio::test]
-async fn a_peer_that_was_never_there_is_refused_and_then_found() {
+async fn peer_that_starts_late_is_refused_then_connected() {
     let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
     two.kill_listener().await;
-    one.know(&[(two.id, two.address)]);
+    one.set_peers(&[(two.id, two.address)]);
     assert_eq!(one.next().await, Incoming::Refused { node: two.id });
     two.revive_listener().await;
     one.until_connected(two.id).await;
 }
 
 #[tokio::test]
-async fn one_direction_dies_alone() {
+async fn stream_failure_in_one_direction_leaves_other_working() {
     let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
     let proxy = Proxy::to(two.address).await;
-    one.know(&[(two.id, proxy.address)]);
-    two.know(&[(one.id, one.address)]);
+    one.set_peers(&[(two.id, proxy.address)]);
+    two.set_peers(&[(one.id, one.address)]);
     one.until_connected(two.id).await;
     two.until_connected(one.id).await;
 
-    proxy.swallow(true);
+    proxy.black_hole(true);
     let lost = one.until(|event| matches!(event, Incoming::Disconnected { .. })).await;
     assert_eq!(lost, Incoming::Disconnected { node: two.id, unsent: vec![] });
     two.send(one.id, small(1));
     assert_eq!(one.next_messages().await.len(), 1, "the other direction works");
 
-    proxy.swallow(false);
+    proxy.black_hole(false);
     let back = one.next().await;
-    assert_eq!(back, Incoming::Connected { node: two.id }, "and nobody was told that it is gone");
+    assert_eq!(back, Incoming::Connected { node: two.id }, "Refused is never reported");
     one.send(two.id, small(2));
     assert_eq!(index_of(&two.next_messages().await[0]), 2);
 }
 
 #[tokio::test]
-async fn peers_move_come_and_leave_while_it_runs() {
+async fn peers_can_be_moved_removed_and_added_at_runtime() {
     let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
-    one.know(&[(two.id, two.address)]);
+    one.set_peers(&[(two.id, two.address)]);
     one.until_connected(two.id).await;
 
     let proxy = Proxy::to(two.address).await;
-    one.know(&[(two.id, proxy.address)]);
+    one.set_peers(&[(two.id, proxy.address)]);
     let node = two.id;
     assert_eq!(one.next().await, Incoming::Disconnected { node, unsent: vec![] });
     assert_eq!(one.next().await, Incoming::Connected { node });
@@ -177,19 +177,19 @@ async fn peers_move_come_and_leave_while_it_runs() {
     one.send(node, small(1));
     assert_eq!(two.next_messages().await.len(), 1);
 
-    one.know(&[(two.id, proxy.address)]);
+    one.set_peers(&[(two.id, proxy.address)]);
     one.send(node, small(2));
     assert_eq!(two.next_messages().await.len(), 1, "the same address changes nothing");
 
-    one.know(&[]);
+    one.set_peers(&[]);
     assert_eq!(one.next().await, Incoming::Disconnected { node, unsent: vec![] });
     assert_eq!(one.transport.send(node, forward(9)).forwards, [9]);
-    one.know(&[(two.id, two.address)]);
+    one.set_peers(&[(two.id, two.address)]);
     one.until_connected(node).await;
 }
 
 #[tokio::test]
-async fn strangers_are_told_why_and_are_not_connected() {
+async fn mismatched_hello_is_rejected_with_reason() {
     let two = Node::start(2).await;
     let mut wrong_cluster = config(1);
     wrong_cluster.cluster = 0xbad;
@@ -212,20 +212,20 @@ async fn strangers_are_told_why_and_are_not_connected() {
         assert_eq!(status, 409);
         assert!(text.contains(reason), "{text}");
         assert!(text.contains("urn:quartet:problem:conflict"), "{text}");
-        // A node of that kind sees no connection.
-        let mut stranger = Node::start_with(settings, 8).await;
-        stranger.know(&[(called, two.address)]);
-        let event = tokio::time::timeout(Duration::from_millis(100), stranger.inbox.recv()).await;
+        // A transport with these settings reports no connection.
+        let mut mismatched = Node::start_with(settings, 8).await;
+        mismatched.set_peers(&[(called, two.address)]);
+        let event = tokio::time::timeout(Duration::from_millis(100), mismatched.inbox.recv()).await;
         assert!(event.is_err(), "{event:?}");
     }
 }
 
 #[tokio::test]
-async fn a_second_stream_of_the_same_node_takes_the_place_of_the_first() {
+async fn new_stream_supersedes_older_stream_of_same_node() {
     let (mut one, mut two) = pair().await;
-    // Its former life, which did not notice that it is over.
+    // Another process with the same node ID.
     let mut former = Node::start(1).await;
-    former.know(&[(two.id, two.address)]);
+    former.set_peers(&[(two.id, two.address)]);
     former.until_connected(two.id).await;
     former.send(two.id, small(7));
     assert_eq!(index_of(&two.next_messages().await[0]), 7);

@@ -1,51 +1,51 @@
-//! More than fits: queues fill, drop, and never block each other.
+//! Overload: queues fill and drop messages, but never deadlock.
 
 use super::network::Proxy;
 use super::*;
 
 #[tokio::test]
-async fn a_full_outbox_drops_messages_and_heartbeats_pass() {
+async fn full_outbox_drops_messages_but_delivers_heartbeats() {
     const ROUNDS: u64 = 200;
     let mut settings = config(1);
     settings.outbox_bytes = 4 << 20;
     let mut one = Node::start_with(settings, 64).await;
     let mut two = Node::start_with(config(2), 1).await;
-    one.know(&[(two.id, two.address)]);
+    one.set_peers(&[(two.id, two.address)]);
     one.until_connected(two.id).await;
-    // Nobody empties the second node's inbox meanwhile.
+    // The second node's inbox is not drained meanwhile.
     let payload = Bytes::from(vec![7; 1 << 20]);
     for index in 1..=ROUNDS {
         one.send(two.id, of(append(index, payload.clone())));
         one.send(two.id, beat(index));
         tokio::task::yield_now().await;
     }
-    let figures = one.figures(two.id);
-    eventually(|| figures.dropped_messages.get() > 0).await;
+    let peer_metrics = one.peer_metrics(two.id);
+    eventually(|| peer_metrics.dropped_messages.get() > 0).await;
     let mut long = forward(9);
     long.forwards[0].command = Bytes::from(vec![7; 3 << 20]);
-    assert_eq!(one.transport.send(two.id, long).forwards, [9], "no room");
-    let mut got = Vec::new();
+    assert_eq!(one.transport.send(two.id, long).forwards, [9], "the outbox is full");
+    let mut received = Vec::new();
     loop {
         let Incoming::Frame { frame, .. } = two.next().await else { continue };
-        got.extend(frame.messages.iter().map(|(_, message)| index_of(message)));
+        received.extend(frame.messages.iter().map(|(_, message)| index_of(message)));
         if frame.heartbeat.is_some_and(|heartbeat| heartbeat.sent_ms == ROUNDS) {
             break;
         }
     }
-    assert!(got.is_sorted(), "{got:?}");
-    assert!((got.len() as u64) < ROUNDS);
+    assert!(received.is_sorted(), "{received:?}");
+    assert!((received.len() as u64) < ROUNDS);
     one.send(two.id, small(ROUNDS + 1));
-    while got.last() != Some(&(ROUNDS + 1)) {
-        got.extend(two.next_messages().await.iter().map(index_of));
+    while received.last() != Some(&(ROUNDS + 1)) {
+        received.extend(two.next_messages().await.iter().map(index_of));
     }
-    assert_eq!(got.len() as u64 + figures.dropped_messages.get(), ROUNDS + 1);
+    assert_eq!(received.len() as u64 + peer_metrics.dropped_messages.get(), ROUNDS + 1);
 }
 
 #[tokio::test]
-async fn a_heartbeat_does_not_wait_for_all_that_was_sent_before() {
+async fn heartbeat_overtakes_queued_messages() {
     let mut one = Node::start(1).await;
     let mut two = Node::start_with(config(2), 1).await;
-    one.know(&[(two.id, two.address)]);
+    one.set_peers(&[(two.id, two.address)]);
     one.until_connected(two.id).await;
     let payload = Bytes::from(vec![7; 1 << 20]);
     for index in 1..=40 {
@@ -63,8 +63,8 @@ async fn a_heartbeat_does_not_wait_for_all_that_was_sent_before() {
     assert!(before < 40, "all {before} came first");
 }
 
-/// B31: two drivers that answer every message with two, over queues of one. Whoever waited for
-/// room in the other's queue would wait forever.
+/// Two drivers reply to every message with two, through tiny queues. A sender that blocked on a
+/// full queue would deadlock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_queues_in_both_directions_do_not_deadlock() {
     for inbox_max in [1, 2] {
@@ -76,18 +76,18 @@ async fn full_queues_in_both_directions_do_not_deadlock() {
         let [first, second] = settings;
         let mut one = Node::start_with(first, inbox_max).await;
         let mut two = Node::start_with(second, inbox_max).await;
-        one.know(&[(two.id, two.address)]);
-        two.know(&[(one.id, one.address)]);
+        one.set_peers(&[(two.id, two.address)]);
+        two.set_peers(&[(one.id, one.address)]);
         one.until_connected(two.id).await;
         two.until_connected(one.id).await;
         let payload = Bytes::from(vec![7; 1000]);
         one.send(two.id, of(append(1, payload.clone())));
         let (near, far) = (one.id, two.id);
         let echoes = async |node: &mut Node, peer: NodeId| {
-            let mut got = 0;
-            while got < 5000 {
+            let mut received = 0;
+            while received < 5000 {
                 for message in node.next_messages().await {
-                    got += 1;
+                    received += 1;
                     let next = index_of(&message) + 1;
                     for _ in 0..2 {
                         node.send(peer, of(append(next, payload.clone())));
@@ -100,7 +100,7 @@ async fn full_queues_in_both_directions_do_not_deadlock() {
 }
 
 #[tokio::test]
-async fn entries_of_eight_mebibytes_arrive_whole() {
+async fn entries_of_8_mib_arrive_intact() {
     let (one, mut two) = pair().await;
     let payload = |seed: u8| {
         let mut bytes = vec![seed; 8 << 20];
@@ -112,14 +112,14 @@ async fn entries_of_eight_mebibytes_arrive_whole() {
     }
     for seed in 1..=3 {
         let [Message::Append(append)] = &two.next_messages().await[..] else {
-            panic!("one append a frame")
+            panic!("expected one append per frame")
         };
         assert!(append.entries[0].payload == payload(seed), "entry {seed}");
     }
 }
 
 #[tokio::test]
-async fn forwards_and_their_answers_pass() {
+async fn forward_and_reply_are_delivered() {
     let (mut one, mut two) = pair().await;
     one.send(two.id, forward(7));
     let event = two.next().await;
@@ -134,15 +134,15 @@ async fn forwards_and_their_answers_pass() {
 }
 
 #[tokio::test]
-async fn no_forward_is_both_named_unsent_and_received() {
+async fn forward_reported_unsent_is_never_received() {
     let mut one = Node::start(1).await;
     let mut two = Node::start_with(config(2), 1).await;
     let proxy = Proxy::to(two.address).await;
     assert_eq!(one.transport.send(two.id, forward(1)).forwards, [1], "unknown peer");
-    one.know(&[(two.id, proxy.address)]);
+    one.set_peers(&[(two.id, proxy.address)]);
     assert_eq!(one.transport.send(two.id, forward(2)).forwards, [2], "no connection yet");
     one.until_connected(two.id).await;
-    // The second node reads nothing any more, so the rest stays in the outbox.
+    // The second node stops reading, so the rest stays in the outbox.
     let payload = Bytes::from(vec![7; 1 << 20]);
     for index in 1..=40 {
         one.send(two.id, of(append(index, payload.clone())));

@@ -1,4 +1,4 @@
-//! Nodes over real TCP connections, on free ports of this machine.
+//! Transport tests over real TCP connections on loopback.
 
 mod links;
 mod load;
@@ -30,8 +30,8 @@ use super::*;
 
 const GROUP: GroupId = GroupId(1);
 const CLUSTER: u64 = 0xc1;
-/// How long a test waits for what must happen.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Maximum wait for an expected event.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node with its transport and its listener.
 struct Node {
@@ -44,7 +44,7 @@ struct Node {
     dir: TempDir,
 }
 
-/// Ends with all its connections when dropped, as if the process died.
+/// Closes the listener and its connections when dropped, like a process exit.
 struct Listener(CancellationToken);
 
 impl Drop for Listener {
@@ -62,7 +62,7 @@ impl Drop for Node {
 fn config(id: u64) -> TransportConfig {
     let mut config = TransportConfig::new(CLUSTER, NodeId(id), 100 + id);
     config.keepalive = Duration::from_millis(100);
-    config.silence = Duration::from_secs(2);
+    config.idle_timeout = Duration::from_secs(2);
     config
 }
 
@@ -89,23 +89,23 @@ impl Node {
         Self { id, transport, inbox, address, listener, stop, dir }
     }
 
-    /// Makes these its peers.
-    fn know(&self, peers: &[(NodeId, SocketAddr)]) {
+    /// Replaces the node's peers.
+    fn set_peers(&self, peers: &[(NodeId, SocketAddr)]) {
         let urls = peers.iter().map(|(node, address)| (*node, url(*address)));
         self.transport.set_peers(urls.collect());
     }
 
-    /// The listener dies, with every connection it has taken.
+    /// Closes the listener and all accepted connections.
     async fn kill_listener(&mut self) {
         let dead = std::mem::replace(&mut self.listener, Listener(CancellationToken::new()));
         drop(dead);
-        // Refused from now on, that is when the socket is closed.
+        // Wait until connections are refused.
         let closed = async {
             while tokio::net::TcpStream::connect(self.address).await.is_ok() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(PATIENCE, closed).await.expect("the socket closes");
+        tokio::time::timeout(TIMEOUT, closed).await.expect("the socket closes");
     }
 
     async fn revive_listener(&mut self) {
@@ -114,15 +114,15 @@ impl Node {
     }
 
     async fn next(&mut self) -> Incoming {
-        let next = tokio::time::timeout(PATIENCE, self.inbox.recv()).await;
-        next.expect("something happens in time").expect("the transport lives")
+        let next = tokio::time::timeout(TIMEOUT, self.inbox.recv()).await;
+        next.expect("an event arrives in time").expect("the transport is running")
     }
 
-    /// Skips events until one is what is waited for.
-    async fn until(&mut self, wanted: impl Fn(&Incoming) -> bool) -> Incoming {
+    /// Skips events until one matches.
+    async fn until(&mut self, matches: impl Fn(&Incoming) -> bool) -> Incoming {
         loop {
             let event = self.next().await;
-            if wanted(&event) {
+            if matches(&event) {
                 return event;
             }
         }
@@ -132,7 +132,7 @@ impl Node {
         self.until(|event| *event == Incoming::Connected { node }).await;
     }
 
-    /// The next message, and where it comes from. Connections come and go meanwhile.
+    /// Returns the messages of the next frame that has any.
     async fn next_messages(&mut self) -> Vec<Message> {
         loop {
             if let Incoming::Frame { frame, .. } = self.next().await
@@ -143,21 +143,21 @@ impl Node {
         }
     }
 
-    /// Sends, and expects that forwards are under way.
+    /// Sends a frame and asserts that no forward was rejected.
     fn send(&self, to: NodeId, frame: PeerFrame) {
         assert!(self.transport.send(to, frame).forwards.is_empty());
     }
 
-    fn figures(&self, node: NodeId) -> metrics::PeerMetrics {
+    fn peer_metrics(&self, node: NodeId) -> metrics::PeerMetrics {
         self.transport.shared.metrics.peer(node)
     }
 }
 
-/// Two nodes that are connected both ways.
+/// Returns two nodes that are connected in both directions.
 async fn pair() -> (Node, Node) {
     let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
-    one.know(&[(two.id, two.address)]);
-    two.know(&[(one.id, one.address)]);
+    one.set_peers(&[(two.id, two.address)]);
+    two.set_peers(&[(one.id, one.address)]);
     one.until_connected(two.id).await;
     two.until_connected(one.id).await;
     (one, two)
@@ -176,13 +176,13 @@ fn serve(socket: TcpListener, service: PeerService) -> Listener {
             let (stream, _peer) = socket.accept().await.unwrap();
             stream.set_nodelay(true).unwrap();
             let service = service.clone();
-            let answer = service_fn(move |request| {
+            let handler = service_fn(move |request| {
                 let service = service.clone();
                 async move { Ok::<_, std::convert::Infallible>(service.handle(request).await) }
             });
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
-                .serve_connection(TokioIo::new(stream), answer);
+                .serve_connection(TokioIo::new(stream), handler);
             tasks.spawn(ended.clone().run_until_cancelled_owned(connection));
         }
     }));
@@ -229,12 +229,12 @@ fn index_of(message: &Message) -> u64 {
     append.entries[0].index.0
 }
 
-/// Repeats until it is so.
-async fn eventually(mut is_so: impl FnMut() -> bool) {
+/// Polls until the condition holds.
+async fn eventually(mut condition: impl FnMut() -> bool) {
     let polled = async {
-        while !is_so() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, polled).await.expect("it becomes so in time");
+    tokio::time::timeout(TIMEOUT, polled).await.expect("the condition holds in time");
 }

@@ -1,4 +1,4 @@
-//! A network that cuts and swallows, between a node and whoever connects to it.
+//! A fault-injecting TCP proxy that can black-hole traffic or cut connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Passes connections on to `target`, as told.
+/// Relays connections to a target address.
 pub(super) struct Proxy {
     pub(super) address: SocketAddr,
     state: Arc<State>,
@@ -19,9 +19,9 @@ pub(super) struct Proxy {
 
 #[derive(Default)]
 struct State {
-    /// Nothing passes, in neither direction, and nobody is told.
-    swallows: AtomicBool,
-    /// Bytes from the target after which a connection is cut; 0 is never.
+    /// Silently discards traffic in both directions.
+    is_black_hole: AtomicBool,
+    /// The number of response bytes after which a connection is cut. 0 disables this.
     cut_after: AtomicU64,
     connections: AtomicU64,
 }
@@ -43,15 +43,15 @@ impl Proxy {
             loop {
                 let (near, _) = socket.accept().await.unwrap();
                 shared.connections.fetch_add(1, Ordering::Relaxed);
-                let passing = pass(near, target, shared.clone());
-                tasks.spawn(ended.clone().run_until_cancelled_owned(passing));
+                let relaying = relay(near, target, shared.clone());
+                tasks.spawn(ended.clone().run_until_cancelled_owned(relaying));
             }
         }));
         Self { address, state, stop }
     }
 
-    pub(super) fn swallow(&self, swallows: bool) {
-        self.state.swallows.store(swallows, Ordering::Relaxed);
+    pub(super) fn black_hole(&self, is_black_hole: bool) {
+        self.state.is_black_hole.store(is_black_hole, Ordering::Relaxed);
     }
 
     pub(super) fn cut_after(&self, bytes: u64) {
@@ -63,28 +63,28 @@ impl Proxy {
     }
 }
 
-async fn pass(near: TcpStream, target: SocketAddr, state: Arc<State>) {
+async fn relay(near: TcpStream, target: SocketAddr, state: Arc<State>) {
     let Ok(far) = TcpStream::connect(target).await else { return };
     let ((near_read, near_write), (far_read, far_write)) = (near.into_split(), far.into_split());
-    // Whichever ends first takes both sockets along.
+    // When either direction ends, both sockets are closed.
     tokio::select! {
         () = copy(near_read, far_write, &state, false) => {}
         () = copy(far_read, near_write, &state, true) => {}
     }
 }
 
-async fn copy(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &State, is_answer: bool) {
+async fn copy(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &State, is_response: bool) {
     let mut buffer = vec![0; 16 * 1024];
     let mut passed = 0;
     loop {
         let Ok(len @ 1..) = from.read(&mut buffer).await else { return };
-        if state.swallows.load(Ordering::Relaxed) {
+        if state.is_black_hole.load(Ordering::Relaxed) {
             continue;
         }
         passed += len as u64;
         let cut_after = state.cut_after.load(Ordering::Relaxed);
         if to.write_all(&buffer[..len]).await.is_err()
-            || (is_answer && cut_after > 0 && cut_after <= passed)
+            || (is_response && cut_after > 0 && cut_after <= passed)
         {
             return;
         }

@@ -1,4 +1,4 @@
-//! Single requests, as curl would make them.
+//! Plain HTTP requests to the peer endpoints.
 
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1 as client;
@@ -7,10 +7,10 @@ use tokio::net::TcpStream;
 
 use super::*;
 
-/// Status and body of a POST to the stream's path that ends after `body`.
+/// Posts a finite `body` to the stream endpoint, and returns the status and response body.
 pub(super) async fn post(address: SocketAddr, body: Bytes) -> (u16, String) {
     let request = http::Request::post("/peer/v1/stream").body(Full::new(body)).unwrap();
-    let (status, _, body) = ask(address, request).await;
+    let (status, _, body) = send(address, request).await;
     (status, String::from_utf8_lossy(&body).into_owned())
 }
 
@@ -22,10 +22,10 @@ pub(super) async fn get(
     let request = headers
         .iter()
         .fold(http::Request::get(path), |request, (name, value)| request.header(*name, *value));
-    ask(address, request.body(Full::default()).unwrap()).await
+    send(address, request.body(Full::default()).unwrap()).await
 }
 
-async fn ask(
+async fn send(
     address: SocketAddr,
     mut request: http::Request<Full<Bytes>>,
 ) -> (u16, http::HeaderMap, Bytes) {
@@ -33,14 +33,14 @@ async fn ask(
     request.headers_mut().insert(http::header::HOST, host);
     let socket = TcpStream::connect(address).await.unwrap();
     let (mut sender, connection) = client::handshake(TokioIo::new(socket)).await.unwrap();
-    // The connection ends with its sender.
-    let answer = async move {
-        let answer = sender.send_request(request).await.unwrap();
-        let (head, body) = answer.into_parts();
+    // Dropping the sender closes the connection.
+    let exchange = async move {
+        let response = sender.send_request(request).await.unwrap();
+        let (head, body) = response.into_parts();
         (head.status.as_u16(), head.headers, body.collect().await.unwrap().to_bytes())
     };
-    let both = async { tokio::join!(answer, connection).0 };
-    tokio::time::timeout(PATIENCE, both).await.expect("an answer in time")
+    let both = async { tokio::join!(exchange, connection).0 };
+    tokio::time::timeout(TIMEOUT, both).await.expect("the response arrives in time")
 }
 
 fn hello(from: u64, to: u64, version: u32) -> Bytes {
@@ -50,7 +50,7 @@ fn hello(from: u64, to: u64, version: u32) -> Bytes {
 }
 
 #[tokio::test]
-async fn what_is_no_stream_is_a_bad_request() {
+async fn stream_without_hello_returns_400() {
     let node = Node::start(2).await;
     let zeros = wire::KEEPALIVE.to_vec();
     let long = [&[0xff; 4][..], &[0; 4]].concat();
@@ -62,7 +62,7 @@ async fn what_is_no_stream_is_a_bad_request() {
 }
 
 #[tokio::test]
-async fn another_version_is_refused_by_name() {
+async fn protocol_version_mismatch_is_rejected_with_both_versions() {
     let node = Node::start(2).await;
     let (status, text) = post(node.address, hello(1, 2, 9)).await;
     assert_eq!(status, 409);
@@ -70,9 +70,9 @@ async fn another_version_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn the_last_words_of_a_damaged_stream_name_the_damage() {
+async fn corrupt_frame_closes_stream_with_reason() {
     let mut node = Node::start(2).await;
-    let damaged = {
+    let corrupt = {
         let mut bytes = bytes::BytesMut::from(&hello(1, 2, 1)[..]);
         wire::encode(&small(1), &mut bytes);
         let frame_at = bytes.len();
@@ -80,14 +80,14 @@ async fn the_last_words_of_a_damaged_stream_name_the_damage() {
         bytes[frame_at + 9] ^= 1;
         bytes.freeze()
     };
-    let (status, words) = post(node.address, damaged).await;
+    let (status, reason) = post(node.address, corrupt).await;
     assert_eq!(status, 200);
-    assert!(words.contains("frame checksum mismatch"), "{words}");
-    assert_eq!(node.next_messages().await.len(), 1, "what came before it counts");
+    assert!(reason.contains("frame checksum mismatch"), "{reason}");
+    assert_eq!(node.next_messages().await.len(), 1, "the earlier frame is delivered");
 }
 
 #[tokio::test]
-async fn identity_is_what_its_owner_says() {
+async fn identity_endpoint_returns_published_identity() {
     let node = Node::start(2).await;
     node.transport.set_identity(json!({"name": "n2", "node": "2"}));
     let (status, headers, body) = get(node.address, "/peer/v1/identity", &[]).await;
@@ -96,7 +96,7 @@ async fn identity_is_what_its_owner_says() {
 }
 
 #[tokio::test]
-async fn other_paths_and_methods_are_problems() {
+async fn unknown_path_or_method_returns_problem() {
     let node = Node::start(2).await;
     for (path, status) in [
         ("/peer/v1/stream", 405),
@@ -105,8 +105,8 @@ async fn other_paths_and_methods_are_problems() {
         ("/peer/v1/snapshots/1", 404),
         ("/peer/v1/snapshots/x/2", 404),
     ] {
-        let (got, headers, body) = get(node.address, path, &[]).await;
-        assert_eq!((got, path), (status, path));
+        let (actual, headers, body) = get(node.address, path, &[]).await;
+        assert_eq!((actual, path), (status, path));
         assert_eq!(headers["content-type"], api::headers::PROBLEM_JSON);
         let problem: Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(problem["status"], status);
@@ -114,10 +114,10 @@ async fn other_paths_and_methods_are_problems() {
 }
 
 #[tokio::test]
-async fn who_means_another_node_is_not_served() {
+async fn request_addressed_to_other_node_returns_409() {
     let node = Node::start(2).await;
     let (right, wrong) = (format!("{:016x}", 2), format!("{:016x}", 3));
-    let ask =
+    let send =
         async |to: &str| get(node.address, "/peer/v1/identity", &[("x-quartet-to", to)]).await.0;
-    assert_eq!((ask(&right).await, ask(&wrong).await), (200, 409));
+    assert_eq!((send(&right).await, send(&wrong).await), (200, 409));
 }

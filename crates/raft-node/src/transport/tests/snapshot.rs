@@ -1,4 +1,4 @@
-//! Snapshots, whole and in the middle.
+//! Snapshot transfers, complete and resumed.
 
 use storage::snapshot::Snapshot;
 
@@ -21,56 +21,56 @@ fn save(node: &Node, index: u64, bytes: Bytes) -> Snapshot {
 async fn through_proxy() -> (Node, Node, Proxy) {
     let (mut one, two) = (Node::start(1).await, Node::start(2).await);
     let proxy = Proxy::to(two.address).await;
-    one.know(&[(two.id, proxy.address)]);
+    one.set_peers(&[(two.id, proxy.address)]);
     one.until_connected(two.id).await;
     (one, two, proxy)
 }
 
 #[tokio::test]
-async fn a_snapshot_is_fetched_whole() {
+async fn snapshot_is_fetched_intact() {
     let (one, two, _proxy) = through_proxy().await;
     for len in [0, 1, 256 * 1024, 3_000_001] {
         let saved = save(&two, 7, bytes(len));
         let fetched = one.transport.fetch(two.id, GROUP, Index(7)).await.unwrap();
         assert!(fetched.data().read(usize::MAX).unwrap() == saved.bytes, "{len}");
     }
-    let (got, sent) = (one.figures(two.id), two.figures(one.id));
-    assert_eq!(got.snapshot_received_bytes.get(), 1 + 256 * 1024 + 3_000_001);
-    assert_eq!(sent.snapshot_sent_bytes.get(), 0, "the second node knows no peers");
+    let (received, sent) = (one.peer_metrics(two.id), two.peer_metrics(one.id));
+    assert_eq!(received.snapshot_received_bytes.get(), 1 + 256 * 1024 + 3_000_001);
+    assert_eq!(sent.snapshot_sent_bytes.get(), 0, "the second node has no peers");
 }
 
 #[tokio::test]
-async fn a_broken_transfer_goes_on_where_it_broke() {
+async fn interrupted_transfer_resumes_at_last_byte() {
     let (one, two, proxy) = through_proxy().await;
     let saved = save(&two, 7, bytes(5 << 20));
     proxy.cut_after(700_000);
     let fetched = one.transport.fetch(two.id, GROUP, Index(7)).await.unwrap();
     let store = &one.transport.shared.snapshots;
     assert!(store.load(GROUP).unwrap().is_none(), "the snapshot is only staged");
-    fetched.save(store, GROUP, (saved.index, saved.term)).unwrap();
+    fetched.save(store, GROUP, saved.index, saved.term).unwrap();
     assert!(store.load(GROUP).unwrap() == Some(saved));
-    let transferred = one.figures(two.id).snapshot_received_bytes.get();
-    assert_eq!(transferred, 5 << 20, "nothing came twice");
+    let transferred = one.peer_metrics(two.id).snapshot_received_bytes.get();
+    assert_eq!(transferred, 5 << 20, "no byte is transferred twice");
     assert!(proxy.connections() > 7, "{} connections", proxy.connections());
 }
 
 #[tokio::test]
-async fn a_fetch_without_progress_is_given_up() {
+async fn fetch_without_progress_fails() {
     let mut settings = config(1);
     settings.backoff_max = Duration::from_millis(20);
     let one = Node::start_with(settings, 64).await;
     let mut two = Node::start(2).await;
     save(&two, 7, bytes(100));
     two.kill_listener().await;
-    one.know(&[(two.id, two.address)]);
+    one.set_peers(&[(two.id, two.address)]);
     let error = one.transport.fetch(two.id, GROUP, Index(7)).await.unwrap_err();
-    assert!(matches!(error, FetchError::GaveUp { .. }), "{error}");
+    assert!(matches!(error, FetchError::NoProgress { .. }), "{error}");
     let unknown = one.transport.fetch(NodeId(9), GROUP, Index(7)).await.unwrap_err();
     assert!(matches!(unknown, FetchError::UnknownPeer(NodeId(9))), "{unknown}");
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_gone() {
+async fn missing_or_replaced_snapshot_is_reported_gone() {
     let (one, two, _proxy) = through_proxy().await;
     let gone = async |index| {
         let error = one.transport.fetch(two.id, GROUP, Index(index)).await.unwrap_err();
@@ -86,31 +86,31 @@ async fn what_is_not_there_is_gone() {
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_is_not_taken() {
+async fn corrupt_snapshot_is_rejected() {
     let (one, two, _proxy) = through_proxy().await;
     save(&two, 7, bytes(1000));
     let file = std::fs::read_dir(two.dir.path()).unwrap().next().unwrap().unwrap().path();
-    let mut damaged = std::fs::read(&file).unwrap();
-    *damaged.last_mut().unwrap() ^= 1;
-    std::fs::write(&file, damaged).unwrap();
+    let mut corrupt = std::fs::read(&file).unwrap();
+    *corrupt.last_mut().unwrap() ^= 1;
+    std::fs::write(&file, corrupt).unwrap();
     let error = one.transport.fetch(two.id, GROUP, Index(7)).await.unwrap_err();
-    assert!(matches!(error, FetchError::Damaged), "{error}");
+    assert!(matches!(error, FetchError::Corrupt), "{error}");
 }
 
 #[tokio::test]
-async fn one_that_is_too_long_is_refused_before_it_comes() {
+async fn oversized_snapshot_is_rejected_before_download() {
     let mut settings = config(1);
     settings.max_snapshot_bytes = 999;
     let one = Node::start_with(settings, 64).await;
     let two = Node::start(2).await;
-    one.know(&[(two.id, two.address)]);
+    one.set_peers(&[(two.id, two.address)]);
     save(&two, 7, bytes(1000));
     let error = one.transport.fetch(two.id, GROUP, Index(7)).await.unwrap_err();
     assert!(matches!(error, FetchError::TooLarge { len: 1000, max: 999 }), "{error}");
 }
 
 #[tokio::test]
-async fn ranges_are_as_http_has_them() {
+async fn range_requests_follow_rfc_9110() {
     let two = Node::start(2).await;
     save(&two, 7, bytes(1000));
     let path = "/peer/v1/snapshots/1/7";
@@ -133,10 +133,10 @@ async fn ranges_are_as_http_has_them() {
         ("lines=1-2", 200, None, 1000),
     ] {
         let headers = [("range", range), ("if-match", etag.as_str())];
-        let (got, headers, part) = get(two.address, path, &headers).await;
-        assert_eq!((got, part.len()), (status, len), "{range}");
-        let said = headers.get("content-range").map(|value| value.to_str().unwrap());
-        assert_eq!(said, content_range, "{range}");
+        let (received, headers, part) = get(two.address, path, &headers).await;
+        assert_eq!((received, part.len()), (status, len), "{range}");
+        let actual_range = headers.get("content-range").map(|value| value.to_str().unwrap());
+        assert_eq!(actual_range, content_range, "{range}");
     }
     let (status, headers, _) = get(two.address, path, &[("range", "bytes=1000-")]).await;
     assert_eq!((status, headers["content-range"].to_str().unwrap()), (416, "bytes */1000"));

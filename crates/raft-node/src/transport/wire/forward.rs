@@ -1,11 +1,11 @@
-//! Forwards and their answers, to the wire and back.
+//! Protobuf conversions of forwards, their replies, and trace marks.
 
 use consensus::{GroupId, Index, NodeId, Term};
 
 use super::schema;
 use crate::transport::frame::{Forward, ForwardOutcome, ForwardReply, Mark};
 
-/// Numbers of the outcomes. 0 is none: an answer that left it out says nothing.
+/// Outcome codes. 0 is unused, so that an absent field is not mistaken for an outcome.
 pub(super) mod code {
     pub(crate) const PLACED: u32 = 1;
     pub(crate) const NOT_LEADER: u32 = 2;
@@ -23,7 +23,7 @@ impl From<&Mark> for schema::Mark {
 }
 
 impl schema::Mark {
-    /// `None`: the trace is not written as this release knows it.
+    /// Returns `None` if the trace context has an unknown format.
     pub(crate) fn read(&self) -> Option<Mark> {
         let trace = self.trace.parse().ok()?;
         Some(Mark { group: GroupId(self.group), index: Index(self.index), trace })
@@ -79,7 +79,7 @@ impl From<schema::ForwardReply> for ForwardReply {
             code::DISK_FULL => ForwardOutcome::DiskFull,
             code::TOO_LARGE => ForwardOutcome::TooLarge { max: reply.max },
             code::STOPPED => ForwardOutcome::Stopped,
-            // Something was decided that this release has no word for.
+            // An outcome from a newer release.
             _ => ForwardOutcome::Indeterminate,
         };
         Self { id: reply.id, outcome }

@@ -1,4 +1,4 @@
-//! Consensus messages, to the wire and back.
+//! Protobuf conversions of Raft messages.
 
 use std::sync::Arc;
 
@@ -110,7 +110,7 @@ fn encode_confirm(confirm: &Confirm) -> schema::Confirm {
     schema::Confirm { term: confirm.term.0, round: confirm.round }
 }
 
-/// The message, or why there is none: an error ends the stream, an [`Unknown`] is skipped.
+/// Decodes a message. An error ends the stream, whereas an [`Unknown`] message is skipped.
 pub(super) fn decode(
     envelope: schema::Envelope,
 ) -> Result<Result<(GroupId, Message), Unknown>, DecodeError> {
@@ -147,15 +147,14 @@ pub(super) fn decode(
             Message::StepDown(StepDown { term: Term(term) })
         }
     };
-    match is_possible(&message) {
+    match has_valid_positions(&message) {
         true => Ok(Ok((group, message))),
         false => Err(DecodeError::Position { group }),
     }
 }
 
-/// No term or index comes close to where counting on would overflow, and entries follow each
-/// other.
-fn is_possible(message: &Message) -> bool {
+/// Returns true if the entries are consecutive and no term or index is close to overflowing.
+fn has_valid_positions(message: &Message) -> bool {
     let numbers: &[u64] = match message {
         Message::Vote(vote) => &[vote.last_index.0, vote.last_term.0],
         Message::Append(append) => {
@@ -205,7 +204,7 @@ fn decode_append(
     for entry in append.entries {
         match decode_entry(group, entry)? {
             Ok(entry) => entries.push(entry),
-            // An entry cannot be left out: the whole message is.
+            // The log has no gaps, so the whole message must be skipped.
             Err(unknown) => return Ok(Err(unknown)),
         }
     }
@@ -261,8 +260,8 @@ fn decode_confirm(confirm: schema::Confirm) -> Confirm {
     Confirm { term: Term(confirm.term), round: confirm.round }
 }
 
-/// Takes the payload out of the frame's memory, unless it is most of it: else one small entry that
-/// stays in a cache would keep its whole frame.
+/// Copies a small payload out of the frame's buffer. Otherwise one cached entry would keep its
+/// whole frame allocated.
 pub(super) fn detach(payload: &mut Bytes, frame_len: usize) {
     const SHARED_MIN: usize = 64 * 1024;
     if payload.len() < SHARED_MIN || payload.len() < frame_len / 4 {

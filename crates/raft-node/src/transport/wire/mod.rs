@@ -1,13 +1,13 @@
-//! The bytes of a stream.
+//! Framing of the peer stream.
 //!
 //! ```text
 //! frame = length: u32 LE, crc32c: u32 LE (of the body), body: protobuf [`schema::Frame`]
 //! ```
 //!
-//! The first frame of a stream is a hello. An empty frame only says that the sender lives.
+//! The first frame of a stream is a hello. An empty frame is a keepalive.
 //!
-//! **Invariant:** no input panics. What is damaged is an error and ends the stream; what is only
-//! unknown, because the sender is newer, is skipped and counted.
+//! **Invariant:** no input causes a panic. Corrupt input is an error that ends the stream. Unknown
+//! messages from a newer release are skipped and counted.
 
 mod forward;
 mod message;
@@ -19,17 +19,17 @@ use prost::Message as _;
 
 use super::frame::PeerFrame;
 
-/// What this release speaks. Both sides must agree.
+/// The protocol version, which must be equal on both sides.
 pub(super) const VERSION: u32 = 1;
-/// The longest frame, in bytes: longer than any command with its surroundings.
+/// Maximum frame size in bytes. It exceeds the largest command plus its overhead.
 pub(super) const FRAME_MAX: usize = 32 << 20;
-/// The longest first frame: nobody reserves memory for strangers.
+/// Maximum size of the first frame, so that an unidentified sender cannot force a large allocation.
 pub(super) const HELLO_MAX: usize = 4096;
-/// No term and no index ever reaches this.
+/// Upper bound on terms and indexes.
 pub(super) const NUMBER_MAX: u64 = 1 << 62;
 const HEADER: usize = 8;
 
-/// Why bytes are not a frame.
+/// Failure to decode a frame.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DecodeError {
     #[error("the frame is {len} bytes, but the limit is {max}")]
@@ -49,14 +49,14 @@ pub(super) enum DecodeError {
     Membership { group: GroupId },
 }
 
-/// What a newer release says and this one does not understand.
+/// A message from a newer release that this one cannot decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unknown {
     Message,
     EntryKind(u32),
 }
 
-/// Who opens a stream, and to whom.
+/// The first frame of a stream, which identifies the sender and the intended receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     pub(super) version: u32,
@@ -64,19 +64,19 @@ pub(super) struct Hello {
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     pub(super) epoch: u64,
-    /// Where the sender is reached; empty if it does not say.
+    /// The sender's peer URL, or empty.
     pub(super) url: String,
     /// Absent in releases that do not check their data directory.
     pub(super) origin: Option<schema::Origin>,
 }
 
-/// A frame as it came.
+/// A decoded frame.
 #[derive(Debug, Default)]
 pub(super) struct Received {
     pub(super) hello: Option<Hello>,
     pub(super) frame: PeerFrame,
     pub(super) progress: Option<schema::Progress>,
-    /// Skipped.
+    /// The messages that were skipped.
     pub(super) unknown: Vec<Unknown>,
 }
 
@@ -98,7 +98,7 @@ impl Hello {
     }
 }
 
-/// A frame that only says that the sender lives.
+/// An empty frame.
 pub(super) const KEEPALIVE: [u8; HEADER] = [0; HEADER];
 
 /// Appends a frame's bytes.
@@ -127,7 +127,7 @@ pub(super) fn encode_with(
 fn encode_body(body: &schema::Frame, bytes: &mut BytesMut) {
     let len = body.encoded_len();
     bytes.reserve(HEADER + len);
-    // Whoever fills a frame bounds it far below 4 GiB.
+    // The outbox keeps frames far below 4 GiB.
     bytes.put_u32_le(u32::try_from(len).unwrap_or(u32::MAX));
     let crc_at = bytes.len();
     bytes.put_u32_le(0);
@@ -136,11 +136,11 @@ fn encode_body(body: &schema::Frame, bytes: &mut BytesMut) {
     bytes[crc_at..crc_at + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Cuts a stream of bytes into frames.
+/// Splits a byte stream into frames.
 #[derive(Debug)]
 pub(super) struct Decoder {
     buffer: BytesMut,
-    /// The longest frame it takes.
+    /// Maximum frame size in bytes.
     max: usize,
 }
 
@@ -149,7 +149,7 @@ impl Decoder {
         Self { buffer: BytesMut::new(), max }
     }
 
-    /// The first frame has come: from now on they may be long.
+    /// Raises the frame size limit after the hello.
     pub(super) fn allow(&mut self, max: usize) {
         self.max = max;
     }
@@ -158,7 +158,7 @@ impl Decoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next whole frame, if it is here.
+    /// Returns the next frame, or `None` if more bytes are needed.
     pub(super) fn next(&mut self) -> Result<Option<Received>, DecodeError> {
         let Some(header) = self.buffer.first_chunk::<HEADER>() else { return Ok(None) };
         let [l0, l1, l2, l3, c0, c1, c2, c3] = *header;
@@ -168,7 +168,7 @@ impl Decoder {
         }
         let missing = (HEADER + len).saturating_sub(self.buffer.len());
         if missing > 0 {
-            // At once: growing step by step would copy a long frame several times.
+            // Reserve once, because incremental growth would copy a large frame several times.
             self.buffer.reserve(missing);
             return Ok(None);
         }

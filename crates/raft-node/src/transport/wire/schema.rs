@@ -1,10 +1,9 @@
-//! The messages on the wire, as protobuf.
+//! The protobuf schema of the peer stream.
 //!
-//! A field number is never used for something else. A reader skips fields it does not know, so a
-//! new field must be one that an old reader may ignore; anything else needs a new
-//! [`VERSION`](super::VERSION).
+//! Field numbers are never reused. Readers skip unknown fields, so a new field must be safe for an
+//! old reader to ignore; any other change needs a new [`VERSION`](super::VERSION).
 //!
-//! Ids and epochs are drawn at random, hence `fixed64`; counters start small, hence `uint64`.
+//! IDs and epochs are random, hence `fixed64`; counters start small, hence `uint64`.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
@@ -62,10 +61,10 @@ pub(crate) struct Mark {
     pub(crate) trace: String,
 }
 
-/// Who opens a stream, and to whom.
+/// Identifies the sender and the intended receiver of a stream.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Hello {
-    /// Of the sender.
+    /// The sender's protocol version.
     #[prost(uint32, tag = "1")]
     pub(crate) version: u32,
     #[prost(fixed64, tag = "2")]
@@ -74,10 +73,10 @@ pub(crate) struct Hello {
     pub(crate) from: u64,
     #[prost(fixed64, tag = "4")]
     pub(crate) to: u64,
-    /// The sender's life.
+    /// Random ID of the sender's process.
     #[prost(fixed64, tag = "5")]
     pub(crate) epoch: u64,
-    /// Where the sender is reached; empty if it does not say.
+    /// The sender's peer URL, or empty.
     #[prost(string, tag = "6")]
     pub(crate) url: String,
     #[prost(message, optional, tag = "15")]
@@ -100,7 +99,7 @@ pub(crate) struct Heartbeat {
 pub(crate) struct Envelope {
     #[prost(uint64, tag = "1")]
     pub(crate) group: u64,
-    /// None: of a kind that this release does not know.
+    /// `None` for a message type from a newer release.
     #[prost(oneof = "Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub(crate) body: Option<Body>,
 }
@@ -289,16 +288,16 @@ pub(crate) struct ForwardReply {
     /// One of [`code`](super::forward::code).
     #[prost(uint32, tag = "2")]
     pub(crate) code: u32,
-    /// Placed.
+    /// Set with `PLACED`.
     #[prost(uint64, tag = "3")]
     pub(crate) term: u64,
-    /// Placed.
+    /// Set with `PLACED`.
     #[prost(uint64, tag = "4")]
     pub(crate) index: u64,
-    /// Not the leader: who is, if known.
+    /// Set with `NOT_LEADER`, if the leader is known.
     #[prost(fixed64, optional, tag = "5")]
     pub(crate) leader: Option<u64>,
-    /// Too large: the limit.
+    /// Set with `TOO_LARGE`: the limit in bytes.
     #[prost(uint64, tag = "6")]
     pub(crate) max: u64,
 }

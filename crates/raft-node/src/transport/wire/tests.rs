@@ -1,3 +1,5 @@
+//! Golden-byte, compatibility and property tests of the wire format.
+
 use std::sync::Arc;
 
 use consensus::{
@@ -22,7 +24,7 @@ fn decode_one(bytes: &[u8]) -> Result<Option<Received>, DecodeError> {
     decoder.next()
 }
 
-/// A frame of these protobuf bytes.
+/// Wraps a protobuf body in a frame.
 fn framed(body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     bytes.extend((body.len() as u32).to_le_bytes());
@@ -35,7 +37,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The protobuf bytes of one message to group 5, after the checks that they come back.
+/// Checks that a message to group 5 round-trips, and returns its encoding in hex.
 fn golden(message: Message) -> String {
     let frame = PeerFrame { messages: vec![(GroupId(5), message)], ..PeerFrame::default() };
     golden_frame(&frame)
@@ -43,7 +45,7 @@ fn golden(message: Message) -> String {
 
 fn golden_frame(frame: &PeerFrame) -> String {
     let bytes = encoded(frame);
-    let received = decode_one(&bytes).unwrap().expect("a whole frame");
+    let received = decode_one(&bytes).unwrap().expect("the frame is complete");
     assert_eq!(received.frame, *frame);
     assert_eq!(framed(&bytes[HEADER..]), bytes);
     hex(&bytes[HEADER..])
@@ -53,7 +55,7 @@ const TERM: Term = Term(3);
 const INDEX: Index = Index(300);
 
 #[test]
-fn votes_have_these_bytes() {
+fn votes_match_golden_bytes() {
     let vote =
         Vote { term: TERM, last_index: INDEX, last_term: Term(2), pre: true, transfer: true };
     assert_eq!(golden(Message::Vote(vote)), "1a0f0805120b080310ac02180220012801");
@@ -62,7 +64,7 @@ fn votes_have_these_bytes() {
 }
 
 #[test]
-fn appends_have_these_bytes() {
+fn appends_match_golden_bytes() {
     let entry = |index, kind, payload: &'static [u8]| Entry {
         term: TERM,
         index: Index(index),
@@ -85,7 +87,7 @@ fn appends_have_these_bytes() {
 }
 
 #[test]
-fn snapshots_and_reads_have_these_bytes() {
+fn snapshots_and_reads_match_golden_bytes() {
     let membership = Arc::new(Membership::of([(NodeId(1), Bytes::from_static(b"one"))]));
     let snapshot = SnapshotMeta { index: INDEX, term: Term(2), membership };
     let offer = SnapshotOffer { term: TERM, snapshot };
@@ -105,14 +107,14 @@ fn snapshots_and_reads_have_these_bytes() {
 }
 
 #[test]
-fn ends_of_leadership_have_these_bytes() {
+fn timeout_now_and_step_down_match_golden_bytes() {
     let timeout = TimeoutNow { term: TERM, last_index: INDEX, last_term: Term(2) };
     assert_eq!(golden(Message::TimeoutNow(timeout)), "1a0b08055a07080310ac021802");
     assert_eq!(golden(Message::StepDown(StepDown { term: TERM })), "1a06080562020803");
 }
 
 #[test]
-fn heartbeats_and_forwards_have_these_bytes() {
+fn heartbeats_and_forwards_match_golden_bytes() {
     let heartbeat = Heartbeat { epoch: 1, sent_ms: 300, echo_epoch: 2, echo_ms: 200 };
     let frame = PeerFrame { heartbeat: Some(heartbeat), ..PeerFrame::default() };
     assert_eq!(golden_frame(&frame), "121809010000000000000010ac0219020000000000000020c801");
@@ -144,7 +146,7 @@ fn heartbeats_and_forwards_have_these_bytes() {
 }
 
 #[test]
-fn marks_come_back_and_a_trace_of_another_kind_is_skipped() {
+fn marks_round_trip_and_unknown_trace_format_is_skipped() {
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".parse().unwrap();
     let mark = Mark { group: GroupId(5), index: INDEX, trace };
     let frame = PeerFrame { marks: vec![mark], ..PeerFrame::default() };
@@ -155,7 +157,7 @@ fn marks_come_back_and_a_trace_of_another_kind_is_skipped() {
 }
 
 #[test]
-fn a_hello_has_these_bytes() {
+fn hello_matches_golden_bytes() {
     let (from, to, url) = (NodeId(1), NodeId(2), "http://a:1".to_owned());
     let hello = Hello { version: 1, cluster: 0xc1, from, to, epoch: 0xe0, url, origin: None };
     let bytes = hello.clone().encode();
@@ -169,14 +171,14 @@ fn a_hello_has_these_bytes() {
 }
 
 #[test]
-fn a_keepalive_is_an_empty_frame() {
+fn keepalive_is_empty_frame() {
     let received = decode_one(&KEEPALIVE).unwrap().unwrap();
     assert!(received.hello.is_none() && received.frame.is_empty());
     assert_eq!(encoded(&PeerFrame::default()), KEEPALIVE[..]);
 }
 
 #[test]
-fn fields_of_a_newer_release_are_skipped() {
+fn unknown_fields_are_skipped() {
     let vote = Message::VoteReply(VoteReply { term: TERM, pre: false, granted: true });
     let frame = PeerFrame { messages: vec![(GroupId(5), vote)], ..PeerFrame::default() };
     let mut body = encoded(&frame).split_off(HEADER).to_vec();
@@ -189,7 +191,7 @@ fn fields_of_a_newer_release_are_skipped() {
 }
 
 #[test]
-fn an_entry_of_a_newer_kind_takes_its_message_along() {
+fn unknown_entry_kind_skips_its_message() {
     let entry = |kind| schema::Entry { term: 1, index: 1, kind, ..schema::Entry::default() };
     let append = |kind| schema::Append { entries: vec![entry(kind)], ..Default::default() };
     let envelope =
@@ -204,7 +206,7 @@ fn an_entry_of_a_newer_kind_takes_its_message_along() {
 }
 
 #[test]
-fn an_answer_with_an_unknown_code_is_indeterminate() {
+fn reply_with_unknown_code_is_indeterminate() {
     for code in [0, 8, u32::MAX] {
         let reply = schema::ForwardReply { id: 1, code, ..schema::ForwardReply::default() };
         let outcome = ForwardReply::from(reply).outcome;
@@ -213,7 +215,7 @@ fn an_answer_with_an_unknown_code_is_indeterminate() {
 }
 
 #[test]
-fn a_damaged_entry_is_named() {
+fn corrupt_entry_error_names_its_position() {
     let entry = schema::Entry {
         term: 3,
         index: 7,
@@ -228,9 +230,9 @@ fn a_damaged_entry_is_named() {
     assert!(error.contains("entry 7 (term 3, group 5)"), "{error}");
 }
 
-/// They would be appended to a log that has no gaps, or counted on from.
+/// Such positions would create a gap in the log or overflow when incremented.
 #[test]
-fn positions_that_cannot_be_end_the_stream() {
+fn invalid_positions_end_stream() {
     let entry = |index| Entry::command(TERM, Index(index), Bytes::new());
     let append = |prev: u64, entries: &[u64]| {
         let (prev_index, prev_term, commit) = (Index(prev), TERM, Index::ZERO);
@@ -275,7 +277,7 @@ fn positions_that_cannot_be_end_the_stream() {
 }
 
 #[test]
-fn a_frame_that_is_too_long_is_refused_by_its_header() {
+fn oversized_frame_is_rejected_by_header() {
     let mut decoder = Decoder::new(16);
     decoder.extend(&17u32.to_le_bytes());
     decoder.extend(&[0; 4]);
@@ -283,7 +285,7 @@ fn a_frame_that_is_too_long_is_refused_by_its_header() {
 }
 
 #[test]
-fn a_membership_that_cannot_be_read_ends_the_stream() {
+fn undecodable_membership_ends_stream() {
     let offer =
         schema::SnapshotOffer { membership: Bytes::from_static(b"\xff"), ..Default::default() };
     let envelope = schema::Envelope { group: 5, body: Some(schema::Body::Snapshot(offer)) };
@@ -293,7 +295,7 @@ fn a_membership_that_cannot_be_read_ends_the_stream() {
 }
 
 #[test]
-fn a_small_payload_does_not_keep_its_frame_and_a_large_one_is_not_copied() {
+fn small_payload_is_copied_and_large_payload_shares_frame() {
     let entry = |index, len| Entry::command(TERM, Index(index), Bytes::from(vec![7; len]));
     let entries = vec![entry(301, 10), entry(302, 1 << 20)];
     let append = Append { term: TERM, prev_index: INDEX, prev_term: TERM, commit: INDEX, entries };
@@ -304,7 +306,7 @@ fn a_small_payload_does_not_keep_its_frame_and_a_large_one_is_not_copied() {
     let memory = decoder.buffer.as_ptr_range();
     let received = decoder.next().unwrap().unwrap();
     let Some((_, Message::Append(append))) = received.frame.messages.first() else {
-        panic!("one append went in")
+        panic!("expected one append")
     };
     let is_shared = |at: usize| memory.contains(&append.entries[at].payload.as_ptr());
     assert_eq!((is_shared(0), is_shared(1)), (false, true));
@@ -444,16 +446,16 @@ fn frame() -> impl Strategy<Value = PeerFrame> {
 
 proptest! {
     #[test]
-    fn frames_survive_the_wire_however_it_cuts_them(
+    fn frames_round_trip_under_any_chunking(
         frames in vec(frame(), 1..5),
-        piece in 1..400usize,
+        chunk in 1..400usize,
     ) {
         let mut bytes = BytesMut::new();
         frames.iter().for_each(|frame| encode(frame, &mut bytes));
         let mut decoder = Decoder::new(FRAME_MAX);
         let mut received = Vec::new();
-        for piece in bytes.chunks(piece) {
-            decoder.extend(piece);
+        for chunk in bytes.chunks(chunk) {
+            decoder.extend(chunk);
             while let Some(next) = decoder.next().unwrap() {
                 prop_assert!(next.unknown.is_empty());
                 received.push(next.frame);
@@ -463,18 +465,18 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_is_noticed(frame in frame(), at in any::<proptest::sample::Index>()) {
+    fn bit_flip_is_detected(frame in frame(), at in any::<proptest::sample::Index>()) {
         let mut bytes = encoded(&frame);
         let bit = at.index(bytes.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);
-        // A length that became longer waits for the rest.
+        // If the length field grew, the decoder waits for more bytes.
         if let Ok(Some(received)) = decode_one(&bytes) {
             prop_assert!(false, "decoded {received:?}");
         }
     }
 
     #[test]
-    fn garbage_is_an_error_or_waits(
+    fn arbitrary_input_never_panics(
         garbage in vec(any::<u8>(), 0..300),
         with_checksum in any::<bool>(),
     ) {
@@ -485,7 +487,7 @@ proptest! {
     }
 
     #[test]
-    fn half_a_message_with_a_good_checksum_never_panics(
+    fn truncated_message_with_valid_checksum_never_panics(
         frame in frame(),
         at in any::<proptest::sample::Index>(),
     ) {

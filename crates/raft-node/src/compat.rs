@@ -1,0 +1,123 @@
+//! Deprecated names, kept for source compatibility.
+
+#![allow(missing_docs, clippy::missing_errors_doc, reason = "each note names the documented item")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use bytes::Bytes;
+use consensus::{GroupId, Membership, NodeId};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::{
+    BootstrapError, Changed, Cluster, Groups, ImportError, InitialMembership, JoinConfig,
+    MemberError, MemberInfo, MemberRequest, Members, Removed, StagedRestore, StartError, Startup,
+    StartupError,
+};
+
+pub use crate::from_backup::ImportError as SeedError;
+pub use crate::groups::{BootstrapError as FoundingError, InitialMembership as Beginning};
+pub use crate::startup::StartupError as EntranceError;
+
+#[deprecated(note = "use `Startup`")]
+pub type Entrance = Startup;
+#[deprecated(note = "use `JoinConfig`")]
+pub type Joining = JoinConfig;
+#[deprecated(note = "use `StagedRestore`")]
+pub type Seed = StagedRestore;
+
+#[deprecated(note = "use `restore_standalone`")]
+pub async fn seed(data_dir: &Path, group: GroupId, snapshot: Bytes) -> Result<(), ImportError> {
+    crate::restore_standalone(data_dir, group, snapshot).await
+}
+
+#[deprecated(note = "use `stage_restore`")]
+pub fn plant(
+    data_dir: &Path,
+    group: GroupId,
+    (name, peers): (String, BTreeMap<String, String>),
+    snapshot: Bytes,
+) -> Result<(), ImportError> {
+    crate::stage_restore(data_dir, group, name, peers, snapshot)
+}
+
+impl Startup {
+    #[deprecated(note = "use `new`")]
+    pub fn at(
+        data_dir: &Path,
+        (group, cluster): (GroupId, &Cluster),
+        name: &str,
+        (peer, client): (&str, &str),
+    ) -> Result<Self, StartupError> {
+        Self::new(data_dir, group, cluster, name, peer, client)
+    }
+
+    #[deprecated(note = "use `initial_membership`")]
+    pub async fn beginning(
+        &self,
+        groups: &Groups,
+        on_wait: impl FnOnce(&str),
+    ) -> Result<InitialMembership, StartupError> {
+        self.initial_membership(groups, on_wait).await
+    }
+
+    #[deprecated(note = "use `maintain_membership`")]
+    #[must_use]
+    pub fn keep(
+        &self,
+        groups: &Groups,
+        (tasks, stop): (&TaskTracker, CancellationToken),
+    ) -> oneshot::Receiver<Removed> {
+        self.maintain_membership(groups, tasks, stop)
+    }
+}
+
+impl Groups {
+    #[deprecated(note = "use `bootstrap_membership`")]
+    pub async fn meet_founders(
+        &self,
+        group: GroupId,
+        (own, digest): (&MemberInfo, Option<&str>),
+        peers: &BTreeMap<String, String>,
+    ) -> Result<Membership, BootstrapError> {
+        self.bootstrap_membership(group, own, digest, peers).await
+    }
+
+    #[deprecated(note = "use `apply_staged_restore`")]
+    pub async fn sow(&self, group: GroupId, members: Membership) -> Result<(), ImportError> {
+        self.apply_staged_restore(group, members).await
+    }
+
+    #[deprecated(note = "use `set_peer_urls`")]
+    pub async fn know(&self, nodes: BTreeMap<NodeId, String>) {
+        self.set_peer_urls(nodes).await;
+    }
+}
+
+impl Members {
+    #[deprecated(note = "use `new_id`")]
+    #[must_use]
+    pub fn draw() -> NodeId {
+        Self::new_id()
+    }
+
+    #[deprecated(note = "use `change`")]
+    pub async fn ask(&self, request: &MemberRequest) -> Result<Changed, MemberError> {
+        self.change(request).await
+    }
+
+    #[deprecated(note = "use `maintain`")]
+    pub async fn keep(self, own: MemberInfo, peer_urls: BTreeSet<String>) -> Removed {
+        self.maintain(own, peer_urls).await
+    }
+}
+
+impl StartError {
+    #[deprecated(note = "use `is_corruption`")]
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        self.is_corruption()
+    }
+}

@@ -1,0 +1,82 @@
+//! Removes a group's replica from this node.
+
+use consensus::{GroupId, Index, Term};
+use tokio::sync::oneshot;
+
+use super::Groups;
+use crate::apply::ApplyInput;
+use crate::error::RemoveError;
+use crate::inbox::Input;
+
+impl Groups {
+    /// Stops a group from which this node was removed, and deletes its entries and snapshot. Also
+    /// succeeds if the group is absent or corrupt.
+    ///
+    /// The hard state (about 50 bytes) stays, so that the node can rejoin with
+    /// [`InitialMembership::Member`] without voting twice in a term or electing a candidate that
+    /// lacks entries it had acknowledged. Wait 60 s before rejoining, so that no old message is in
+    /// flight.
+    ///
+    /// Call it only after the removal is committed. Until then a quorum may depend on this replica.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is shutting down or a file cannot be deleted. The call can be retried.
+    pub async fn leave(&self, group: GroupId) -> Result<(), RemoveError> {
+        self.reset_replica(group, Term(0), Index::ZERO).await
+    }
+
+    /// Like [`leave`](Self::leave), for a replica that may have lost its hard state. `term` and
+    /// `index` locate the entry that demoted it to a learner.
+    pub(crate) async fn reset_replica(
+        &self,
+        group: GroupId,
+        term: Term,
+        index: Index,
+    ) -> Result<(), RemoveError> {
+        self.stop_applying(group).await?;
+        // Delete the snapshot first. After a crash here, the replica is corrupt and is reset again.
+        self.delete_snapshot(group).await?;
+        self.remove_log(group, Some((term, index))).await
+    }
+
+    /// Stops a group and deletes its log, snapshot and hard state. Use it only for a group that no
+    /// longer exists on any node and whose ID is never reused.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is shutting down or a file cannot be deleted. The call can be retried.
+    pub async fn remove(&self, group: GroupId) -> Result<(), RemoveError> {
+        self.stop_applying(group).await?;
+        self.remove_log(group, None).await?;
+        self.delete_snapshot(group).await
+    }
+
+    async fn stop_applying(&self, group: GroupId) -> Result<(), RemoveError> {
+        let (done, ended) = oneshot::channel();
+        let input = ApplyInput::Remove { group, done };
+        self.shared.apply.send(input).await.map_err(|_| RemoveError::Stopped)?;
+        ended.await.map_err(|_| RemoveError::Stopped)?;
+        self.shared.applied_indexes().remove(&group);
+        Ok(())
+    }
+
+    async fn remove_log(
+        &self,
+        group: GroupId,
+        keep_hard_state: Option<(Term, Index)>,
+    ) -> Result<(), RemoveError> {
+        let (done, removed) = oneshot::channel();
+        let input = Input::Remove { group, keep_hard_state, done };
+        self.shared.driver.send(input).await.map_err(|_| RemoveError::Stopped)?;
+        removed.await.map_err(|_| RemoveError::Stopped)?
+    }
+
+    async fn delete_snapshot(&self, group: GroupId) -> Result<(), RemoveError> {
+        let snapshots = self.shared.snapshots.clone();
+        tokio::task::spawn_blocking(move || snapshots.remove(group))
+            .await
+            .map_err(|_| RemoveError::Stopped)??;
+        Ok(())
+    }
+}

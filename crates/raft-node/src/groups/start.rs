@@ -1,0 +1,194 @@
+//! Starts a group: loads it from disk and registers it with the driver and the apply task.
+
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex};
+
+use consensus::{Config as RaftConfig, GroupId, Index, Membership, Raft, Term};
+use storage::SubmitError;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Duration;
+
+use super::{Group, Groups, InitialMembership, random_u64};
+use crate::apply::{ApplyInput, RestoredMachine};
+use crate::error::StartError;
+use crate::inbox::{Input, Leadership, Resume, Start};
+use crate::membership::MemberInfo;
+use crate::mutants::{self, Mutant};
+use crate::snapshots::load::{self, LoadedGroup};
+use crate::snapshots::retained::RetainedEntries;
+use crate::state_machine::StateMachine;
+
+/// Upper bound on the bytes that a new leader writes.
+const ELECTION_BYTES: usize = 1024;
+
+impl Groups {
+    /// Starts a single-member group, new or from disk. On return, every acknowledged command is
+    /// applied, and this node is the leader of a new term.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the group is already running or corrupt, or if the state machine rejects the
+    /// snapshot.
+    pub async fn start<M: StateMachine>(
+        &self,
+        group: GroupId,
+        machine: M,
+    ) -> Result<Group<M>, StartError> {
+        // Becoming leader writes a hard state and a no-op entry.
+        if let Err(SubmitError::DiskFull) = self.shared.wal.room_for(ELECTION_BYTES, true) {
+            return Err(StartError::DiskFull);
+        }
+        let alone = Membership::of([(self.node(), MemberInfo::default().encode())]);
+        let started = self.start_with(group, machine, InitialMembership::Met(alone)).await?;
+        if self.await_leadership(&started).await {
+            return Ok(started);
+        }
+        // Release the group ID, so that the caller can retry.
+        let _ = self.shared.driver.send(Input::Abandon { group }).await;
+        match self.shared.wal.room_for(ELECTION_BYTES, true) {
+            Err(SubmitError::DiskFull) => Err(StartError::DiskFull),
+            Err(SubmitError::QueueFull) => Err(StartError::Overloaded),
+            _ => Err(StartError::Stopped),
+        }
+    }
+
+    /// Waits until a single-member group has elected itself. Returns false if it cannot, usually
+    /// because the disk is full.
+    async fn await_leadership<M: StateMachine>(&self, group: &Group<M>) -> bool {
+        /// Poll interval for the disk-full check.
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
+        let barrier = group.barrier();
+        tokio::pin!(barrier);
+        loop {
+            tokio::select! {
+                barrier = &mut barrier => return barrier.is_ok(),
+                () = tokio::time::sleep(POLL_INTERVAL) => {
+                    let capacity = self.shared.wal.room_for(ELECTION_BYTES, true);
+                    if matches!(capacity, Err(SubmitError::DiskFull)) {
+                        return false;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Starts a group from disk, or as `initial` specifies if it is new on this node.
+    ///
+    /// On return, the state machine is at its snapshot. Later entries are applied once they are
+    /// known to be committed; [`Group::barrier`] waits for that.
+    ///
+    /// # Errors
+    ///
+    /// As [`start`](Self::start). Returns [`StartError::NotFounder`] if the initial members do not
+    /// include this node, which would otherwise wait forever.
+    pub async fn start_with<M: StateMachine>(
+        &self,
+        group: GroupId,
+        mut machine: M,
+        initial: InitialMembership,
+    ) -> Result<Group<M>, StartError> {
+        let (membership, first) = initial.resolve();
+        if first.is_some() && !membership.voters.contains(&self.node()) {
+            return Err(StartError::NotFounder { group });
+        }
+        let is_first_leader = first.map(|first| first == self.node());
+        let (wal, store) = (self.shared.wal.clone(), self.shared.snapshots.clone());
+        let loaded = tokio::task::spawn_blocking(move || {
+            let LoadedGroup { raft, machine: state, mut durable, trusted } =
+                load::load(&wal, &store, group, &membership)?;
+            if let Some(state) = state {
+                machine
+                    .restore_from(&state)
+                    .map_err(|source| StartError::Restore { group, source })?;
+            }
+            let mut retention = RetainedEntries::default();
+            if let (Some(trusted), Some(snapshot)) = (trusted, &raft.snapshot) {
+                retention =
+                    RetainedEntries::of(&wal, group, machine.retained(), snapshot.index, trusted);
+                let members = raft.memberships.last().map(|(_, newest)| newest.members());
+                // No other member could supply the missing entries.
+                if let Some(first) =
+                    retention.missing.first().filter(|_| members.is_some_and(|all| all.len() < 2))
+                {
+                    let detail = format!(
+                        "entry {}, which the snapshot refers to, is missing",
+                        first.start()
+                    );
+                    return Err(StartError::Damaged { group, detail });
+                }
+                if mutants::is(Mutant::ResumedAsWhole) {
+                    retention.missing.clear();
+                }
+                durable = Some(load::reset_log(&wal, group, snapshot, &retention)?);
+            }
+            Ok::<_, StartError>((raft, machine, durable, retention.missing))
+        });
+        let (raft, machine, durable, missing) = loaded.await.unwrap_or(Err(StartError::Stopped))?;
+        if let Some(token) = durable {
+            let mut synced = self.shared.wal.durable();
+            let done = synced.wait_for(|now| token <= now.token || now.failed.is_some()).await;
+            if !done.is_ok_and(|now| now.failed.is_none()) {
+                return Err(StartError::Stopped);
+            }
+        }
+        self.run(group, Arc::new(Mutex::new(machine)), raft, missing, is_first_leader).await
+    }
+
+    async fn run<M: StateMachine>(
+        &self,
+        group: GroupId,
+        machine: Arc<Mutex<M>>,
+        restored: consensus::Restored,
+        missing: Vec<RangeInclusive<Index>>,
+        is_first_leader: Option<bool>,
+    ) -> Result<Group<M>, StartError> {
+        let snapshot = restored.snapshot.as_ref();
+        let (applied, term) =
+            snapshot.map_or((Index::ZERO, Term(0)), |snapshot| (snapshot.index, snapshot.term));
+        let membership = snapshot.map(|snapshot| snapshot.membership.clone()).unwrap_or_default();
+        let now_ms = u64::try_from(self.shared.started.elapsed().as_millis()).unwrap_or(0);
+        let mut raft = Raft::new(self.raft_config(group), restored, now_ms, random_u64());
+        is_first_leader.into_iter().for_each(|first| raft.hurry(first));
+        let installing = (!missing.is_empty()).then(|| raft.resume_install());
+
+        let (leadership_sender, leadership) = watch::channel(Leadership::default());
+        let (done, accepted) = oneshot::channel();
+        let input = Input::Reserve { group, done };
+        self.shared.driver.send(input).await.map_err(|_| StartError::Stopped)?;
+        if !accepted.await.map_err(|_| StartError::Stopped)? {
+            return Err(StartError::Running { group });
+        }
+        let (done, started) = oneshot::channel();
+        let next = applied.next();
+        let resume = installing.map(|ticket| Resume { ticket, next, missing });
+        let weak_machine = Arc::downgrade(&machine);
+        let machine = RestoredMachine { machine, applied, term, membership, installing };
+        let input = ApplyInput::Start { group, machine, done };
+        self.shared.apply.send(input).await.map_err(|_| StartError::Stopped)?;
+        let applied = started.await.map_err(|_| StartError::Stopped)?;
+        let (done, started) = oneshot::channel();
+        let applied_here = applied.clone();
+        let start = Start {
+            group,
+            raft,
+            leadership: leadership_sender,
+            applied: applied_here,
+            resume,
+            done,
+        };
+        let input = Input::Start(Box::new(start));
+        self.shared.driver.send(input).await.map_err(|_| StartError::Stopped)?;
+        started.await.map_err(|_| StartError::Stopped)?;
+        self.shared.applied_indexes().insert(group, applied.clone());
+        let shared = self.shared.clone();
+        Ok(Group::new(group, applied, leadership, weak_machine, shared))
+    }
+
+    fn raft_config(&self, group: GroupId) -> RaftConfig {
+        RaftConfig {
+            election_ms: self.shared.config.election_ms,
+            first_in_turn: group.0,
+            ..RaftConfig::new(self.shared.node)
+        }
+    }
+}
