@@ -11,72 +11,36 @@
 //! **Invariant:** an answer reaches nobody but who asked, and comes from nobody but who may receive
 //! from the queue that was asked.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::auth::Role;
 use api::broker::{CORRELATION_ID, REPLY_QUEUE, REPLY_SECONDS, REPLY_TO};
 use chassis::Caller;
+use chassis::config::Correlation;
 use chassis::problem::Problem;
 use messaging::ack::AckId;
 use messaging::config::QueueConfig;
 use messaging::dispatch::{NotLeading, Verdict};
 use messaging::ids::{MessageId, Name, stable_hash};
-use messaging::queue::{QueueCommand, QueueReply};
-use messaging::queue::{Stored, Why};
+use messaging::queue::{QueueCommand, QueueReply, Stored, Why};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use tokio::sync::oneshot;
 
-use crate::broker::Broker;
-use crate::delivery::long_poll::Patience;
+use crate::catalog::CatalogAdmin;
+use crate::delivery::long_poll::{self, Patience};
 use crate::delivery::settle::{Act, Outcome};
 use crate::directory::QueueHandle;
+use crate::encoding::message::NewJob;
 use crate::error::{AdminError, LogError, MessageError};
-use crate::queues::redrive::Peeked;
-use crate::queues::send::{Batch, NewJob};
-use crate::route::{At, By, Kind, Op, propose_leading};
+use crate::node::Node;
+use crate::queues::Queues;
+use crate::queues::peek::Peeked;
+use crate::queues::send::Batch;
+use crate::route::{At, By, Kind, OnFullDisk, Op, Router, propose_leading};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
 use crate::trace::{self, Destination};
-
-/// Those who wait for answers, at the leader.
-#[derive(Debug, Default)]
-pub(crate) struct Waiters {
-    by_correlation: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
-    /// When there are so many, those that have left are looked for.
-    sweep_at: usize,
-}
-
-impl Waiters {
-    /// Told when there is an answer, or when nobody can tell any more.
-    fn wait(&mut self, correlation: u64) -> oneshot::Receiver<()> {
-        const MIN: usize = 64;
-        if self.sweep_at.max(MIN) <= self.by_correlation.len() {
-            self.by_correlation.retain(|_, waiters| {
-                waiters.retain(|waiter| !waiter.is_closed());
-                !waiters.is_empty()
-            });
-            self.sweep_at = 2 * self.by_correlation.len();
-        }
-        let (sender, told) = oneshot::channel();
-        let waiters = self.by_correlation.entry(correlation).or_default();
-        waiters.retain(|waiter| !waiter.is_closed());
-        waiters.push(sender);
-        told
-    }
-
-    pub(crate) fn wake(&mut self, correlation: u64) {
-        for waiter in self.by_correlation.remove(&correlation).into_iter().flatten() {
-            // It may have left.
-            let _ = waiter.send(());
-        }
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.by_correlation.clear();
-    }
-}
 
 /// `/QUEUE/CALLER/ID`: the same id of another caller, or in another queue, is another question.
 pub(crate) fn correlation(queue: &Name, caller: &Caller, id: &str) -> String {
@@ -100,28 +64,55 @@ pub(crate) struct Asked {
     pub(crate) correlation_id: Option<String>,
 }
 
-impl Broker {
-    /// Asks whoever receives from `queue`, and waits for the answer. `is_kept`: it is there to be
-    /// found afterwards, and was perhaps given already.
+/// Sends requests through queues and matches them with their replies.
+pub(crate) struct RequestReply {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    catalog: Arc<CatalogAdmin>,
+    queues: Queues,
+    correlation: Correlation,
+}
+
+/// The treatment of a reply after the caller has received it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplyRetention {
+    Delete,
+    /// The reply stays until it expires, so that the caller can retry or fetch it by its id.
+    Keep,
+}
+
+impl RequestReply {
+    pub(crate) fn new(
+        router: &Arc<Router>,
+        catalog: Arc<CatalogAdmin>,
+        queues: Queues,
+        correlation: Correlation,
+    ) -> Self {
+        Self { node: router.node.clone(), router: router.clone(), catalog, queues, correlation }
+    }
+
+    /// Sends a request to `queue` and waits for its reply.
     pub(crate) async fn request(
         &self,
         queue: &Name,
-        (mut job, batch): (NewJob, Batch),
-        (patience, is_kept): (Patience, bool),
+        mut job: NewJob,
+        idempotency_key: Option<String>,
+        patience: Patience,
+        retention: ReplyRetention,
     ) -> Result<Option<Peeked>, RequestError> {
-        self.directory().queue(queue).map_err(MessageError::from)?;
+        self.node.directory().queue(queue).map_err(MessageError::from)?;
         let replies = self.reply_queue().await?;
         let id = job.correlation_id.take().unwrap_or_default();
-        if is_kept {
-            let found = self.answer(&replies, &id, (Patience::default(), is_kept)).await?;
+        if retention == ReplyRetention::Keep {
+            let found = self.answer(&replies, &id, Patience::default(), retention).await?;
             if found.is_some() {
                 return Ok(found);
             }
         }
         job.message.set(REPLY_TO, replies.to_string());
         job.message.set(CORRELATION_ID, id.clone());
-        self.send(queue, Batch { jobs: vec![job], ..batch }).await?;
-        Ok(self.answer(&replies, &id, (patience, is_kept)).await?)
+        self.queues.send(queue, Batch { jobs: vec![job], idempotency_key }).await?;
+        Ok(self.answer(&replies, &id, patience, retention).await?)
     }
 
     /// The answer to what [`Self::request`] has asked under this correlation, and keeps.
@@ -131,9 +122,9 @@ impl Broker {
         correlation_id: &str,
         patience: Patience,
     ) -> Result<Option<Peeked>, RequestError> {
-        self.directory().queue(queue).map_err(MessageError::from)?;
+        self.node.directory().queue(queue).map_err(MessageError::from)?;
         let replies = self.reply_queue().await?;
-        Ok(self.answer(&replies, correlation_id, (patience, true)).await?)
+        Ok(self.answer(&replies, correlation_id, patience, ReplyRetention::Keep).await?)
     }
 
     /// The answer of this correlation in a queue, or none while patience lasts.
@@ -141,21 +132,24 @@ impl Broker {
         &self,
         queue: &Name,
         correlation_id: &str,
-        (patience, is_kept): (Patience, bool),
+        patience: Patience,
+        retention: ReplyRetention,
     ) -> Result<Option<Peeked>, MessageError> {
-        let queue = self.directory().queue(queue)?;
+        let queue = self.node.directory().queue(queue)?;
+        let is_kept = retention == ReplyRetention::Keep;
         let ask = |wait_ms| {
             let correlation_id = correlation_id.to_owned();
-            let answer = self.run(&queue, Answer { correlation_id, is_kept, wait_ms });
+            let answer = self.router.run(&queue, Answer { correlation_id, is_kept, wait_ms });
             async { Ok(answer.await?.into_iter().collect()) }
         };
         let from = Destination::named(&queue.name);
         let mut span = trace::receive(from);
-        let replies: Result<Vec<Peeked>, _> =
-            span.instrument(self.patiently(&queue.port.gone, patience, ask)).await;
+        let replies: Result<Vec<Peeked>, _> = span
+            .instrument(long_poll::poll_remote(&self.node, &queue.port.gone, patience, ask))
+            .await;
         if let Ok(replies) = &replies {
             let envelopes = replies.iter().map(|reply| &reply.record.envelope);
-            trace::received(&mut span, self.shared.correlation, from, envelopes);
+            trace::received(&mut span, self.correlation, from, envelopes);
         }
         // A correlation ID may be the client's idempotency key.
         if let Some(span) = span.recorded().filter(|_| telemetry::trace::records_keys()) {
@@ -173,12 +167,12 @@ impl Broker {
         message: crate::encoding::message::NewMessage,
         caller: &Caller,
     ) -> Result<Option<(Outcome, Asked)>, Problem> {
-        let handle = self.directory().queue(queue)?;
+        let handle = self.node.directory().queue(queue)?;
         let nothing = Asked { reply_to: None, correlation_id: None };
         if id.group != handle.port.id.0 || id.subscription != 0 {
             return Ok(Some((Outcome::Unknown, nothing)));
         }
-        let asked = match self.run(&handle, Question { id }).await? {
+        let asked = match self.router.run(&handle, Question { id }).await? {
             (Outcome::Ok, asked) => asked,
             (outcome, asked) => return Ok(Some((outcome, asked))),
         };
@@ -200,18 +194,18 @@ impl Broker {
             ttl_ms: Some(REPLY_SECONDS * 1_000),
             ..NewJob::default()
         };
-        self.send(&to, Batch { jobs: vec![job], ..Batch::default() }).await?;
-        let outcomes = self.settle_jobs(queue, &[Some(id)], Act::Ack).await?;
+        self.queues.send(&to, Batch { jobs: vec![job], ..Batch::default() }).await?;
+        let outcomes = self.queues.settle_jobs(queue, &[Some(id)], Act::Ack).await?;
         Ok(outcomes.first().map(|outcome| (*outcome, asked)))
     }
 
     /// The queue of answers, made if need be.
     async fn reply_queue(&self) -> Result<Name, AdminError> {
         let name: Name = REPLY_QUEUE.parse().expect("REPLY_QUEUE is a valid name");
-        if self.directory().queue(&name).is_err() {
+        if self.node.directory().queue(&name).is_err() {
             let ttl_ms = Some(REPLY_SECONDS * 1_000);
             let config = QueueConfig { ttl_ms, ..QueueConfig::default() };
-            self.put_queue(name.clone(), config, None).await?;
+            self.catalog.put_queue(name.clone(), config, None).await?;
         }
         Ok(name)
     }
@@ -243,13 +237,13 @@ impl Op for Answer {
     type Answer = Option<Peeked>;
 
     async fn run(self, at: At<QueueHandle>) -> Result<Option<Peeked>, MessageError> {
-        let until = at.broker.shared.clock.now() + Duration::from_millis(self.wait_ms);
+        let until = at.node().clock.now() + Duration::from_millis(self.wait_ms);
         let found = find(&at, &self.correlation_id, until).await?;
         if let Some(found) = found.as_ref().filter(|_| !self.is_kept) {
             // Who asked has it, or asks in vain: nobody else can.
             let (why, items) = (Why::Acked, vec![(found.id.0, found.deliveries)]);
-            let payload = at.broker.payload(&QueueCommand::Settle { why, items });
-            match propose_leading(&at.group, at.term()?, (payload, true)).await {
+            let payload = at.node().payload(&QueueCommand::Settle { why, items });
+            match propose_leading(&at.group, at.term()?, payload, OnFullDisk::Allow).await {
                 Ok(QueueReply::Settled(_)) => (),
                 outcome => {
                     tracing::debug!(?outcome, "cannot delete a reply; it remains until it expires")
@@ -281,10 +275,12 @@ async fn find(
         };
         match at.group.local(look).await? {
             // Nothing, if another text with this hash is in its place.
-            Ok(found) => return read(at, found, correlation_id).await,
+            Ok((id, deliveries, stored)) => {
+                return read(at, id, deliveries, stored, correlation_id).await;
+            }
             Err(told) => {
-                let left = until.saturating_duration_since(at.broker.shared.clock.now());
-                match chassis::long_poll::wait(told, left, None, at.broker.draining()).await {
+                let left = until.saturating_duration_since(at.node().clock.now());
+                match chassis::long_poll::wait(told, left, None, &at.node().draining).await {
                     Some(Ok(())) => (),
                     Some(Err(_)) => return Err(LogError::NoLeader { hint: None }.into()),
                     None => return Ok(None),
@@ -296,10 +292,12 @@ async fn find(
 
 async fn read(
     at: &At<QueueHandle>,
-    (id, deliveries, stored): (MessageId, u32, Stored),
+    id: MessageId,
+    deliveries: u32,
+    stored: Stored,
     correlation_id: &str,
 ) -> Result<Option<Peeked>, MessageError> {
-    let mut records = log::stored(&at.group, &[&stored], &at.broker.shared.recent).await?;
+    let mut records = log::stored(&at.group, &[&stored], &at.node().entry_cache).await?;
     at.confirm().await?;
     let record = records.pop().ok_or(LogError::Unreadable { source: None })?;
     let is_it = attribute(&record.envelope.attributes, CORRELATION_ID) == Some(correlation_id);
@@ -324,7 +322,7 @@ impl Op for Question {
     type Answer = (Outcome, Asked);
 
     async fn run(self, at: At<QueueHandle>) -> Result<(Outcome, Asked), MessageError> {
-        let (id, now) = (self.id, at.broker.now_ms());
+        let (id, now) = (self.id, at.node().now_ms());
         let look = move |machine: &mut QueueMachine| {
             machine.0.advance(now);
             let message = MessageId(id.message);
@@ -338,7 +336,7 @@ impl Op for Question {
             (Verdict::Late, _) => return Ok((Outcome::Late, nothing)),
             _ => return Ok((Outcome::Unknown, nothing)),
         };
-        let mut records = log::stored(&at.group, &[&stored], &at.broker.shared.recent).await?;
+        let mut records = log::stored(&at.group, &[&stored], &at.node().entry_cache).await?;
         let record = records.pop().ok_or(LogError::Unreadable { source: None })?;
         let named = |name| attribute(&record.envelope.attributes, name).map(str::to_owned);
         let asked = Asked { reply_to: named(REPLY_TO), correlation_id: named(CORRELATION_ID) };
@@ -356,21 +354,5 @@ mod tests {
         assert_eq!(of("jobs", "k/2"), "/jobs//k/2");
         assert_eq!(asked_queue(&of("jobs", "/a/b")), Some("jobs"));
         assert_eq!(asked_queue("a/b"), None);
-    }
-
-    #[test]
-    fn everybody_who_waits_is_told_and_who_left_is_forgotten() {
-        let mut waiters = Waiters::default();
-        let (mut first, mut second, mut other) =
-            (waiters.wait(1), waiters.wait(1), waiters.wait(2));
-        waiters.wake(1);
-        assert_eq!((first.try_recv(), second.try_recv()), (Ok(()), Ok(())));
-        assert!(other.try_recv().is_err());
-        for correlation in 10..1_000 {
-            drop(waiters.wait(correlation));
-        }
-        assert!(waiters.by_correlation.len() <= 64);
-        waiters.clear();
-        assert!(other.try_recv().is_err());
     }
 }

@@ -3,13 +3,13 @@
 //! Receive and settle spans are internal: the consumer is the client that calls the broker, and
 //! another kind would add a second broker to service graphs.
 
+use chassis::config::Correlation;
 use chassis::operation_span::{KEY, OperationSpan};
 use messaging::frame::Envelope;
 use messaging::ids::Name;
 use telemetry::trace::{self, MAX_LINKS, Span, Value};
 
-use crate::broker::{Correlation, creation_context, creation_traceparent};
-use crate::encoding::message::NewMessage;
+use crate::encoding::message::{NewMessage, creation_context, creation_traceparent};
 use crate::error::MessageError;
 
 const SYSTEM: &str = "quartet";

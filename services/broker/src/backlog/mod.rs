@@ -11,21 +11,21 @@ use std::sync::Arc;
 use telemetry::metrics::Registry;
 use tokio::sync::Mutex;
 
-use crate::broker::Broker;
+use crate::node::Node;
 use gauges::Gauges;
 use sampler::Sampler;
 
 /// Registers the gauges.
-pub(crate) fn register(registry: &Registry, broker: &Broker) {
+pub(crate) fn register(registry: &Registry, node: &Arc<Node>) {
     // Concurrent scrapes take turns, so that an older sample never overwrites a newer one.
     let state = Arc::new(Mutex::new((Sampler::default(), Gauges::new(registry))));
-    let shared = Arc::downgrade(&broker.shared);
+    let node = Arc::downgrade(node);
     registry.before_scrape(move || {
-        let (state, shared) = (Arc::clone(&state), shared.upgrade());
+        let (state, node) = (Arc::clone(&state), node.upgrade());
         async move {
-            let Some(shared) = shared else { return };
+            let Some(node) = node else { return };
             let (sampler, gauges) = &mut *state.lock().await;
-            let sample = sampler.sample(&Broker { shared }).await;
+            let sample = sampler.sample(&node).await;
             gauges.set(&sample);
         }
     });

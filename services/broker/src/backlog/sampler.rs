@@ -14,9 +14,8 @@ use messaging::ids::{Millis, Name, Offset, SubscriptionId};
 use raft_node::{Group, StateMachine};
 use tokio::time::{Instant, timeout_at};
 
-use crate::broker::Broker;
-use crate::directory::{Home, PartitionHandle, QueueHandle};
-use crate::route::{Port, Route};
+use crate::directory::{Home, PartitionHandle, Port, QueueHandle, Route};
+use crate::node::Node;
 use crate::storage::log::{self, Places};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
@@ -82,16 +81,16 @@ struct PartitionSample {
 }
 
 impl Sampler {
-    pub(super) async fn sample(&mut self, broker: &Broker) -> Sample {
-        let (directory, deadline) = (broker.directory(), Instant::now() + TIMEOUT);
+    pub(super) async fn sample(&mut self, node: &Node) -> Sample {
+        let (directory, deadline) = (node.directory(), Instant::now() + TIMEOUT);
         let (mut queues, mut partitions) = (Vec::new(), Vec::new());
         for home in directory.groups.values() {
             match home {
                 Home::Queue(queue) if queue.port.is_here() => {
-                    queues.push(read_queue(broker, Arc::clone(queue), deadline));
+                    queues.push(read_queue(node, Arc::clone(queue), deadline));
                 }
                 Home::Partition(partition) if partition.port.is_here() => {
-                    partitions.push(self.read_partition(broker, Arc::clone(partition), deadline));
+                    partitions.push(self.read_partition(node, Arc::clone(partition), deadline));
                 }
                 Home::Queue(_) | Home::Partition(_) | Home::Streams(_) => (),
             }
@@ -121,12 +120,12 @@ impl Sampler {
     /// Returns the partition's topic and its sample, if this broker leads it.
     async fn read_partition(
         &self,
-        broker: &Broker,
+        node: &Node,
         partition: Arc<PartitionHandle>,
         deadline: Instant,
     ) -> Option<(Name, PartitionSample)> {
-        let group = timeout_at(deadline, led_group(broker, &partition.port)).await.ok()??;
-        let now = broker.now_ms();
+        let group = timeout_at(deadline, led_group(node, &partition.port)).await.ok()??;
+        let now = node.now_ms();
         let read = group.local(move |machine| positions(machine, now));
         let positions = timeout_at(deadline, read).await.ok()?.ok()?;
         let mut sample = PartitionSample::default();
@@ -149,12 +148,12 @@ impl Sampler {
 
 /// Returns the queue's name and its backlog, if this broker leads it.
 async fn read_queue(
-    broker: &Broker,
+    node: &Node,
     queue: Arc<QueueHandle>,
     deadline: Instant,
 ) -> Option<(Name, Backlog)> {
-    let group = timeout_at(deadline, led_group(broker, &queue.port)).await.ok()??;
-    let now = broker.now_ms();
+    let group = timeout_at(deadline, led_group(node, &queue.port)).await.ok()??;
+    let now = node.now_ms();
     let read = group.local(move |machine: &mut QueueMachine| {
         let queue = &mut machine.0;
         queue.advance(now);
@@ -168,12 +167,12 @@ async fn read_queue(
 
 /// The group, if this broker leads it. Waits while this broker is about to, as it is just after a
 /// restart or an election, because no other broker reports the group then.
-async fn led_group<M: StateMachine>(broker: &Broker, port: &Port<M>) -> Option<Group<M>> {
+async fn led_group<M: StateMachine>(node: &Node, port: &Port<M>) -> Option<Group<M>> {
     loop {
         match port.route().ok()? {
             Route::Leading { group, .. } => return Some(group),
             Route::Member { leader, .. }
-                if leader == Some(broker.node()) || port.placement().replicas.len() == 1 => {}
+                if leader == Some(node.id()) || port.placement().replicas.len() == 1 => {}
             Route::Member { .. } | Route::Elsewhere => return None,
         }
         port.settle().await;

@@ -14,8 +14,7 @@ use tokio::sync::mpsc;
 use super::format::{self, Record};
 use super::plan::{Freshness, Origin, Plan};
 use super::source::{SourceReply, Step};
-use super::{BackupError, SourceError};
-use crate::broker::Broker;
+use super::{BackupError, Backups, SourceError};
 use crate::storage::capture::Capturable as _;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
@@ -47,17 +46,18 @@ impl Download {
     }
 }
 
-impl Broker {
+impl Backups {
     /// Captures the whole cluster, and starts to encode it.
     pub(crate) async fn back_up(&self, freshness: Freshness) -> Result<Download, BackupError> {
-        let permit = self.shared.backups.admit_download()?;
-        let plan = self.draining().run_until_cancelled(Box::pin(Plan::new(self, freshness))).await;
+        let permit = self.sessions.admit_download()?;
+        let plan =
+            self.node.draining.run_until_cancelled(Box::pin(Plan::new(self, freshness))).await;
         let plan = plan.ok_or(BackupError::Draining)??;
         let summary = summary(&plan);
         let header = format::header(&summary);
         let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS);
-        let draining = self.draining().clone();
-        self.shared.tasks.spawn(async move {
+        let draining = self.node.draining.clone();
+        self.node.tasks.spawn(async move {
             let _permit = permit;
             let writer = Writer { plan: &plan, sender, hash: Sha256::new() };
             let written = draining.run_until_cancelled(writer.write(header)).await;
@@ -73,7 +73,7 @@ impl Broker {
 fn summary(plan: &Plan) -> BackupSummary {
     let groups = plan.catalog.groups().iter();
     let missing = groups.filter(|(id, _)| plan.origins[id] == Origin::Missing);
-    let (now_ms, skew) = (plan.lease.broker().now_ms(), plan.lease.broker().skew());
+    let (now_ms, skew) = (plan.lease.backups().node.now_ms(), plan.lease.backups().node.skew());
     BackupSummary {
         taken_ms: skew.to_wall(now_ms),
         clock_skew_ms: skew.ms(),
@@ -133,7 +133,7 @@ impl Writer<'_> {
     /// Appends a group that has no log entries.
     async fn append_state(&mut self, id: GroupId, export: Export) -> Result<(), BackupError> {
         let mut records = Vec::new();
-        format::write_group(&mut records, id, export, self.plan.lease.broker().shared.groups.wal())
+        format::write_group(&mut records, id, export, self.plan.lease.backups().node.groups.wal())
             .expect("writing a state without entries to a Vec cannot fail");
         self.append(records.into()).await
     }

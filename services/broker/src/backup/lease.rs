@@ -10,10 +10,9 @@ use messaging::catalog::CATALOG;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::SourceError;
 use super::sessions::RENEW_INTERVAL;
 use super::source::{SourceReply, SourceRequest, Step};
-use crate::broker::Broker;
+use super::{Backups, SourceError};
 use crate::error::MessageError;
 
 /// Pause between two attempts at a step.
@@ -26,23 +25,23 @@ pub(super) struct Lease {
 }
 
 struct Caller {
-    broker: Broker,
+    backups: Backups,
     backup: u64,
     called: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Lease {
-    pub(super) fn new(broker: &Broker) -> Self {
+    pub(super) fn new(backups: &Backups) -> Self {
         let (backup, called) = (rand::random(), Mutex::default());
-        let caller = Arc::new(Caller { broker: broker.clone(), backup, called });
+        let caller = Arc::new(Caller { backups: backups.clone(), backup, called });
         let dropped = CancellationToken::new();
         let keep = Arc::clone(&caller).keep_alive(dropped.clone());
-        broker.shared.tasks.spawn(broker.shared.stop.clone().run_until_cancelled_owned(keep));
+        backups.node.tasks.spawn(backups.node.stop.clone().run_until_cancelled_owned(keep));
         Self { caller, _release: dropped.drop_guard() }
     }
 
-    pub(super) fn broker(&self) -> &Broker {
-        &self.caller.broker
+    pub(super) fn backups(&self) -> &Backups {
+        &self.caller.backups
     }
 
     /// Executes a step on the first of `nodes` that can. Tries each at least once, and retries
@@ -82,11 +81,11 @@ impl Caller {
         group: GroupId,
         step: Step,
     ) -> Result<SourceReply, SourceError> {
-        let (broker, request) = (&self.broker, SourceRequest { backup: self.backup, step });
-        if node == broker.node() {
-            return request.execute(broker, group).await;
+        let (backups, request) = (&self.backups, SourceRequest { backup: self.backup, step });
+        if node == backups.node.id() {
+            return request.execute(&backups.sessions, group).await;
         }
-        match Box::pin(broker.shared.peers.call(broker, node, (group, &request))).await {
+        match Box::pin(backups.router.call(node, group, &request)).await {
             Ok(reply) => reply,
             Err(MessageError::Log(error, _)) => Err(error.into()),
             Err(error) => Err(SourceError::Unavailable(error.to_string())),

@@ -21,15 +21,34 @@ pub(crate) mod restore;
 mod sessions;
 mod source;
 
+use std::sync::Arc;
+
 use chassis::problem::chain;
 use serde::{Deserialize, Serialize};
 
 use crate::error::LogError;
+use crate::node::Node;
+use crate::route::Router;
 
-pub(crate) use crate::storage::capture::Captures;
 pub(crate) use plan::Freshness;
 pub(crate) use sessions::Sessions;
 pub(crate) use source::SourceRequest;
+
+/// Coordinates the backups that clients download from this broker.
+#[derive(Clone)]
+pub(crate) struct Backups {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    /// The replicas that this broker holds for backups, whichever broker coordinates them.
+    pub(crate) sessions: Arc<Sessions>,
+}
+
+impl Backups {
+    pub(crate) fn new(router: &Arc<Router>) -> Self {
+        let node = router.node.clone();
+        Self { sessions: Arc::new(Sessions::new(node.clone())), node, router: router.clone() }
+    }
+}
 
 /// Why a backup did not start, or was aborted.
 #[derive(Debug, thiserror::Error)]

@@ -11,8 +11,8 @@ use messaging::catalog::{CATALOG, Catalog, CatalogCommand, Kind, Placement};
 
 use super::lease::Lease;
 use super::source::{SourceReply, Step};
-use super::{BackupError, SourceError};
-use crate::broker::Broker;
+use super::{BackupError, Backups, SourceError};
+use crate::node::Node;
 use crate::storage::state_machine::CatalogMachine;
 
 /// Groups that are opened or sealed concurrently.
@@ -58,10 +58,10 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) async fn new(broker: &Broker, freshness: Freshness) -> Result<Self, BackupError> {
-        let planner = || Planner { lease: Lease::new(broker), freshness };
+    pub(super) async fn new(backups: &Backups, freshness: Freshness) -> Result<Self, BackupError> {
+        let planner = || Planner { lease: Lease::new(backups), freshness };
         if freshness == Freshness::AllowStale {
-            let barrier = tokio::time::timeout(QUORUM_TIMEOUT, broker.shared.catalog.barrier());
+            let barrier = tokio::time::timeout(QUORUM_TIMEOUT, backups.node.catalog.barrier());
             if !matches!(barrier.await, Ok(Ok(()))) {
                 return planner().without_quorum().await;
             }
@@ -94,7 +94,7 @@ impl Planner {
     async fn open_all(&self) -> Result<(Catalog, Origins), BackupError> {
         let mut origins = Origins::new();
         for round in 0..MAX_ROUNDS {
-            let catalog = self.lease.broker().shared.catalog.query(|machine| machine.0.clone());
+            let catalog = self.lease.backups().node.catalog.query(|machine| machine.0.clone());
             let catalog = catalog.await.map_err(|_| BackupError::NoQuorum)?;
             let new = catalog.groups().keys().copied().filter(|id| !origins.contains_key(id));
             let opened = for_each(new.collect(), |id| self.open(&catalog, id)).await?;
@@ -132,7 +132,7 @@ impl Planner {
     async fn seal_all(self, mut catalog: Catalog, opened: Origins) -> Result<Plan, BackupError> {
         let ids = catalog.groups().keys().copied().collect();
         let origins = for_each(ids, |id| self.seal(&catalog, id, opened[&id])).await?;
-        remove_deleted(self.lease.broker(), &mut catalog, &origins)?;
+        remove_deleted(&self.lease.backups().node, &mut catalog, &origins)?;
         let is_stale =
             origins.values().any(|origin| matches!(origin, Origin::Log(_) | Origin::Missing));
         Ok(Plan { lease: self.lease, catalog, origins, is_stale })
@@ -157,7 +157,7 @@ impl Planner {
 
     /// Takes the catalog from this broker's log, and each group from the best reachable log.
     async fn without_quorum(self) -> Result<Plan, BackupError> {
-        let groups = self.lease.broker().shared.groups.clone();
+        let groups = self.lease.backups().node.groups.clone();
         let replay = tokio::task::spawn_blocking(move || {
             let mut machine = CatalogMachine::default();
             groups.replay(CATALOG, &mut machine).map_err(SourceError::unreadable)?;
@@ -179,7 +179,7 @@ impl Planner {
             let step = Step::OpenLog(placement.kind.clone());
             self.lease.call(&[node], id, step, Duration::ZERO).await
         });
-        let me = self.lease.broker().node();
+        let me = self.lease.backups().node.id();
         let logs = join_all(replies).await.into_iter().filter_map(|reply| match reply {
             Ok((node, SourceReply::LogOpened { term, index })) => {
                 Some((term, index, node == me, node))
@@ -191,16 +191,18 @@ impl Planner {
 
     /// The brokers with an intact replica: this one first, and unresponsive ones last.
     fn replicas(&self, placement: &Placement) -> Vec<NodeId> {
-        let broker = self.lease.broker();
+        let backups = self.lease.backups();
         let intact = placement.replicas.iter().filter(|replica| !replica.damaged);
         let mut nodes: Vec<NodeId> = intact.map(|replica| replica.node).collect();
-        nodes.sort_by_key(|node| (*node != broker.node(), broker.shared.peers.is_silent(*node)));
+        nodes.sort_by_key(|node| {
+            (*node != backups.node.id(), backups.router.peers.is_silent(*node))
+        });
         nodes
     }
 
     /// Resolves when a group of `catalog` has been deleted.
     async fn deleted(&self, catalog: &Catalog, id: GroupId) {
-        let mut directory = self.lease.broker().shared.directory.subscribe();
+        let mut directory = self.lease.backups().node.directory.subscribe();
         let revision = catalog.revision();
         // The sender lives as long as the broker.
         let _ = directory
@@ -222,7 +224,7 @@ where
 
 /// Deletes from the backup's catalog what was deleted before it could be captured.
 fn remove_deleted(
-    broker: &Broker,
+    node: &Node,
     catalog: &mut Catalog,
     origins: &Origins,
 ) -> Result<(), BackupError> {
@@ -238,7 +240,7 @@ fn remove_deleted(
                 Some(Kind::Streams { .. }) => return true,
                 None => return false,
             };
-            catalog.apply(&broker.payload(&command)).is_err()
+            catalog.apply(&node.payload(&command)).is_err()
         });
         if remaining.len() == before {
             return Err(BackupError::Unstable);

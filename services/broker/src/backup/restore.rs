@@ -20,6 +20,7 @@ use raft_node::{Importer, MemberInfo, SeedError};
 use storage::data_dir::{DataDirError, RestoreTarget};
 
 use super::format::{FormatError, Reader, Record};
+use crate::encoding::timestamp::rfc3339;
 
 /// Exit code for an invalid command line.
 const USAGE: u8 = 2;
@@ -87,7 +88,7 @@ fn report(summary: &BackupSummary, data_dir: &Path) {
     let BackupSummary { taken_ms, topics, queues, stale, missing, .. } = summary;
     let count = |count: usize, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let (topics, queues) = (count(*topics, "topic"), count(*queues, "queue"));
-    let taken = crate::handlers::rfc3339(*taken_ms);
+    let taken = rfc3339(*taken_ms);
     telemetry::note!("restored {topics} and {queues} from a backup taken at {taken}");
     if *stale {
         telemetry::note!("warning: the backup is stale and may lack acknowledged writes");

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::BackupError;
 use super::source::Source;
-use crate::broker::Broker;
+use crate::node::Node;
 use crate::storage::capture::Capture;
 
 /// A session that is not renewed for this long is dropped, because its backup has died.
@@ -22,6 +22,7 @@ const MAX_DOWNLOADS: usize = 4;
 
 /// The sessions of all backups that read from this broker, by backup id.
 pub(crate) struct Sessions {
+    pub(super) node: Arc<Node>,
     sessions: Mutex<BTreeMap<u64, Session>>,
     downloads: Arc<Semaphore>,
 }
@@ -37,13 +38,15 @@ struct HeldReplica {
     source: Arc<tokio::sync::Mutex<Source>>,
 }
 
-impl Default for Sessions {
-    fn default() -> Self {
-        Self { sessions: Mutex::default(), downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)) }
-    }
-}
-
 impl Sessions {
+    pub(super) fn new(node: Arc<Node>) -> Self {
+        Self {
+            node,
+            sessions: Mutex::default(),
+            downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
+        }
+    }
+
     /// Whether a backup has yet to read this broker's replica of `group`.
     pub(crate) fn needs(&self, group: GroupId) -> bool {
         let sessions = self.lock();
@@ -57,12 +60,12 @@ impl Sessions {
     }
 
     /// Adds or replaces the source of a group, and starts the session if it is new.
-    pub(super) fn insert(broker: &Broker, backup: u64, group: GroupId, source: Source) {
+    pub(super) fn insert(self: &Arc<Self>, backup: u64, group: GroupId, source: Source) {
         let capture = source.capture();
         let replica = HeldReplica { capture, source: Arc::new(tokio::sync::Mutex::new(source)) };
-        let mut sessions = broker.shared.backups.lock();
+        let mut sessions = self.lock();
         let session = sessions.entry(backup).or_insert_with(|| {
-            broker.shared.tasks.spawn(expire(broker.clone(), backup));
+            self.node.tasks.spawn(expire(self.clone(), backup));
             Session { renewed: Instant::now(), groups: BTreeMap::new() }
         });
         session.groups.insert(group, replica);
@@ -97,13 +100,12 @@ impl Sessions {
     }
 }
 
-async fn expire(broker: Broker, backup: u64) {
-    let sessions = &broker.shared.backups;
+async fn expire(sessions: Arc<Sessions>, backup: u64) {
     let alive = async {
         while sessions.is_alive(backup) {
             tokio::time::sleep(RENEW_INTERVAL).await;
         }
     };
-    broker.shared.stop.run_until_cancelled(alive).await;
+    sessions.node.stop.run_until_cancelled(alive).await;
     sessions.release(backup);
 }

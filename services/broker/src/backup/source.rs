@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::{Sessions, SourceError, format};
-use crate::broker::Broker;
-use crate::directory::Home;
+use crate::directory::{Home, Port, Route};
+use crate::node::Node;
 use crate::replicas::is_whole;
-use crate::route::{Call, Kind, Port, Route};
+use crate::route::{Call, Kind};
 use crate::storage::capture::{Capturable, Capture};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
@@ -101,26 +101,26 @@ impl Source {
 impl SourceRequest {
     pub(crate) async fn execute(
         &self,
-        broker: &Broker,
+        sessions: &Arc<Sessions>,
         group: GroupId,
     ) -> Result<SourceReply, SourceError> {
         match &self.step {
             Step::Open | Step::Seal => {
-                let home = broker.directory().groups.get(&group).cloned();
+                let home = sessions.node.directory().groups.get(&group).cloned();
                 match home.ok_or_else(SourceError::no_replica)? {
-                    Home::Partition(partition) => self.capture(broker, &partition.port).await,
-                    Home::Queue(queue) => self.capture(broker, &queue.port).await,
-                    Home::Streams(streams) => self.capture(broker, &streams.port).await,
+                    Home::Partition(partition) => self.capture(sessions, &partition.port).await,
+                    Home::Queue(queue) => self.capture(sessions, &queue.port).await,
+                    Home::Streams(streams) => self.capture(sessions, &streams.port).await,
                 }
             }
-            Step::OpenLog(kind) => self.open_log(broker, group, kind),
-            Step::Read(number) => self.read(broker, group, *number).await,
+            Step::OpenLog(kind) => self.open_log(sessions, group, kind),
+            Step::Read(number) => self.read(sessions, group, *number).await,
             Step::Renew => {
-                broker.shared.backups.renew(self.backup);
+                sessions.renew(self.backup);
                 Ok(SourceReply::Done)
             }
             Step::Release => {
-                broker.shared.backups.release(self.backup);
+                sessions.release(self.backup);
                 Ok(SourceReply::Done)
             }
         }
@@ -128,7 +128,7 @@ impl SourceRequest {
 
     async fn capture<M: Capturable>(
         &self,
-        broker: &Broker,
+        sessions: &Arc<Sessions>,
         port: &Port<M>,
     ) -> Result<SourceReply, SourceError> {
         let (Route::Leading { group, .. } | Route::Member { group, .. }) = port.route()? else {
@@ -136,24 +136,24 @@ impl SourceRequest {
         };
         group.barrier().await?;
         if matches!(self.step, Step::Seal) {
-            return self.seal(broker, &group).await;
+            return self.seal(sessions, &group).await;
         }
         if !is_whole(&group).await? {
             return Err(SourceError::no_replica());
         }
         let open = |machine: &mut M| (machine.open(), machine.has_moved_messages());
         let (capture, has_moved_messages) = group.local(open).await?;
-        compact_after_release(broker, group, &capture);
-        Sessions::insert(broker, self.backup, port.id, Source::Open(capture));
+        compact_after_release(&sessions.node, group, &capture);
+        sessions.insert(self.backup, port.id, Source::Open(capture));
         Ok(SourceReply::Opened { has_moved_messages })
     }
 
     async fn seal<M: Capturable>(
         &self,
-        broker: &Broker,
+        sessions: &Arc<Sessions>,
         group: &Group<M>,
     ) -> Result<SourceReply, SourceError> {
-        let source = broker.shared.backups.get(self.backup, group.id()).ok_or(SourceError::Lost)?;
+        let source = sessions.get(self.backup, group.id()).ok_or(SourceError::Lost)?;
         let mut source = source.lock().await;
         if let Source::Open(capture) = &*source {
             let (capture, open) = (Arc::clone(capture), Arc::clone(capture));
@@ -165,32 +165,32 @@ impl SourceRequest {
 
     fn open_log(
         &self,
-        broker: &Broker,
+        sessions: &Arc<Sessions>,
         group: GroupId,
         kind: &GroupKind,
     ) -> Result<SourceReply, SourceError> {
-        let is_damaged = broker.directory().groups.get(&group).is_some_and(Home::is_damaged);
-        let log = broker.shared.groups.wal().group(group);
+        let is_damaged = sessions.node.directory().groups.get(&group).is_some_and(Home::is_damaged);
+        let log = sessions.node.groups.wal().group(group);
         let log = log
             .filter(|log| log.last > Index::ZERO && !log.filling)
             .filter(|log| log.faulty.is_none() && !is_damaged)
             .ok_or_else(SourceError::no_replica)?;
         let source = Source::Sealed(Arc::default(), Content::Log(kind.clone()));
-        Sessions::insert(broker, self.backup, group, source);
+        sessions.insert(self.backup, group, source);
         Ok(SourceReply::LogOpened { term: log.last_term, index: log.last })
     }
 
     async fn read(
         &self,
-        broker: &Broker,
+        sessions: &Arc<Sessions>,
         group: GroupId,
         number: u64,
     ) -> Result<SourceReply, SourceError> {
-        let source = broker.shared.backups.get(self.backup, group).ok_or(SourceError::Lost)?;
+        let source = sessions.get(self.backup, group).ok_or(SourceError::Lost)?;
         let mut source = source.lock().await;
         *source = match std::mem::replace(&mut *source, Source::Failed) {
             Source::Sealed(capture, content) => {
-                Source::Reading(ChunkReader::start(broker, group, capture, content))
+                Source::Reading(ChunkReader::start(&sessions.node, group, capture, content))
             }
             other => other,
         };
@@ -201,8 +201,8 @@ impl SourceRequest {
 
 /// An unchanged group takes no snapshot, so it would keep the entries that the capture has pinned
 /// until its next write. A no-op makes it release them with its next periodic snapshot.
-fn compact_after_release<M: Capturable>(broker: &Broker, group: Group<M>, capture: &Capture) {
-    let (owner, released) = (broker.clone(), capture.released());
+fn compact_after_release<M: Capturable>(node: &Arc<Node>, group: Group<M>, capture: &Capture) {
+    let (owner, released) = (node.clone(), capture.released());
     let compact = async move {
         if released.await {
             let no_op = owner.payload(&M::no_op());
@@ -210,7 +210,7 @@ fn compact_after_release<M: Capturable>(broker: &Broker, group: Group<M>, captur
             let _ = group.propose_freeing(no_op).await;
         }
     };
-    broker.shared.tasks.spawn(broker.shared.stop.clone().run_until_cancelled_owned(compact));
+    node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(compact));
 }
 
 /// Receives the records of a group from the thread that encodes them.
@@ -222,10 +222,10 @@ pub(super) struct ChunkReader {
 }
 
 impl ChunkReader {
-    fn start(broker: &Broker, group: GroupId, capture: Arc<Capture>, content: Content) -> Self {
+    fn start(node: &Node, group: GroupId, capture: Arc<Capture>, content: Content) -> Self {
         let (sender, chunks) = mpsc::channel(READ_AHEAD);
-        let groups = broker.shared.groups.clone();
-        broker.shared.tasks.spawn_blocking(move || {
+        let groups = node.groups.clone();
+        node.tasks.spawn_blocking(move || {
             let mut output = ChunkWriter { buffer: Vec::new(), sender };
             let written = content.write(&mut output, &groups, group).and_then(|()| output.flush());
             drop(capture);

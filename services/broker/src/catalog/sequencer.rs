@@ -23,9 +23,10 @@ use raft_node::{Leadership, ProposeError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::broker::Broker;
+use super::CatalogAdmin;
 use crate::error::{AdminError, LogError, MessageError, Rejection};
-use crate::route::{Call, Kind, propose_leading};
+use crate::node::Node;
+use crate::route::{Call, Kind, OnFullDisk, propose_leading};
 
 /// The first command version whose brokers use the sequencer. No log entry has this version.
 const VERSION: u32 = 5;
@@ -115,14 +116,14 @@ impl CatalogWrite {
 
     /// Commands that reclaim space are accepted on a full disk. So are changes to an existing
     /// topic, which may lower its retention, unless they add partitions.
-    fn reclaims_space(&self, broker: &Broker) -> bool {
+    fn reclaims_space(&self, node: &Node) -> bool {
         match &self.command {
             CatalogCommand::DeleteTopic { .. }
             | CatalogCommand::DeleteQueue { .. }
             | CatalogCommand::DeleteSubscription { .. } => true,
             CatalogCommand::PutTopic { name, partitions, .. }
             | CatalogCommand::PutTopicAs { name, partitions, .. } => {
-                let current = broker.directory().topic(name).map(|it| it.partition_count()).ok();
+                let current = node.directory().topic(name).map(|it| it.partition_count()).ok();
                 current.is_some_and(|current| partitions.is_none_or(|count| count == current))
             }
             _ => false,
@@ -130,43 +131,47 @@ impl CatalogWrite {
     }
 
     /// Executes the write on the catalog leader.
-    pub(crate) async fn execute(&self, broker: &Broker) -> Result<WriteReply, MessageError> {
-        let (catalog, lock) = (&broker.shared.catalog, &broker.shared.catalog_lock);
+    pub(crate) async fn execute(&self, admin: &CatalogAdmin) -> Result<WriteReply, MessageError> {
+        let (catalog, lock) = (&admin.node.catalog, &admin.sequencer_lock);
         let Leadership { is_here, leader, term, .. } = *catalog.leadership().borrow();
         if !is_here {
             return Err(LogError::NoLeader { hint: leader }.into());
         }
         if self.expected.is_none() {
             let _shared = lock.read().await;
-            return self.propose(broker, term).await;
+            return self.propose(admin, term).await;
         }
         let _exclusive = lock.write().await;
         // The first check only saves the no-op for a write that has already lost.
-        if !self.is_current(broker).await? {
+        if !self.is_current(admin).await? {
             return Ok(WriteReply::Stale);
         }
-        flush(broker, term).await?;
-        if !self.is_current(broker).await? {
+        flush(admin, term).await?;
+        if !self.is_current(admin).await? {
             return Ok(WriteReply::Stale);
         }
-        self.propose(broker, term).await
+        self.propose(admin, term).await
     }
 
-    async fn is_current(&self, broker: &Broker) -> Result<bool, MessageError> {
-        let catalog = broker.shared.catalog.local(|machine| machine.0.clone()).await?;
+    async fn is_current(&self, admin: &CatalogAdmin) -> Result<bool, MessageError> {
+        let catalog = admin.node.catalog.local(|machine| machine.0.clone()).await?;
         Ok(SettingsVersion::of(&catalog, &self.command) == self.expected)
     }
 
-    async fn propose(&self, broker: &Broker, term: Term) -> Result<WriteReply, MessageError> {
-        let catalog = &broker.shared.catalog;
-        let proposal = (broker.payload(&self.command), self.reclaims_space(broker));
-        let changed = match propose_leading(catalog, term, proposal).await? {
-            Ok(changed) => changed,
-            Err(refused) => {
-                let problem = Problem::from(AdminError::Refused(refused));
-                return Ok(WriteReply::Rejected(Rejection::from(&problem)));
-            }
-        };
+    async fn propose(&self, admin: &CatalogAdmin, term: Term) -> Result<WriteReply, MessageError> {
+        let catalog = &admin.node.catalog;
+        let on_full_disk =
+            if self.reclaims_space(&admin.node) { OnFullDisk::Allow } else { OnFullDisk::Reject };
+        let changed =
+            match propose_leading(catalog, term, admin.node.payload(&self.command), on_full_disk)
+                .await?
+            {
+                Ok(changed) => changed,
+                Err(refused) => {
+                    let problem = Problem::from(AdminError::Refused(refused));
+                    return Ok(WriteReply::Rejected(Rejection::from(&problem)));
+                }
+            };
         // The command is applied, so this error must not invite a retry.
         let revision = catalog.local(|machine| machine.0.revision()).await;
         let revision = revision.map_err(|_| LogError::Indeterminate)?;
@@ -175,9 +180,9 @@ impl CatalogWrite {
 }
 
 /// Commits a no-op. When it returns, every earlier entry is applied on this broker.
-async fn flush(broker: &Broker, term: Term) -> Result<(), LogError> {
-    let no_op = broker.payload(&CatalogCommand::SetPreferred { moves: Vec::new() });
-    match propose_leading(&broker.shared.catalog, term, (no_op, true)).await {
+async fn flush(admin: &CatalogAdmin, term: Term) -> Result<(), LogError> {
+    let no_op = admin.node.payload(&CatalogCommand::SetPreferred { moves: Vec::new() });
+    match propose_leading(&admin.node.catalog, term, no_op, OnFullDisk::Allow).await {
         Ok(_) => Ok(()),
         // The write itself was not proposed.
         Err(ProposeError::Indeterminate) => Err(LogError::NoLeader { hint: None }),
@@ -185,7 +190,7 @@ async fn flush(broker: &Broker, term: Term) -> Result<(), LogError> {
     }
 }
 
-impl Broker {
+impl CatalogAdmin {
     /// Applies a command to the catalog. Fails with [`AdminError::Stale`] if its precondition does
     /// not hold.
     pub(crate) async fn write_catalog(
@@ -209,13 +214,13 @@ impl Broker {
     }
 
     async fn propose_directly(&self, write: &CatalogWrite) -> Result<AppliedWrite, AdminError> {
-        let (catalog, payload) = (&self.shared.catalog, self.payload(&write.command));
-        let proposed = match write.reclaims_space(self) {
+        let (catalog, payload) = (&self.node.catalog, self.node.payload(&write.command));
+        let proposed = match write.reclaims_space(&self.node) {
             true => catalog.propose_freeing(payload).await,
             false => catalog.propose(payload).await,
         };
         if let Err(ProposeError::Outdated { member }) = proposed {
-            return Err(AdminError::Outdated { broker: self.name_of(member) });
+            return Err(AdminError::Outdated { broker: self.router.name_of(member) });
         }
         let changed = proposed?.reply?;
         let revision = catalog.local(|machine| machine.0.revision()).await?;
@@ -224,27 +229,27 @@ impl Broker {
 
     /// The name of a member whose release does not use the sequencer.
     async fn outdated_member(&self) -> Result<Option<String>, AdminError> {
-        let members = self.shared.groups.members(CATALOG).list().await?.members;
-        let mut others = members.into_iter().filter(|member| member.node != self.node());
+        let members = self.node.groups.members(CATALOG).list().await?.members;
+        let mut others = members.into_iter().filter(|member| member.node != self.node.id());
         let outdated =
             others.find(|member| !member.info.is_awaited && member.info.commands < VERSION);
         Ok(outdated.map(|member| member.info.name))
     }
 
     async fn send_to_leader(&self, write: &CatalogWrite) -> Result<WriteReply, MessageError> {
-        let deadline = self.shared.clock.now() + LEADER_TIMEOUT;
+        let deadline = self.node.clock.now() + LEADER_TIMEOUT;
         loop {
-            let leadership = self.shared.catalog.leadership();
+            let leadership = self.node.catalog.leadership();
             let leader = leadership.borrow().leader;
             let outcome = match leader {
                 None => Err(LogError::NoLeader { hint: None }.into()),
-                Some(leader) if leader == self.node() => write.execute(self).await,
+                Some(leader) if leader == self.node.id() => write.execute(self).await,
                 Some(leader) => tokio::select! {
-                    outcome = self.shared.peers.call(self, leader, (CATALOG, write)) => outcome,
+                    outcome = self.router.call(leader, CATALOG, write) => outcome,
                     () = replaced(leadership, leader) => Err(LogError::Indeterminate.into()),
                 },
             };
-            let may_wait = self.shared.clock.now() < deadline && !self.shared.stop.is_cancelled();
+            let may_wait = self.node.clock.now() < deadline && !self.node.stop.is_cancelled();
             match outcome {
                 Err(error) if error.may_pass() && may_wait => {
                     tokio::time::sleep(RETRY_INTERVAL).await;

@@ -10,17 +10,17 @@ use messaging::ids::Millis;
 use raft_node::ProposeError;
 
 use crate::error::MessageError;
-use crate::route::{At, Handle, propose_leading};
+use crate::route::{At, Handle, OnFullDisk, propose_leading};
 
 /// Interval between attempts in a cluster of mixed versions.
 const RETRY_MS: u64 = 5_000;
 
 /// Proposes the upgrade. Returns the time of the next attempt if a broker does not support it yet.
 pub(crate) async fn propose<H: Handle>(at: &At<H>) -> Result<Option<Millis>, MessageError> {
-    let now = at.broker.now_ms();
+    let now = at.node().now_ms();
     let payload = ExtensionCommand::Upgrade.payload(now, &Records::default());
     // Allowed on a full disk, because a lower retention that frees space follows it.
-    match propose_leading(&at.group, at.term()?, (payload, true)).await {
+    match propose_leading(&at.group, at.term()?, payload, OnFullDisk::Allow).await {
         Ok(_) => Ok(None),
         Err(ProposeError::Outdated { .. }) => Ok(Some(now + RETRY_MS)),
         Err(error) => Err(error.into()),

@@ -9,7 +9,7 @@ use messaging::catalog::CATALOG;
 use messaging::frame;
 use raft_node::{Beginning, Entrance, Group, Groups};
 
-use crate::Config;
+use crate::config::Config;
 use crate::error::LogError;
 use crate::storage::state_machine::CatalogMachine;
 
@@ -21,12 +21,14 @@ const START_BYTES: usize = 1024;
 /// Starts the catalog's group, without which nothing can be served: waits while the disk is full.
 pub(super) async fn start(
     groups: &Groups,
-    (entrance, founders): (&Entrance, Beginning),
-    (context, check): (&Context<Config>, &Check),
+    entrance: &Entrance,
+    founders: Beginning,
+    context: &Context<Config>,
+    check: &Check,
 ) -> Result<Group<CatalogMachine>, StartError> {
     check.fail("loading the catalog");
     loop {
-        wait_for_room(groups, (context, check)).await;
+        wait_for_room(groups, context, check).await;
         let waits = |what: &str| check.fail(format!("waiting for {what}"));
         let machine = CatalogMachine::default;
         match entrance.start(groups, machine, founders.clone(), waits).await {
@@ -52,7 +54,8 @@ pub(super) async fn start(
 pub(super) async fn lead_alone(
     groups: &Groups,
     group: &Group<CatalogMachine>,
-    (context, check): (&Context<Config>, &Check),
+    context: &Context<Config>,
+    check: &Check,
 ) -> Result<(), StartError> {
     loop {
         match group.barrier().await {
@@ -65,13 +68,13 @@ pub(super) async fn lead_alone(
                     "the catalog stopped during startup; the log has the cause",
                 ));
             }
-            Err(_) => wait_for_room(groups, (context, check)).await,
+            Err(_) => wait_for_room(groups, context, check).await,
         }
     }
 }
 
 /// Without room nothing can be led.
-async fn wait_for_room(groups: &Groups, (context, check): (&Context<Config>, &Check)) {
+async fn wait_for_room(groups: &Groups, context: &Context<Config>, check: &Check) {
     while groups.wal().room_for(START_BYTES, true).is_err() && !context.stop.is_cancelled() {
         tracing::warn!("cannot open the catalog: the disk is full");
         check.fail("the disk is full; free some space, the broker retries every second");

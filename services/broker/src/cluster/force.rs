@@ -1,5 +1,6 @@
 //! `--force-new-cluster` for the broker: first the catalog, then every group that this broker hosts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::StartError;
@@ -8,8 +9,8 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use raft_node::{DataDirGuard, Entrance, Groups, PendingRecovery};
 
 use super::{Reconcile, RecoverReplica};
-use crate::broker::Broker;
 use crate::config::Config;
+use crate::route::{LOST_GROUP_REMEDY, Router};
 use crate::storage::state_machine::CatalogMachine;
 
 /// Groups that are forced concurrently, so that they share their fsyncs.
@@ -42,22 +43,22 @@ fn is_usable(groups: &Groups, group: GroupId) -> bool {
 
 /// Makes this broker the only member of every group that it hosts, and logs the lost groups.
 pub(crate) async fn recover_groups(
-    broker: &Broker,
+    router: &Arc<Router>,
     reconcile: &mut Reconcile,
     recovery: PendingRecovery,
 ) -> Result<(), StartError> {
     loop {
         // The result shows in `behind`, together with replicas that are not started yet.
         let _ = reconcile.follow().await;
-        let Some(reason) = broker.shared.behind.borrow().clone() else { break };
+        let Some(reason) = router.node.behind.borrow().clone() else { break };
         tracing::warn!(reason, "cannot complete --force-new-cluster yet; retrying");
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    let directory = broker.directory();
+    let directory = router.node.directory();
     let groups: Vec<GroupId> = directory.groups.keys().copied().collect();
     let forced = stream::iter(groups).map(|group| {
-        let broker = broker.clone();
-        async move { RecoverReplica::Force.execute(&broker, group).await }
+        let node = router.node.clone();
+        async move { RecoverReplica::Force.execute(&node, group).await }
     });
     let states: Result<Vec<_>, _> = forced.buffer_unordered(CONCURRENCY).try_collect().await;
     let states = states.map_err(|error| {
@@ -70,8 +71,8 @@ pub(crate) async fn recover_groups(
         groups = states.iter().flatten().count(),
         "continuing from this broker's replicas; messages and acks that did not reach it are lost"
     );
-    for title in broker.lost_groups() {
-        tracing::error!(title, remedy = super::lost::REMEDY, "no replica of a group survived");
+    for title in super::lost::lost_groups(router) {
+        tracing::error!(title, remedy = LOST_GROUP_REMEDY, "no replica of a group survived");
     }
-    recovery.finish(&broker.shared.groups).map_err(StartError::from_error)
+    recovery.finish(&router.node.groups).map_err(StartError::from_error)
 }

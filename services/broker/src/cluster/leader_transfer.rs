@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use messaging::catalog::CatalogCommand;
 use serde::{Deserialize, Serialize};
 
-use crate::broker::Broker;
+use super::ClusterAdmin;
 use crate::directory::{Home, PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{AdminError, LogError, MessageError};
 use crate::replicas::{HasWhole, Whole};
@@ -59,7 +59,7 @@ pub(crate) struct Handovers {
     pub(crate) stayed: Vec<(GroupId, String)>,
 }
 
-impl Broker {
+impl ClusterAdmin {
     /// Lets this broker lead the group, and prefers it from now on.
     pub(crate) async fn transfer(
         &self,
@@ -69,21 +69,20 @@ impl Broker {
         let handed = self.hand_over(home, None, Some(to)).await?;
         if handed.is_ok() {
             let moves = vec![(home.id(), to)];
-            let prefer = self.payload(&CatalogCommand::SetPreferred { moves });
-            self.shared.catalog.propose_freeing(prefer).await?.reply?;
+            let prefer = self.node.payload(&CatalogCommand::SetPreferred { moves });
+            self.node.catalog.propose_freeing(prefer).await?.reply?;
         }
         Ok(handed)
     }
 
     /// Lets others lead what `from` leads: `to`, where it has a copy, or whoever has most.
     pub(crate) async fn transfer_all(&self, from: NodeId, to: Option<NodeId>) -> Handovers {
-        let directory = self.directory();
+        let directory = self.node.directory();
         let mut homes: Vec<Home> = directory.groups.values().cloned().collect();
         homes.retain(|home| home.is_on(from));
-        let handing = homes.into_iter().map(|home| {
-            let broker = self.clone();
-            async move { (broker.hand_over(&home, Some(from), to).await, home) }
-        });
+        let handing = homes
+            .into_iter()
+            .map(|home| async move { (self.hand_over(&home, Some(from), to).await, home) });
         let mut handing = stream::iter(handing).buffer_unordered(HANDING);
         let mut all = Handovers::default();
         while let Some((handed, home)) = handing.next().await {
@@ -105,9 +104,9 @@ impl Broker {
         to: Option<NodeId>,
     ) -> Result<Result<Handed, Stays>, MessageError> {
         match home {
-            Home::Queue(queue) => self.run(queue, HandOver::new(from, to)).await,
-            Home::Partition(partition) => self.run(partition, HandOver::new(from, to)).await,
-            Home::Streams(streams) => self.run(streams, HandOver::new(from, to)).await,
+            Home::Queue(queue) => self.router.run(queue, HandOver::new(from, to)).await,
+            Home::Partition(partition) => self.router.run(partition, HandOver::new(from, to)).await,
+            Home::Streams(streams) => self.router.run(streams, HandOver::new(from, to)).await,
         }
     }
 }
@@ -160,7 +159,7 @@ impl<H: HandsOver> Op for HandOver<H> {
     type Answer = Result<Handed, Stays>;
 
     async fn run(self, at: At<H>) -> Result<Result<Handed, Stays>, MessageError> {
-        let (me, term) = (at.broker.node(), at.term()?);
+        let (me, term) = (at.node().id(), at.term()?);
         if self.from.is_some_and(|from| from != me) || self.to == Some(me) {
             return Ok(Ok(Handed { leader: me, term, is_new: false }));
         }
@@ -179,7 +178,7 @@ impl<H: HandsOver> Op for HandOver<H> {
             return Ok(Err(stays));
         }
         let whole = Whole::<H>::default();
-        match at.broker.shared.peers.call(&at.broker, to, (at.group.id(), &whole)).await {
+        match at.router.call(to, at.group.id(), &whole).await {
             Ok(true) => {}
             Ok(false) => return Ok(Err(Stays::Incomplete)),
             Err(error) => {

@@ -4,62 +4,34 @@
 //! it. Serving it empty would hide the loss.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use consensus::{GroupId, Membership, NodeId};
-use messaging::catalog::{Catalog, CatalogCommand, Placement};
+use messaging::catalog::{Catalog, CatalogCommand};
 
-use crate::broker::Broker;
 use crate::directory::Home;
-use crate::error::LogError;
+use crate::route::{LOST_GROUP_REMEDY, Router};
 
-/// The ways to continue with a lost group.
-pub(super) const REMEDY: &str = "to continue without the messages, delete the topic or queue, or \
-    send POST /v1/cluster/recover with {\"recreate_empty\":true}";
 /// Maximum number of groups that `/readyz` names.
 const NAMED_MAX: usize = 10;
 
-impl Broker {
-    fn is_lost(&self, placement: &Placement) -> bool {
-        placement.nodes().all(|node| self.shared.peers.name(node).is_none())
-    }
-
-    /// Fails a request for a lost group immediately.
-    pub(crate) fn check_not_lost(&self, placement: &Placement) -> Result<(), LogError> {
-        if !self.is_lost(placement) {
-            return Ok(());
-        }
-        let reason = format!("all replicas were on brokers that are lost; {REMEDY}");
-        Err(LogError::Damaged { reason })
-    }
-
-    /// The names of all lost groups.
-    pub(super) fn lost_groups(&self) -> Vec<String> {
-        let directory = self.directory();
-        let lost = directory.groups.values().map(placement).filter(|found| self.is_lost(found));
-        lost.map(|placement| placement.kind.to_string()).collect()
-    }
-
-    /// Names the lost groups for `/readyz`.
-    pub(crate) fn check_no_lost_groups(&self) -> Result<(), String> {
-        let mut lost = self.lost_groups();
-        if lost.is_empty() {
-            return Ok(());
-        }
-        if lost.len() > NAMED_MAX {
-            let more = lost.split_off(NAMED_MAX).len();
-            lost.push(format!("and {more} more"));
-        }
-        Err(format!("no replica survived of {}; {REMEDY}", lost.join(", ")))
-    }
+/// The names of all lost groups.
+pub(super) fn lost_groups(router: &Router) -> Vec<String> {
+    let directory = router.node.directory();
+    let lost = directory.groups.values().map(Home::placement).filter(|found| router.is_lost(found));
+    lost.map(|placement| placement.kind.to_string()).collect()
 }
 
-fn placement(home: &Home) -> Arc<Placement> {
-    match home {
-        Home::Queue(queue) => queue.port.placement(),
-        Home::Partition(partition) => partition.port.placement(),
-        Home::Streams(streams) => streams.port.placement(),
+/// Names the lost groups for `/readyz`.
+pub(crate) fn check_no_lost_groups(router: &Router) -> Result<(), String> {
+    let mut lost = lost_groups(router);
+    if lost.is_empty() {
+        return Ok(());
     }
+    if lost.len() > NAMED_MAX {
+        let more = lost.split_off(NAMED_MAX).len();
+        lost.push(format!("and {more} more"));
+    }
+    Err(format!("no replica survived of {}; {LOST_GROUP_REMEDY}", lost.join(", ")))
 }
 
 /// The commands that remove what lost brokers leave in the catalog: their entries once they host

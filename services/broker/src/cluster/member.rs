@@ -10,15 +10,14 @@ use messaging::catalog::{CATALOG, MAX_BROKERS};
 use messaging::frame;
 use raft_node::{
     Adopt, ClusterIdSource, Commands, DataDir, DataDirGuard, DirectoryError, Entrance,
-    EntranceError, Group, Groups, Host, Owner, Removed,
+    EntranceError, Group, Groups, Host, Owner, PeerService, Removed,
 };
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::{catalog_startup, force};
-use crate::broker::Broker;
 use crate::config::Config;
-use crate::route::Late;
+use crate::node::Node;
 use crate::storage::state_machine::CatalogMachine;
 use crate::time::Time;
 
@@ -51,8 +50,11 @@ pub(crate) struct Member {
 
 impl Member {
     /// Opens the data directory, meets the other brokers if there are any, and starts the catalog.
-    /// Calls of other brokers are answered once `late` has its broker.
-    pub(crate) async fn open(context: &Context<Config>, late: &Late) -> Result<Self, StartError> {
+    /// `peer_routes` builds the router of the peer listener around the Raft transport.
+    pub(crate) async fn open(
+        context: &Context<Config>,
+        peer_routes: impl FnOnce(PeerService) -> axum::Router,
+    ) -> Result<Self, StartError> {
         let config = &context.config;
         let check = context.health.check("catalog", "opening the write-ahead log");
         let waits = |what: &str| {
@@ -83,17 +85,16 @@ impl Member {
             data_dir.attach(&groups, entrance.own(), move |id| members.set_cluster_id(id));
         let data_dir = attached.await.map_err(StartError::from_error)?;
         context.members.set(groups.any_peer_at(&config.cluster.members));
-        context.peers.open(crate::handlers::peers::router(late, groups.peer_service()));
+        context.peers.open(peer_routes(groups.peer_service()));
         let recovery = force::recover_catalog(config, &entrance, &groups, &data_dir).await?;
         let founders = entrance.beginning(&groups, waits).await.map_err(StartError::from_error)?;
         data_dir.verify(&founders, waits).await.map_err(StartError::from_error)?;
-        let catalog =
-            catalog_startup::start(&groups, (&entrance, founders), (context, &check)).await?;
+        let catalog = catalog_startup::start(&groups, &entrance, founders, context, &check).await?;
         let status = catalog.status().await.map_err(StartError::from_error)?;
         let is_alone = status.membership.members().into_iter().eq([groups.node()])
             && !status.membership.is_joint();
         if is_alone {
-            catalog_startup::lead_alone(&groups, &catalog, (context, &check)).await?;
+            catalog_startup::lead_alone(&groups, &catalog, context, &check).await?;
         }
         Ok(Self { groups, catalog, entrance, data_dir, time, is_alone, recovery, check, links })
     }
@@ -118,38 +119,38 @@ impl Member {
     }
 
     /// Ready is who has everything that was acknowledged when it started, and is known to all.
-    pub(crate) fn catch_up(&self, broker: &Broker) {
-        let (broker, check) = (broker.clone(), self.check.clone());
-        let tasks = broker.shared.tasks.clone();
+    pub(crate) fn catch_up(&self, node: &Arc<Node>) {
+        let (node, check) = (node.clone(), self.check.clone());
+        let tasks = node.tasks.clone();
         check.fail(
             "this broker has not caught up with the catalog yet, or the catalog has no leader",
         );
         tasks.spawn(async move {
             let seen = async {
                 loop {
-                    let me = broker.node();
+                    let me = node.id();
                     let known = move |machine: &CatalogMachine| {
                         let is_known = machine.0.brokers().contains_key(&me);
                         is_known.then(|| machine.0.revision())
                     };
-                    if let Ok(Some(revision)) = broker.shared.catalog.query(known).await
-                        && revision <= broker.directory().revision
+                    if let Ok(Some(revision)) = node.catalog.query(known).await
+                        && revision <= node.directory().revision
                     {
                         return;
                     }
                     tokio::time::sleep(CATCH_UP).await;
                 }
             };
-            if broker.shared.stop.clone().run_until_cancelled(seen).await.is_some() {
-                broker.directory().whole.set();
+            if node.stop.clone().run_until_cancelled(seen).await.is_some() {
+                node.directory().whole.set();
                 check.pass();
             }
         });
     }
 
     /// Hands over what is led here when the drain begins, then leaves its peers.
-    pub(crate) async fn leave(self, broker: Broker) {
-        broker.draining().cancelled().await;
+    pub(crate) async fn leave(self, node: Arc<Node>) {
+        node.draining.cancelled().await;
         let me = self.groups.node();
         let status = self.catalog.status().await;
         let has_others =
@@ -158,7 +159,7 @@ impl Member {
             let handing_over = async {
                 loop {
                     self.groups.resign_all().await;
-                    if !broker.directory().leads() && !self.catalog.leadership().borrow().is_here {
+                    if !node.directory().leads() && !self.catalog.leadership().borrow().is_here {
                         return;
                     }
                     tokio::time::sleep(LOOK).await;

@@ -4,13 +4,13 @@ use consensus::NodeId;
 use messaging::catalog::{CATALOG, Catalog, CatalogCommand, CatalogRefused};
 use raft_node::{MemberEntry, MemberError, MemberList, MemberRequest, Members};
 
-use crate::broker::Broker;
+use super::ClusterAdmin;
 use crate::error::AdminError;
 
-impl Broker {
+impl ClusterAdmin {
     /// The catalog as this broker has it, and the members of its group.
     pub(crate) async fn cluster(&self) -> Result<(Catalog, MemberList), AdminError> {
-        let catalog = self.shared.catalog.local(|machine| machine.0.clone()).await?;
+        let catalog = self.node.catalog.local(|machine| machine.0.clone()).await?;
         Ok((catalog, self.members().list().await?))
     }
 
@@ -30,8 +30,8 @@ impl Broker {
 
     /// Removes a broker for good. Refused while it has copies.
     pub(crate) async fn remove_broker(&self, node: NodeId) -> Result<(), AdminError> {
-        let forget = self.payload(&CatalogCommand::Forget { node });
-        match self.shared.catalog.propose_freeing(forget).await?.reply {
+        let forget = self.node.payload(&CatalogCommand::Forget { node });
+        match self.node.catalog.propose_freeing(forget).await?.reply {
             // One that never came, or a repeat.
             Ok(_) | Err(CatalogRefused::NoBroker(_)) => (),
             Err(refused) => return Err(refused.into()),
@@ -42,8 +42,8 @@ impl Broker {
 
     /// Moves everything off a broker, or lets it have copies again.
     pub(crate) async fn drain_broker(&self, node: NodeId, on: bool) -> Result<(), AdminError> {
-        let drain = self.payload(&CatalogCommand::SetDraining { node, on });
-        self.shared.catalog.propose_freeing(drain).await?.reply?;
+        let drain = self.node.payload(&CatalogCommand::SetDraining { node, on });
+        self.node.catalog.propose_freeing(drain).await?.reply?;
         Ok(())
     }
 
@@ -57,6 +57,6 @@ impl Broker {
     }
 
     fn members(&self) -> Members {
-        self.shared.groups.members(CATALOG)
+        self.node.groups.members(CATALOG)
     }
 }

@@ -12,7 +12,7 @@
 
 mod catalog_startup;
 mod force;
-pub(crate) mod leader_transfer;
+mod leader_transfer;
 mod lost;
 mod member;
 mod membership;
@@ -24,8 +24,14 @@ mod reconcile;
 mod recover;
 mod recover_replica;
 
-pub(crate) use crate::catalog::sequencer::{CatalogWrite, SettingsVersion};
+use std::sync::Arc;
+
+use crate::node::Node;
+use crate::route::Router;
+
 pub(crate) use force::recover_groups;
+pub(crate) use leader_transfer::{HandOver, Handovers};
+pub(crate) use lost::check_no_lost_groups;
 pub(crate) use member::{Member, check_data_dir};
 pub(crate) use mover::Mover;
 pub(crate) use orphans::count as count_orphans;
@@ -34,3 +40,22 @@ pub(crate) use readiness::watch as watch_leader;
 pub(crate) use reconcile::Reconcile;
 pub(crate) use recover::RecoverError;
 pub(crate) use recover_replica::RecoverReplica;
+
+/// The operator's actions on the cluster: membership, leadership transfer and recovery.
+pub(crate) struct ClusterAdmin {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    pub(crate) data_dir: raft_node::DataDirGuard,
+    /// The bandwidth limit of replica reassignments, for display.
+    pub(crate) move_mib_per_second: u64,
+}
+
+impl ClusterAdmin {
+    pub(crate) fn new(
+        router: &Arc<Router>,
+        data_dir: raft_node::DataDirGuard,
+        move_mib_per_second: u64,
+    ) -> Self {
+        Self { node: router.node.clone(), router: router.clone(), data_dir, move_mib_per_second }
+    }
+}

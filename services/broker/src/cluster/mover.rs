@@ -14,11 +14,10 @@ use messaging::catalog::{Catalog, CatalogCommand, Placement};
 use messaging::placement::{GroupView, Step, step};
 use tokio::time::Instant;
 
-use crate::broker::Broker;
-use crate::directory::Home;
+use crate::directory::{Home, Led};
 use crate::error::{AdminError, LogError};
-use crate::replicas::{Keep, Whole};
-use crate::route::Led;
+use crate::replicas::{HasWhole, Whole};
+use crate::route::Router;
 
 /// Between two looks while something moves.
 const TICK: Duration = Duration::from_millis(100);
@@ -29,7 +28,7 @@ const LOOKS: usize = 20;
 
 /// See the module.
 pub(crate) struct Mover {
-    broker: Broker,
+    router: Arc<Router>,
     /// What was committed when a learner was first seen.
     asked: BTreeMap<GroupId, (NodeId, Term, Index)>,
     rested: Instant,
@@ -38,24 +37,24 @@ pub(crate) struct Mover {
 }
 
 impl Mover {
-    pub(crate) fn new(broker: &Broker) -> Self {
-        let (broker, rested) = (broker.clone(), Instant::now());
-        Self { broker, asked: BTreeMap::new(), rested, last: GroupId(0) }
+    pub(crate) fn new(router: &Arc<Router>) -> Self {
+        let (router, rested) = (router.clone(), Instant::now());
+        Self { router, asked: BTreeMap::new(), rested, last: GroupId(0) }
     }
 
     /// Looks for as long as the process lives.
     pub(crate) async fn run(mut self) {
-        let shared = self.broker.shared.clone();
-        let mut applied = shared.catalog.applied();
+        let node = self.router.node.clone();
+        let mut applied = node.catalog.applied();
         loop {
             applied.borrow_and_update();
-            let Ok(catalog) = shared.catalog.local(|machine| machine.0.clone()).await else {
+            let Ok(catalog) = node.catalog.local(|machine| machine.0.clone()).await else {
                 return;
             };
             self.look(&catalog).await;
             let pause = if catalog.moving().is_empty() { REST } else { TICK };
             tokio::select! {
-                () = shared.stop.cancelled() => return,
+                () = node.stop.cancelled() => return,
                 () = tokio::time::sleep(pause) => (),
                 changed = applied.changed() => if changed.is_err() { return },
             }
@@ -81,7 +80,7 @@ impl Mover {
     /// Groups led here that another should lead, and some others: a learner may have been left
     /// behind by a leader that is no more.
     fn resting(&mut self, catalog: &Catalog) -> Vec<GroupId> {
-        let (me, directory) = (self.broker.node(), self.broker.directory());
+        let (me, directory) = (self.router.node.id(), self.router.node.directory());
         let is_led = |group: &GroupId| directory.groups.get(group).is_some_and(Home::is_led);
         let is_others = |group: &GroupId| {
             catalog.groups().get(group).is_some_and(|placement| placement.preferred != me)
@@ -94,7 +93,7 @@ impl Mover {
     }
 
     async fn advance(&mut self, group: GroupId, catalog: &Catalog) {
-        let home = self.broker.directory().groups.get(&group).cloned();
+        let home = self.router.node.directory().groups.get(&group).cloned();
         let advanced = match home {
             Some(Home::Queue(queue)) => self.step(&queue, catalog).await,
             Some(Home::Partition(partition)) => self.step(&partition, catalog).await,
@@ -106,8 +105,12 @@ impl Mover {
         }
     }
 
-    async fn step<H: Keep>(&mut self, handle: &Arc<H>, known: &Catalog) -> Result<(), AdminError> {
-        let (port, me) = (handle.port(), self.broker.node());
+    async fn step<H: HasWhole>(
+        &mut self,
+        handle: &Arc<H>,
+        known: &Catalog,
+    ) -> Result<(), AdminError> {
+        let (port, me) = (handle.port(), self.router.node.id());
         let (Some(group), Some(led)) = (port.group(), port.led()) else { return Ok(()) };
         let status = group.status().await.map_err(|_| LogError::Stopped)?;
         if status.role != RoleName::Leader || status.term != led.term {
@@ -120,13 +123,13 @@ impl Mover {
         };
         // What is known here tells whether it is worth asking.
         let Some((placement, is_draining)) = look(known) else { return Ok(()) };
-        let view = self.view(id, &placement, (&status, led, is_draining));
+        let view = self.view(id, &placement, &status, led, is_draining);
         if step(&placement, me, &view) == Step::Wait {
             return Ok(());
         }
-        let looked = self.broker.shared.catalog.query(move |machine| look(&machine.0)).await?;
+        let looked = self.router.node.catalog.query(move |machine| look(&machine.0)).await?;
         let Some((placement, is_draining)) = looked else { return Ok(()) };
-        let view = self.view(id, &placement, (&status, led, is_draining));
+        let view = self.view(id, &placement, &status, led, is_draining);
         let changes = match step(&placement, me, &view) {
             Step::Wait => return Ok(()),
             Step::AddLearner(node) => vec![Change::AddLearner { node, info: Bytes::new() }],
@@ -152,10 +155,10 @@ impl Mover {
                 }
                 let generation = placement.generation;
                 let end = CatalogCommand::EndMove { group: id, generation, done };
-                self.broker
-                    .shared
+                self.router
+                    .node
                     .catalog
-                    .propose_freeing(self.broker.payload(&end))
+                    .propose_freeing(self.router.node.payload(&end))
                     .await?
                     .reply?;
                 return Ok(());
@@ -177,9 +180,9 @@ impl Mover {
     }
 
     /// Whether the copy over there has all messages.
-    async fn is_whole<H: Keep>(&self, handle: &Arc<H>, node: NodeId) -> bool {
-        let (broker, whole) = (&self.broker, Whole::<H>::default());
-        let asked = broker.shared.peers.call(broker, node, (handle.port().id, &whole)).await;
+    async fn is_whole<H: HasWhole>(&self, handle: &Arc<H>, node: NodeId) -> bool {
+        let (router, whole) = (&self.router, Whole::<H>::default());
+        let asked = router.call(node, handle.port().id, &whole).await;
         asked.unwrap_or(false)
     }
 
@@ -187,7 +190,9 @@ impl Mover {
         &mut self,
         group: GroupId,
         placement: &Placement,
-        (status, led, is_draining): (&Status, Led, bool),
+        status: &Status,
+        led: Led,
+        is_draining: bool,
     ) -> GroupView {
         let membership = &status.membership;
         let add = placement.move_.and_then(|moving| moving.add);

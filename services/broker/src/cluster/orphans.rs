@@ -4,13 +4,15 @@
 //! they are left of a crash, or of a catalog that is gone and whose data somebody may still want.
 //! They are counted and stay.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use consensus::{GroupId, Index, NodeId};
 use messaging::catalog::{CATALOG, Catalog};
 use raft_node::Groups;
 
-use crate::broker::Broker;
+use crate::node::Node;
 
 /// Between two looks at all groups.
 const PAUSE: Duration = Duration::from_secs(30);
@@ -18,24 +20,22 @@ const PAUSE: Duration = Duration::from_secs(30);
 const START: Duration = Duration::from_millis(500);
 
 /// Counts them for as long as the process lives.
-pub(crate) async fn count(broker: Broker) {
-    let shared = broker.shared.clone();
+pub(crate) async fn count(node: Arc<Node>, count: Arc<AtomicUsize>) {
     let counting = async {
         loop {
-            let is_whole = broker.listed().is_ok();
+            let is_whole = node.complete_directory().is_ok();
             // In this order: what is made meanwhile is in the catalog before it is in the log.
-            let held = shared.groups.wal().groups();
-            let Ok(catalog) = shared.catalog.local(|machine| machine.0.clone()).await else {
+            let held = node.groups.wal().groups();
+            let Ok(catalog) = node.catalog.local(|machine| machine.0.clone()).await else {
                 return;
             };
             if is_whole {
-                let orphans = orphans(&shared.groups, &held, &catalog);
-                shared.orphans.store(orphans, std::sync::atomic::Ordering::Relaxed);
+                count.store(orphans(&node.groups, &held, &catalog), Ordering::Relaxed);
             }
             tokio::time::sleep(if is_whole { PAUSE } else { START }).await;
         }
     };
-    shared.stop.run_until_cancelled(counting).await;
+    node.stop.run_until_cancelled(counting).await;
 }
 
 fn orphans(groups: &Groups, held: &[GroupId], catalog: &Catalog) -> usize {

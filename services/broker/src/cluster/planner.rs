@@ -5,6 +5,7 @@
 //! state it was made for.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{NodeId, Status, Term};
@@ -14,8 +15,9 @@ use messaging::placement::{PlanLimits, Seen, plan};
 use raft_node::MemberRequest;
 use tokio::time::Instant;
 
-use crate::broker::Broker;
+use crate::config;
 use crate::error::AdminError;
+use crate::route::Router;
 
 /// Between two looks.
 const TICK: Duration = Duration::from_millis(500);
@@ -28,7 +30,8 @@ const MAX_VOTERS: usize = 5;
 
 /// See the module.
 pub(crate) struct Planner {
-    broker: Broker,
+    router: Arc<Router>,
+    limits: PlanLimits,
     leading: Option<Leading>,
 }
 
@@ -43,14 +46,19 @@ struct Leading {
 }
 
 impl Planner {
-    pub(crate) fn new(broker: &Broker) -> Self {
-        Self { broker: broker.clone(), leading: None }
+    pub(crate) fn new(router: &Arc<Router>, config: &config::Cluster) -> Self {
+        let limits = PlanLimits {
+            replace_after_ms: config.replace_after_seconds * 1_000,
+            settle_ms: config.settle_seconds * 1_000,
+            ..PlanLimits::default()
+        };
+        Self { router: router.clone(), limits, leading: None }
     }
 
     /// Looks for as long as the process lives.
     pub(crate) async fn run(mut self) {
-        let shared = self.broker.shared.clone();
-        let mut leadership = shared.catalog.leadership();
+        let node = self.router.node.clone();
+        let mut leadership = node.catalog.leadership();
         loop {
             let here = *leadership.borrow_and_update();
             if here.is_here {
@@ -62,7 +70,7 @@ impl Planner {
             }
             let tick = tokio::time::sleep(TICK);
             tokio::select! {
-                () = shared.stop.cancelled() => return,
+                () = node.stop.cancelled() => return,
                 changed = leadership.changed() => if changed.is_err() { return },
                 () = tick, if here.is_here => (),
             }
@@ -70,12 +78,12 @@ impl Planner {
     }
 
     async fn look(&mut self, term: Term) -> Result<(), AdminError> {
-        let catalog = &self.broker.shared.catalog;
+        let catalog = &self.router.node.catalog;
         if self.leading.as_ref().is_none_or(|leading| leading.term != term) {
             if catalog.leading().await != Some(term) {
                 return Ok(());
             }
-            let (since_ms, heard) = (self.broker.now_ms(), BTreeMap::new());
+            let (since_ms, heard) = (self.router.node.now_ms(), BTreeMap::new());
             self.leading = Some(Leading { term, since_ms, heard, planned: None });
         }
         let status = catalog.status().await.map_err(|_| crate::error::LogError::Stopped)?;
@@ -91,8 +99,8 @@ impl Planner {
 
     async fn propose(&self, command: &CatalogCommand) -> Result<(), AdminError> {
         let Some(Leading { term, .. }) = self.leading else { return Ok(()) };
-        let payload = self.broker.payload(command);
-        let proposed = self.broker.shared.catalog.propose_leading(term, payload, true).await?;
+        let payload = self.router.node.payload(command);
+        let proposed = self.router.node.catalog.propose_leading(term, payload, true).await?;
         if let Err(refused) = proposed.reply {
             tracing::debug!(%refused, "placement plan is outdated");
         }
@@ -101,7 +109,7 @@ impl Planner {
 
     /// Says who is up and who is not.
     async fn mark(&mut self, state: &Catalog, status: &Status) -> Result<(), AdminError> {
-        let (me, now) = (self.broker.node(), Instant::now());
+        let (me, now) = (self.router.node.id(), Instant::now());
         let Some(leading) = &mut self.leading else { return Ok(()) };
         let mut marks = Vec::new();
         for (node, broker) in state.brokers() {
@@ -130,13 +138,8 @@ impl Planner {
             return Ok(());
         }
         leading.planned = Some((revision, now));
-        let cluster = &self.broker.shared.cluster;
-        let limits = PlanLimits {
-            replace_after_ms: cluster.replace_after_seconds * 1_000,
-            settle_ms: cluster.settle_seconds * 1_000,
-            ..PlanLimits::default()
-        };
-        let seen = Seen { now_ms: self.broker.now_ms(), leading_since_ms: leading.since_ms };
+        let limits = self.limits;
+        let seen = Seen { now_ms: self.router.node.now_ms(), leading_since_ms: leading.since_ms };
         let state = state.clone();
         // It looks at every group.
         let planned = tokio::task::spawn_blocking(move || plan(&state, &seen, limits)).await;
@@ -161,10 +164,10 @@ impl Planner {
             is_up && peer.is_some_and(|peer| peer.reachable && status.commit <= peer.matched)
         };
         if let Some(node) = members.learners.iter().find(has_all) {
-            let members = self.broker.shared.groups.members(CATALOG);
+            let members = self.router.node.groups.members(CATALOG);
             match members.ask(&MemberRequest::Promote { node: *node }).await {
                 Ok(_) => tracing::info!(
-                    broker = self.broker.name_of(*node),
+                    broker = self.router.name_of(*node),
                     "promoted a broker to catalog voter"
                 ),
                 Err(error) => tracing::debug!(%error, "promotion to catalog voter postponed"),

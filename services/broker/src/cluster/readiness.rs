@@ -1,22 +1,23 @@
 //! Whether somebody leads the catalog: who cannot tell is cut off from most brokers, and should be
 //! asked for nothing.
 
+use std::sync::Arc;
+
 use chassis::health::Health;
 
-use crate::broker::Broker;
-use crate::route::is_lost;
+use crate::route::Router;
 
 /// Ready is only who knows a leader. An election is no reason to send clients elsewhere: that takes
 /// as long as some of them.
-pub(crate) fn watch(broker: Broker, health: &Health) {
+pub(crate) fn watch(router: Arc<Router>, health: &Health) {
     let check = health.check("leader", "starting");
     check.pass();
-    let tasks = broker.shared.tasks.clone();
+    let tasks = router.node.tasks.clone();
     tasks.spawn(async move {
-        let mut leadership = broker.shared.catalog.leadership();
+        let mut leadership = router.node.catalog.leadership();
         let watching = async {
             loop {
-                is_lost(&broker, leadership.clone()).await;
+                router.leader_lost(leadership.clone()).await;
                 check.fail(
                     "the catalog has no leader: this broker cannot reach a majority of the brokers",
                 );
@@ -26,6 +27,6 @@ pub(crate) fn watch(broker: Broker, health: &Health) {
                 check.pass();
             }
         };
-        broker.shared.stop.clone().run_until_cancelled(watching).await;
+        router.node.stop.clone().run_until_cancelled(watching).await;
     });
 }

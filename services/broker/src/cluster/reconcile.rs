@@ -10,22 +10,26 @@ use std::time::Duration;
 use chassis::problem::chain;
 use consensus::{GroupId, NodeId};
 use futures_util::{StreamExt as _, stream};
-use messaging::catalog::{Catalog, CatalogCommand, Duty, Placement, Topic, Touched};
+use messaging::catalog::{Announced, Catalog, CatalogCommand, Duty, Placement, Topic, Touched};
 use messaging::ids::Name;
 use raft_node::{Beginning, Group, StartError};
 use storage::SubmitError;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::broker::Broker;
+use crate::backup::Sessions;
 use crate::directory::{
-    Directory, Home, Line, PartitionHandle, QueueHandle, StreamsHandle, SubscriptionHandle,
-    TopicHandle,
+    Directory, Here, Home, Line, PartitionHandle, Port, QueueHandle, StreamsHandle,
+    SubscriptionHandle, TopicHandle, Unserved,
 };
 use crate::error::AdminError;
-use crate::replicas::{self, Keep};
-use crate::route::{Here, Port, Unserved};
+use crate::maintenance::{PartitionMaintenance, QueueMaintenance};
+use crate::metrics::Metrics;
+use crate::replicas::{self, LeaderTask};
+use crate::route::{Handle as _, Router};
 use crate::storage::state_machine::Hosted;
+use crate::streams::StreamExpiry;
+use crate::webhooks::Webhooks;
 
 /// Between two attempts. Space comes back when somebody makes some, which nobody tells.
 const RETRY: Duration = Duration::from_secs(1);
@@ -36,7 +40,13 @@ const START_BYTES: usize = 1024;
 
 /// See the module.
 pub(crate) struct Reconcile {
-    broker: Broker,
+    router: Arc<Router>,
+    /// The description of this broker that the catalog should have.
+    announced: Announced,
+    metrics: Metrics,
+    max_waiters: usize,
+    webhooks: Arc<Webhooks>,
+    backup_sessions: Arc<Sessions>,
     /// Groups whose copies could not be started or removed.
     again: BTreeSet<GroupId>,
     /// Of those, the ones that an old catalog had started here once more.
@@ -46,15 +56,32 @@ pub(crate) struct Reconcile {
 }
 
 impl Reconcile {
-    pub(crate) fn new(broker: &Broker) -> Self {
+    pub(crate) fn new(
+        router: &Arc<Router>,
+        announced: Announced,
+        metrics: Metrics,
+        max_waiters: usize,
+        webhooks: Arc<Webhooks>,
+        backup_sessions: Arc<Sessions>,
+    ) -> Self {
         let (again, stray, deferred) = Default::default();
-        Self { broker: broker.clone(), again, stray, deferred }
+        Self {
+            router: router.clone(),
+            announced,
+            metrics,
+            max_waiters,
+            webhooks,
+            backup_sessions,
+            again,
+            stray,
+            deferred,
+        }
     }
 
     /// Follows the catalog for as long as the process lives.
     pub(crate) async fn run(mut self) {
-        let shared = self.broker.shared.clone();
-        let mut applied = shared.catalog.applied();
+        let node = self.router.node.clone();
+        let mut applied = node.catalog.applied();
         loop {
             applied.borrow_and_update();
             let result = self.follow().await;
@@ -64,7 +91,7 @@ impl Reconcile {
             let retry = tokio::time::sleep(RETRY);
             let is_behind = result.is_err() || !self.again.is_empty() || !self.deferred.is_empty();
             tokio::select! {
-                () = shared.stop.cancelled() => return,
+                () = node.stop.cancelled() => return,
                 () = retry, if is_behind => (),
                 changed = applied.changed() => if changed.is_err() { return },
             }
@@ -81,7 +108,7 @@ impl Reconcile {
                 "some partition or queue replicas are still starting or being removed".to_owned(),
             ),
         };
-        self.broker.shared.behind.send_if_modified(|known| {
+        self.router.node.behind.send_if_modified(|known| {
             let changed = *known != behind;
             *known = behind;
             changed
@@ -90,16 +117,16 @@ impl Reconcile {
     }
 
     async fn serve(&mut self) -> Result<(), AdminError> {
-        let broker = self.broker.clone();
-        let catalog = broker.shared.catalog.local(|machine| machine.0.clone()).await?;
-        let before = broker.directory();
+        let router = self.router.clone();
+        let catalog = router.node.catalog.local(|machine| machine.0.clone()).await?;
+        let before = router.node.directory();
         let mut directory = Directory::clone(&before);
         let mut touched = touched(&catalog, &before);
         touched.extend(std::mem::take(&mut self.again).into_iter().map(Touched::Group));
         touched.extend(std::mem::take(&mut self.deferred).into_iter().map(Touched::Group));
         for touched in &touched {
             match touched {
-                Touched::Broker(node) => self.broker(&catalog, *node),
+                Touched::Broker(node) => self.update_peer(&catalog, *node),
                 Touched::Topic(name) => self.topic(&catalog, &mut directory, name),
                 Touched::Queue(name) => self.queue(&catalog, &mut directory, name),
                 Touched::Streams => self.streams(&catalog, &mut directory),
@@ -109,7 +136,7 @@ impl Reconcile {
         if touched.iter().any(|touched| matches!(touched, Touched::Broker(_))) {
             let brokers = catalog.brokers().iter();
             let urls = brokers.map(|(node, entry)| (*node, entry.announced.peer_url.clone()));
-            broker.shared.groups.know(urls.collect()).await;
+            router.node.groups.know(urls.collect()).await;
         }
         let groups = touched.iter().filter_map(|touched| match touched {
             Touched::Group(group) => Some(*group),
@@ -119,7 +146,7 @@ impl Reconcile {
         directory.revision = catalog.revision();
         directory.next_subscription = catalog.next_subscription();
         retire_metrics(&before, &directory, &touched);
-        broker.shared.directory.send_replace(Arc::new(directory));
+        router.node.directory.send_replace(Arc::new(directory));
         self.end(&before, &touched);
         self.wake(&touched);
         self.announce(&catalog).await
@@ -127,7 +154,7 @@ impl Reconcile {
 
     /// What exists no more ends, now that nobody finds it any longer.
     fn end(&self, before: &Directory, touched: &[Touched]) {
-        let directory = self.broker.directory();
+        let directory = self.router.node.directory();
         for touched in touched {
             let Touched::Group(group) = touched else { continue };
             if let Some(home) = before.groups.get(group)
@@ -140,7 +167,7 @@ impl Reconcile {
 
     /// Leaders look whether their groups have all their settings.
     fn wake(&self, touched: &[Touched]) {
-        let directory = self.broker.directory();
+        let directory = self.router.node.directory();
         for touched in touched {
             match touched {
                 Touched::Topic(name) => {
@@ -159,8 +186,8 @@ impl Reconcile {
         }
     }
 
-    fn broker(&self, catalog: &Catalog, node: NodeId) {
-        let peers = &self.broker.shared.peers;
+    fn update_peer(&self, catalog: &Catalog, node: NodeId) {
+        let peers = &self.router.peers;
         match catalog.brokers().get(&node) {
             Some(broker) => peers.know(node, &broker.announced.name, &broker.announced.peer_url),
             None => peers.forget(node),
@@ -180,7 +207,7 @@ impl Reconcile {
         if before.as_ref().is_some_and(|before| before.entry == *entry) {
             return;
         }
-        let me = self.broker.node();
+        let me = self.router.node.id();
         let mut partitions = Vec::with_capacity(entry.partitions.len());
         for (number, id) in (0..).zip(&entry.partitions) {
             let partition = directory.partition_in(*id).or_else(|| {
@@ -211,17 +238,16 @@ impl Reconcile {
         partitions: Vec<Arc<PartitionHandle>>,
         before: Option<&Arc<TopicHandle>>,
     ) -> TopicHandle {
-        let shared = &self.broker.shared;
         let subscriptions = entry.subscriptions.iter().map(|(subscription, entry)| {
             let known = before.and_then(|topic| topic.subscriptions.get(subscription));
             let handle = match known.filter(|known| known.entry == *entry) {
                 Some(known) => known.clone(),
                 None => {
                     let metrics = known.map_or_else(
-                        || shared.metrics.destination(name.as_str(), subscription.as_str()),
+                        || self.metrics.destination(name.as_str(), subscription.as_str()),
                         |known| known.metrics.clone(),
                     );
-                    let max = shared.limits.max_waiters;
+                    let max = self.max_waiters;
                     let (name, entry) = (subscription.clone(), entry.clone());
                     Arc::new(SubscriptionHandle::new(name, entry, max, metrics))
                 }
@@ -230,11 +256,11 @@ impl Reconcile {
         });
         let subscriptions: BTreeMap<_, _> = subscriptions.collect();
         let metrics = before.map_or_else(
-            || shared.metrics.destination(name.as_str(), ""),
+            || self.metrics.destination(name.as_str(), ""),
             |before| before.metrics.clone(),
         );
-        let known = (subscriptions, self.broker.directory().whole.clone());
-        TopicHandle::new(name.clone(), entry.clone(), partitions, known, metrics)
+        let whole = self.router.node.directory().whole.clone();
+        TopicHandle::new(name.clone(), entry.clone(), partitions, subscriptions, whole, metrics)
     }
 
     fn queue(&self, catalog: &Catalog, directory: &mut Directory, name: &Name) {
@@ -251,9 +277,9 @@ impl Reconcile {
         if before.as_ref().is_some_and(|before| before.entry == entry) {
             return;
         }
-        let shared = &self.broker.shared;
+
         let metrics = before.as_ref().map_or_else(
-            || shared.metrics.destination(name.as_str(), ""),
+            || self.metrics.destination(name.as_str(), ""),
             |before| before.metrics.clone(),
         );
         let (port, returned, line) = match before {
@@ -261,8 +287,8 @@ impl Reconcile {
             None => {
                 let placement = catalog.groups().get(&entry.group).cloned();
                 let placement = placement.expect("every queue in the catalog has a placement");
-                let port = Arc::new(Port::new(entry.group, self.broker.node(), placement));
-                (port, Arc::default(), Arc::new(Line::new(shared.limits.max_waiters)))
+                let port = Arc::new(Port::new(entry.group, self.router.node.id(), placement));
+                (port, Arc::default(), Arc::new(Line::new(self.max_waiters)))
             }
         };
         let (name, group) = (name.clone(), entry.group);
@@ -277,7 +303,7 @@ impl Reconcile {
         if !directory.streams.is_empty() {
             return;
         }
-        let (me, max) = (self.broker.node(), self.broker.shared.limits.max_waiters);
+        let (me, max) = (self.router.node.id(), self.max_waiters);
         let handles = entry.groups.iter().map(|group| {
             let placement = catalog.groups().get(group).cloned();
             let placement = placement.expect("every stream group in the catalog has a placement");
@@ -298,7 +324,7 @@ impl Reconcile {
         directory: &Directory,
         groups: Vec<GroupId>,
     ) -> Result<(), AdminError> {
-        let me = self.broker.node();
+        let me = self.router.node.id();
         let mut left = Vec::new();
         let mut starting = Vec::new();
         for id in groups {
@@ -319,7 +345,7 @@ impl Reconcile {
                     self.deferred.insert(id);
                     continue;
                 }
-                let groups = &self.broker.shared.groups;
+                let groups = &self.router.node.groups;
                 let removed = match placement {
                     // This node may get another copy later.
                     Some(_) => groups.leave(id).await,
@@ -351,10 +377,9 @@ impl Reconcile {
 
     /// A backup delays the removal of a replica, unless the disk is full and needs the space.
     fn is_kept_for_backup(&self, group: GroupId) -> bool {
-        let shared = &self.broker.shared;
-        shared.backups.needs(group)
+        self.backup_sessions.needs(group)
             && !matches!(
-                shared.groups.wal().room_for(START_BYTES, false),
+                self.router.node.groups.wal().room_for(START_BYTES, false),
                 Err(SubmitError::DiskFull)
             )
     }
@@ -366,12 +391,19 @@ impl Reconcile {
         placement: Arc<Placement>,
         duty: Duty,
     ) -> impl Future<Output = Option<GroupId>> + use<> {
-        let broker = self.broker.clone();
+        let (router, webhooks) = (self.router.clone(), self.webhooks.clone());
         async move {
             match home {
-                Home::Queue(queue) => start(&broker, queue, &placement, duty).await,
-                Home::Partition(partition) => start(&broker, partition, &placement, duty).await,
-                Home::Streams(streams) => start(&broker, streams, &placement, duty).await,
+                Home::Queue(queue) => {
+                    start(&router, queue, &placement, duty, || QueueMaintenance).await
+                }
+                Home::Partition(partition) => {
+                    let new_task = move || PartitionMaintenance::new(&webhooks);
+                    start(&router, partition, &placement, duty, new_task).await
+                }
+                Home::Streams(streams) => {
+                    start(&router, streams, &placement, duty, || StreamExpiry).await
+                }
             }
         }
     }
@@ -381,10 +413,10 @@ impl Reconcile {
         if copies.is_empty() {
             return Ok(());
         }
-        let node = self.broker.node();
+        let node = self.router.node.id();
         let groups: Vec<_> = copies.iter().map(|(group, _)| *group).collect();
-        let left = self.broker.payload(&CatalogCommand::Left { node, copies });
-        let said = self.broker.shared.catalog.propose_freeing(left).await;
+        let left = self.router.node.payload(&CatalogCommand::Left { node, copies });
+        let said = self.router.node.catalog.propose_freeing(left).await;
         match said.map_err(AdminError::from).and_then(|said| Ok(said.reply?)) {
             Ok(_) => Ok(()),
             Err(error) => {
@@ -398,8 +430,8 @@ impl Reconcile {
     /// Tells the catalog of this broker, if it does not know it like this: nothing is placed on
     /// a broker before.
     async fn announce(&self, catalog: &Catalog) -> Result<(), AdminError> {
-        let node = self.broker.node();
-        let announced = &self.broker.shared.announced;
+        let node = self.router.node.id();
+        let announced = &self.announced;
         if catalog
             .brokers()
             .get(&node)
@@ -408,8 +440,8 @@ impl Reconcile {
             return Ok(());
         }
         let announced = announced.clone();
-        let command = self.broker.payload(&CatalogCommand::Announce { node, announced });
-        self.broker.shared.catalog.propose(command).await?.reply?;
+        let command = self.router.node.payload(&CatalogCommand::Announce { node, announced });
+        self.router.node.catalog.propose(command).await?.reply?;
         Ok(())
     }
 }
@@ -457,27 +489,28 @@ fn touched(catalog: &Catalog, before: &Directory) -> Vec<Touched> {
     })
 }
 
-async fn start<H: Keep>(
-    broker: &Broker,
-    handle: Arc<H>,
+async fn start<T: LeaderTask>(
+    router: &Arc<Router>,
+    handle: Arc<T::On>,
     placement: &Placement,
     duty: Duty,
+    new_task: impl Fn() -> T + Send + 'static,
 ) -> Option<GroupId> {
     let port = handle.port().clone();
     if port.is_here() && !port.is_to_start() {
         return None;
     }
-    match begin(broker, port.id, placement, duty).await {
+    match begin(router, port.id, placement, duty).await {
         Ok(group) => {
             let end = CancellationToken::new();
             port.be(Here::Member { group: group.clone(), end: end.clone() });
-            replicas::spawn(broker, handle, group, end);
+            replicas::spawn(router, handle, group, end, new_task);
             None
         }
         Err(unserved) => {
             let again = matches!(unserved, Unserved::NotYet(_)).then_some(port.id);
             if again.is_none() {
-                replicas::report_damaged(broker, &port);
+                replicas::report_damaged(&router.node, &port);
             }
             port.be(Here::Unserved(unserved));
             again
@@ -488,12 +521,12 @@ async fn start<H: Keep>(
 /// A group that does not start is kept as such: the others are served, and requests for this one
 /// are told what is wrong with it.
 async fn begin<M: Hosted>(
-    broker: &Broker,
+    router: &Arc<Router>,
     id: GroupId,
     placement: &Placement,
     duty: Duty,
 ) -> Result<Group<M>, Unserved> {
-    let groups = &broker.shared.groups;
+    let groups = &router.node.groups;
     let beginning = match duty {
         Duty::Found => {
             let of = placement.founders.clone();
@@ -519,40 +552,4 @@ tracing::warn!(group = id.0, %title, %error, "cannot start a replica yet");
             Unserved::Damaged(chain(&error))
         }
     })
-}
-
-impl Home {
-    fn place(&self, placement: Arc<Placement>) {
-        match self {
-            Self::Queue(queue) => queue.port.place(placement),
-            Self::Streams(streams) => streams.port.place(placement),
-            Self::Partition(partition) => partition.port.place(placement),
-        }
-    }
-
-    fn end(&self) {
-        match self {
-            Self::Queue(queue) => queue.port.end(),
-            Self::Streams(streams) => streams.port.end(),
-            Self::Partition(partition) => partition.port.end(),
-        }
-    }
-
-    /// Whether this node has a copy, served or not.
-    fn is_here(&self) -> bool {
-        match self {
-            Self::Queue(queue) => queue.port.is_here(),
-            Self::Streams(streams) => streams.port.is_here(),
-            Self::Partition(partition) => partition.port.is_here(),
-        }
-    }
-
-    /// This node's copy goes.
-    fn leave(&self) {
-        match self {
-            Self::Queue(queue) => queue.port.be(Here::Elsewhere),
-            Self::Streams(streams) => streams.port.be(Here::Elsewhere),
-            Self::Partition(partition) => partition.port.be(Here::Elsewhere),
-        }
-    }
 }

@@ -17,8 +17,8 @@ use messaging::skip::SkipIds;
 use raft_node::{MemberError, MemberRequest};
 use tokio::time::Instant;
 
+use super::ClusterAdmin;
 use super::recover_replica::{RecoverReplica, ReplicaState};
-use crate::broker::Broker;
 use crate::error::{AdminError, MessageError};
 
 /// Time that a broker gets to start a replica or to become reachable.
@@ -51,13 +51,13 @@ enum Outcome {
 }
 
 struct Recovery<'a> {
-    broker: &'a Broker,
+    admin: &'a ClusterAdmin,
     /// The brokers that are not lost.
     members: BTreeSet<NodeId>,
     recreate_empty: bool,
 }
 
-impl Broker {
+impl ClusterAdmin {
     /// Removes the brokers that `request` declares lost and recovers the groups that needed them.
     pub(crate) async fn recover(
         &self,
@@ -75,9 +75,9 @@ impl Broker {
             self.remove_lost_broker(node).await?;
         }
         let catalog = self.current_catalog().await?;
-        let members = self.shared.groups.members(CATALOG).list().await.map_err(AdminError::from)?;
+        let members = self.node.groups.members(CATALOG).list().await.map_err(AdminError::from)?;
         let members = members.members.iter().map(|member| member.node).collect();
-        let recovery = Recovery { broker: self, members, recreate_empty: request.recreate_empty };
+        let recovery = Recovery { admin: self, members, recreate_empty: request.recreate_empty };
         let mut response = RecoverResponse::default();
         let groups: Vec<GroupId> = catalog.groups().keys().copied().collect();
         for group in groups {
@@ -100,22 +100,22 @@ impl Broker {
 
     /// Fails if a remaining broker could not apply the command that skips the lost ids.
     async fn check_upgraded(&self, lost: &[NodeId]) -> Result<(), AdminError> {
-        let members = self.shared.groups.members(CATALOG).list().await?.members;
+        let members = self.node.groups.members(CATALOG).list().await?.members;
         let outdated = members.into_iter().find(|member| {
-            let remains = member.node != self.node() && !lost.contains(&member.node);
+            let remains = member.node != self.node.id() && !lost.contains(&member.node);
             remains && !member.info.is_awaited && member.info.commands < SkipIds::VERSION.into()
         });
         outdated.map_or(Ok(()), |member| Err(AdminError::Outdated { broker: member.info.name }))
     }
 
     async fn current_catalog(&self) -> Result<Catalog, AdminError> {
-        Ok(self.shared.catalog.query(|machine| machine.0.clone()).await?)
+        Ok(self.node.catalog.query(|machine| machine.0.clone()).await?)
     }
 
     async fn remove_lost_broker(&self, node: NodeId) -> Result<(), AdminError> {
         self.drain_broker(node, true).await?;
         let remove = MemberRequest::Remove { node, force: false };
-        match self.shared.groups.members(CATALOG).ask(&remove).await {
+        match self.node.groups.members(CATALOG).ask(&remove).await {
             Ok(_) | Err(MemberError::Unknown { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -128,14 +128,14 @@ impl Broker {
             .find(|(node, entry)| entry.announced.name == name || node.to_string() == name);
         let unknown = || AdminError::from(MemberError::NoSuchName { name: name.to_owned() });
         let node = *found.ok_or_else(unknown)?.0;
-        if node == self.node() || self.shared.groups.is_connected(node) {
+        if node == self.node.id() || self.node.groups.is_connected(node) {
             return Err(RecoverError::BrokerUp(name.to_owned()));
         }
         Ok(node)
     }
 
     async fn propose_recovery(&self, command: &CatalogCommand) -> Result<(), AdminError> {
-        self.shared.catalog.propose_freeing(self.payload(command)).await?.reply?;
+        self.node.catalog.propose_freeing(self.node.payload(command)).await?.reply?;
         Ok(())
     }
 }
@@ -198,12 +198,12 @@ impl Recovery<'_> {
         placement: &Placement,
         request: RecoverReplica,
     ) -> Result<Option<ReplicaState>, RecoverError> {
-        let (broker, deadline) = (self.broker, Instant::now() + REPLICA_TIMEOUT);
+        let (admin, deadline) = (self.admin, Instant::now() + REPLICA_TIMEOUT);
         loop {
-            let reply = if node == broker.node() {
-                request.execute(broker, group).await
+            let reply = if node == admin.node.id() {
+                request.execute(&admin.node, group).await
             } else {
-                broker.shared.peers.call(broker, node, (group, &request)).await
+                admin.router.call(node, group, &request).await
             };
             match reply {
                 Err(error) if error.may_pass() && Instant::now() < deadline => {
@@ -212,7 +212,7 @@ impl Recovery<'_> {
                 reply => {
                     return reply.map_err(|source| RecoverError::Unavailable {
                         title: placement.kind.to_string(),
-                        broker: broker.name_of(node),
+                        broker: admin.router.name_of(node),
                         source,
                     });
                 }
@@ -223,9 +223,9 @@ impl Recovery<'_> {
     /// Begins to place an empty replica on the least loaded broker, and returns that broker.
     async fn begin_empty_replica(&self, group: GroupId) -> Result<NodeId, RecoverError> {
         self.end_move(group, NodeId::default()).await?;
-        let catalog = self.broker.current_catalog().await?;
+        let catalog = self.admin.current_catalog().await?;
         let placement = self.placement(group).await?;
-        let now = self.broker.now_ms();
+        let now = self.admin.node.now_ms();
         let eligible = catalog.brokers().iter().filter(|(node, entry)| {
             let is_free =
                 catalog.has_no_copy(group, **node) && !placement.has_just_left(**node, now);
@@ -234,7 +234,7 @@ impl Recovery<'_> {
         let add = eligible.map(|(node, _)| *node).min_by_key(|n| catalog.load().of(*n).replicas);
         let no_broker = || RecoverError::NoBroker(placement.kind.to_string());
         let (expect, node) = (placement.generation, add.ok_or_else(no_broker)?);
-        self.broker
+        self.admin
             .propose_recovery(&CatalogCommand::BeginMove { group, expect, add, remove: None })
             .await?;
         // A concurrent request may have won with another broker.
@@ -255,7 +255,7 @@ impl Recovery<'_> {
             } else {
                 CatalogCommand::CancelMove { group, generation }
             };
-            self.broker.propose_recovery(&command).await?;
+            self.admin.propose_recovery(&command).await?;
         }
     }
 
@@ -281,7 +281,7 @@ impl Recovery<'_> {
                     }
                     Some(_) => return Err(AdminError::Stale),
                 };
-                self.broker.propose_recovery(&command).await?;
+                self.admin.propose_recovery(&command).await?;
             }
         }
         Ok(())
@@ -289,7 +289,7 @@ impl Recovery<'_> {
 
     /// Fails if the group was deleted in the meantime.
     async fn placement(&self, group: GroupId) -> Result<Arc<Placement>, AdminError> {
-        let catalog = self.broker.current_catalog().await?;
+        let catalog = self.admin.current_catalog().await?;
         catalog.groups().get(&group).cloned().ok_or(AdminError::Stale)
     }
 }

@@ -6,10 +6,10 @@ use consensus::{GroupId, Index, Membership, Term};
 use messaging::skip::SkipIds;
 use serde::{Deserialize, Serialize};
 
-use crate::broker::Broker;
-use crate::directory::Home;
+use crate::directory::{Home, Port};
 use crate::error::{LogError, MessageError};
-use crate::route::{Call, Kind, Port};
+use crate::node::Node;
+use crate::route::{Call, Kind};
 use crate::storage::state_machine::Hosted;
 
 /// Pause while a forced replica elects itself.
@@ -47,34 +47,34 @@ impl RecoverReplica {
     /// Returns `None` if this broker runs no replica of `group`, or one that lacks messages.
     pub(crate) async fn execute(
         self,
-        broker: &Broker,
+        node: &Node,
         group: GroupId,
     ) -> Result<Option<ReplicaState>, MessageError> {
-        let home = broker.directory().groups.get(&group).cloned();
+        let home = node.directory().groups.get(&group).cloned();
         match home.ok_or(LogError::NotHere)? {
-            Home::Queue(queue) => self.run(broker, &queue.port).await,
-            Home::Partition(partition) => self.run(broker, &partition.port).await,
-            Home::Streams(streams) => self.run(broker, &streams.port).await,
+            Home::Queue(queue) => self.run(node, &queue.port).await,
+            Home::Partition(partition) => self.run(node, &partition.port).await,
+            Home::Streams(streams) => self.run(node, &streams.port).await,
         }
     }
 
     async fn run<M: Hosted>(
         self,
-        broker: &Broker,
+        node: &Node,
         port: &Port<M>,
     ) -> Result<Option<ReplicaState>, MessageError> {
         let placement = port.placement();
         // A replica that is about to start must not be mistaken for a lost one.
-        if port.is_to_start() || (!port.is_here() && placement.duty(broker.node()).is_some()) {
+        if port.is_to_start() || (!port.is_here() && placement.duty(node.id()).is_some()) {
             return Err(LogError::NotHere.into());
         }
         let Some(group) = port.group().filter(|group| !group.is_filling()) else { return Ok(None) };
         if self == Self::Force {
             // An empty replica does not know the terms of the lost ones, which ack ids contain.
             // Every recovery advances the placement's generation, so that is an upper bound.
-            let is_empty = !broker.shared.groups.has(port.id);
+            let is_empty = !node.groups.has(port.id);
             let min_generation = if is_empty { placement.generation } else { 0 };
-            let skip_ids = SkipIds::payload(broker.now_ms(), broker.shared.time.wall_ms());
+            let skip_ids = SkipIds::payload(node.now_ms(), node.time.wall_ms());
             group
                 .force_sole_voter_with(min_generation, skip_ids)
                 .await
@@ -85,7 +85,7 @@ impl RecoverReplica {
             }
         }
         let status = group.status().await.map_err(|_| LogError::Stopped)?;
-        let log = broker.shared.groups.wal().group(port.id);
+        let log = node.groups.wal().group(port.id);
         let (last_term, last_index) = log.map(|log| (log.last_term, log.last)).unwrap_or_default();
         let membership = Membership::clone(&status.membership);
         Ok(Some(ReplicaState { last_term, last_index, membership }))

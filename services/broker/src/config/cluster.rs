@@ -32,7 +32,7 @@ impl Default for Cluster {
 }
 
 impl Cluster {
-    pub(super) fn validate(&self, node: &str) -> Result<(), String> {
+    pub(crate) fn validate(&self, node: &str) -> Result<(), String> {
         self.members.validate(node)?;
         // The catalog rejects a broker that announces a longer name.
         if self.members.name.len() > MAX_BROKER_TEXT {

@@ -2,9 +2,8 @@
 
 mod cluster;
 
-use chassis::auth::Rule;
+use chassis::Base;
 use chassis::config::Auth;
-use chassis::{Base, ServiceConfig, StartError, browser};
 use messaging::catalog::MAX_REPLICAS;
 use serde::{Deserialize, Serialize};
 
@@ -144,35 +143,9 @@ impl Default for Config {
     }
 }
 
-impl ServiceConfig for Config {
-    const SERVICE: &'static str = "broker";
-    const FORCE_NEW_CLUSTER: bool = true;
-    const RULES: &'static [Rule] = crate::handlers::RULES;
-
-    fn subcommands() -> Vec<clap::Command> {
-        vec![crate::backup::restore::command()]
-    }
-
-    fn base(&self) -> &Base {
-        &self.base
-    }
-
-    fn auth(&self) -> Auth {
-        self.auth.clone()
-    }
-
-    fn browser_rules(&self) -> browser::Rules {
-        let origins = self.broker.streams.origins.clone();
-        let mut rules = browser::Rules::default();
-        rules.scopes =
-            vec![browser::Scope { path: "/streams", origins, setting: "broker.streams.origins" }];
-        // Reading a stream resets its TTL.
-        rules.unsafe_reads = &["/streams", "/v1/snapshot"];
-        rules
-    }
-
-    fn validate(&self) -> Result<(), String> {
-        let Limits {
+impl Limits {
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        let Self {
             max_message_bytes,
             max_batch_messages,
             max_waiters,
@@ -180,7 +153,7 @@ impl ServiceConfig for Config {
             ref sqs,
             ref streams,
             ref webhooks,
-        } = self.broker;
+        } = *self;
         if !(1..=8 << 20).contains(&max_message_bytes) {
             return Err("broker.max_message_bytes must be 1 to 8388608".to_owned());
         }
@@ -212,12 +185,7 @@ impl ServiceConfig for Config {
         if !(1..=300).contains(&webhooks.timeout_seconds) {
             return Err("broker.webhooks.timeout_seconds must be 1 to 300".to_owned());
         }
-        self.cluster.validate(&self.base.node)
-    }
-
-    fn check_files(&self) -> Result<(), StartError> {
-        crate::cluster::check_data_dir(self)?;
-        crate::webhooks::Pushing::new(self).map(drop)
+        Ok(())
     }
 }
 
@@ -233,6 +201,8 @@ fn is_origin(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use chassis::ServiceConfig as _;
+
     use super::*;
 
     #[test]

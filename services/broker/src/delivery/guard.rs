@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use messaging::dispatch::Taken;
 
-use crate::directory::Returned;
-use crate::route::Port;
+use crate::directory::{Port, Returned};
 
 /// Taken messages. Dropped before [`Handed::deliver`], they go back.
 #[derive(Debug)]

@@ -4,31 +4,28 @@
 //! log. It does so only for a recorded span, and concurrently with the settlement. A broker without a
 //! replica adds no links; the leader then adds them to its span of the peer call.
 
+use crate::route::LinkLookup;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::operation_span::OperationSpan;
-use futures_util::future::{BoxFuture, join, join_all};
+use futures_util::future::{join, join_all};
 use messaging::ack::AckId;
-use messaging::frame::Record;
 use messaging::ids::MessageId;
 use telemetry::trace::{MAX_LINKS, TraceContext};
 
-use crate::broker::{Broker, creation_context};
 use crate::directory::{PartitionHandle, QueueHandle};
-use crate::error::LogError;
-use crate::queues::receive::{MAX_ANSWER_BYTES, fitting};
-use crate::storage::log::{self, Places, Want};
+use crate::encoding::message::creation_context;
+use crate::node::Node;
+use crate::storage::log::{self, MAX_ANSWER_BYTES, Places, Want, fitting};
 use crate::storage::state_machine::QueueMachine;
 
 /// How long reading the messages may take. After that the span has no links.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A read of the messages that a span links to.
-pub(crate) type LinkLookup = BoxFuture<'static, Result<Vec<Record>, LogError>>;
-
 /// Reads messages of a queue. `None` if this broker has no replica of it.
-pub(crate) fn in_queue(broker: &Broker, queue: &QueueHandle, ids: &[AckId]) -> Option<LinkLookup> {
-    let (broker, group, ids) = (broker.clone(), queue.port.group()?, message_ids(ids));
+pub(crate) fn in_queue(node: &Arc<Node>, queue: &QueueHandle, ids: &[AckId]) -> Option<LinkLookup> {
+    let (node, group, ids) = (node.clone(), queue.port.group()?, message_ids(ids));
     Some(Box::pin(async move {
         let find = move |machine: &mut QueueMachine| {
             ids.into_iter().filter_map(|id| machine.0.get(MessageId(id))).collect::<Vec<_>>()
@@ -36,7 +33,7 @@ pub(crate) fn in_queue(broker: &Broker, queue: &QueueHandle, ids: &[AckId]) -> O
         let stored = group.local(find).await?;
         let fits = fitting(stored.iter().map(|stored| stored.size.total()));
         let stored: Vec<_> = stored.iter().take(fits).collect();
-        log::stored(&group, &stored, &broker.shared.recent).await
+        log::stored(&group, &stored, &node.entry_cache).await
     }))
 }
 

@@ -164,7 +164,7 @@ impl<M> Port<M> {
             Here::Unserved(unserved) => unserved.error(),
             _ => return None,
         };
-        Some(MessageError::from(error).in_group(self))
+        Some(MessageError::from(error).in_group(|| self.title()))
     }
 
     /// Whether this broker has a replica that is corrupt.

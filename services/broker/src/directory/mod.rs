@@ -3,7 +3,7 @@
 //! A directory never changes; a change makes another one and puts it in the place of the first.
 //! Whoever holds a handle of a deleted thing finds its group stopped.
 
-pub(crate) mod group_route;
+mod group_route;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -11,15 +11,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use consensus::{GroupId, NodeId, Term};
 use imbl::OrdMap;
-use messaging::catalog::{QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
+use messaging::catalog::{Placement, QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
 use messaging::dispatch::Taken;
 use messaging::ids::{Epoch, Name, SubscriptionId};
 use tokio::sync::Semaphore;
 
 use crate::error::NotFound;
 use crate::metrics::Destination;
-use crate::route::Port;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
+
+pub(crate) use group_route::{Here, Led, Moment, Port, Route, Unserved};
 
 /// Everything that exists. A clone shares what it can, and costs next to nothing.
 #[derive(Clone, Debug)]
@@ -249,14 +250,51 @@ impl Home {
         }
     }
 
-    /// That node has a copy.
+    /// Returns true if `node` hosts a replica of the group.
     pub(crate) fn is_on(&self, node: NodeId) -> bool {
-        let placement = match self {
+        self.placement().replica(node).is_some()
+    }
+
+    pub(crate) fn placement(&self) -> Arc<Placement> {
+        match self {
             Self::Partition(partition) => partition.port.placement(),
             Self::Queue(queue) => queue.port.placement(),
             Self::Streams(streams) => streams.port.placement(),
-        };
-        placement.replica(node).is_some()
+        }
+    }
+
+    pub(crate) fn place(&self, placement: Arc<Placement>) {
+        match self {
+            Self::Queue(queue) => queue.port.place(placement),
+            Self::Streams(streams) => streams.port.place(placement),
+            Self::Partition(partition) => partition.port.place(placement),
+        }
+    }
+
+    pub(crate) fn end(&self) {
+        match self {
+            Self::Queue(queue) => queue.port.end(),
+            Self::Streams(streams) => streams.port.end(),
+            Self::Partition(partition) => partition.port.end(),
+        }
+    }
+
+    /// Whether this node has a copy, served or not.
+    pub(crate) fn is_here(&self) -> bool {
+        match self {
+            Self::Queue(queue) => queue.port.is_here(),
+            Self::Streams(streams) => streams.port.is_here(),
+            Self::Partition(partition) => partition.port.is_here(),
+        }
+    }
+
+    /// This node's copy goes.
+    pub(crate) fn leave(&self) {
+        match self {
+            Self::Queue(queue) => queue.port.be(Here::Elsewhere),
+            Self::Streams(streams) => streams.port.be(Here::Elsewhere),
+            Self::Partition(partition) => partition.port.be(Here::Elsewhere),
+        }
     }
 
     /// The term of its copy on this node.
@@ -297,7 +335,8 @@ impl TopicHandle {
         name: Name,
         entry: Arc<Topic>,
         partitions: Vec<Arc<PartitionHandle>>,
-        (subscriptions, whole): (BTreeMap<Name, Arc<SubscriptionHandle>>, Whole),
+        subscriptions: BTreeMap<Name, Arc<SubscriptionHandle>>,
+        whole: Whole,
         metrics: Destination,
     ) -> Self {
         Self { name, entry, partitions, subscriptions, metrics, turn: AtomicU32::new(0), whole }

@@ -58,6 +58,13 @@ fn unit(text: &[u8]) -> Option<u16> {
     u16::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
 
+/// Whether a content type says that its payload is JSON.
+pub(crate) fn is_json(content_type: &str) -> bool {
+    let essence = content_type.split(';').next().unwrap_or_default().trim();
+    let is = |name: &str| essence.eq_ignore_ascii_case(name);
+    is("application/json") || is("text/json") || essence.to_ascii_lowercase().ends_with("+json")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,8 +6,6 @@ use chassis::operation_span::OperationSpan;
 use messaging::frame::Envelope;
 use telemetry::trace::{self, TraceContext};
 
-use crate::broker::creation_context;
-
 /// The attribute under which a CloudEvent carries its trace.
 pub(crate) const CE_TRACEPARENT: &str = "ce-traceparent";
 
@@ -68,6 +66,23 @@ impl NewMessage {
     }
 }
 
+/// A message for a queue. The key of `message` is its group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NewJob {
+    /// The message itself.
+    pub message: NewMessage,
+    /// Higher goes first.
+    pub priority: u8,
+    /// Not before this much later; absent: as the queue says.
+    pub delay_ms: Option<u64>,
+    /// Not from this much later on.
+    pub ttl_ms: Option<u64>,
+    /// Stored once within the queue's window.
+    pub dedup_id: Option<String>,
+    /// What it answers.
+    pub correlation_id: Option<String>,
+}
+
 /// The creation context of the messages of a request that do not have their own.
 #[derive(Clone, Debug)]
 pub(crate) struct Creator {
@@ -86,4 +101,16 @@ impl Creator {
             trace::tracestate().filter(|state| state.len() <= Self::MAX_TRACESTATE_BYTES);
         Self { traceparent, tracestate }
     }
+}
+
+/// The `traceparent` of the span that created a message, as stored in its attributes.
+pub(crate) fn creation_traceparent(attributes: &[(String, String)]) -> Option<&str> {
+    let find = |name: &str| attributes.iter().find(|(key, _)| key == name);
+    let (_, text) = find(api::headers::TRACEPARENT).or_else(|| find(CE_TRACEPARENT))?;
+    Some(text)
+}
+
+/// The context of the span that created a message.
+pub(crate) fn creation_context(attributes: &[(String, String)]) -> Option<TraceContext> {
+    creation_traceparent(attributes)?.parse().ok()
 }

@@ -1,6 +1,6 @@
 //! Facts that several operations fail with.
 
-pub(crate) mod problem;
+mod problem;
 
 use std::fmt;
 
@@ -12,8 +12,6 @@ use messaging::dispatch::NotLeading;
 use messaging::ids::Name;
 use raft_node::{MemberError, ProposeError, QueryError, ReadError};
 use serde::{Deserialize, Serialize};
-
-use crate::route::Port;
 
 /// A command did not go through the log of a group, or may not have. Brokers tell each other.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
@@ -197,7 +195,7 @@ pub(crate) enum AdminError {
     Rejected(Rejection),
     /// The new settings would break the queue's SQS clients.
     #[error(transparent)]
-    QueueType(#[from] crate::sqs::QueueTypeError),
+    QueueType(#[from] QueueTypeError),
     /// The resource changed after it was read.
     #[error("the settings were modified concurrently, and nothing was changed; retry the request")]
     Stale,
@@ -455,12 +453,30 @@ impl MessageError {
     }
 
     /// Names the group in a log error that does not name one yet.
-    pub(crate) fn in_group<M>(self, port: &Port<M>) -> Self {
+    pub(crate) fn in_group(self, name: impl FnOnce() -> String) -> Self {
         match self {
-            Self::Log(error, GroupName(None)) => {
-                Self::Log(error, GroupName(Some(port.title().into())))
-            }
+            Self::Log(error, GroupName(None)) => Self::Log(error, GroupName(Some(name().into()))),
             other => other,
         }
     }
+}
+
+/// A change of settings that would break the SQS clients of a queue.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum QueueTypeError {
+    #[error(
+        "cannot turn off `fifo` on queue `{0}`: it is an SQS FIFO queue, whose clients rely on its \
+         ordering; leave `fifo` on (a PUT must include `\"fifo\": true`), or create another queue"
+    )]
+    Ordering(Name),
+    #[error(
+        "cannot lower `dedup_window_seconds` of queue `{0}` below 300: it is an SQS FIFO queue, \
+         whose producers rely on 5 minutes of deduplication; use 300 or more"
+    )]
+    Deduplication(Name),
+    #[error(
+        "cannot turn on `fifo` on queue `{0}`: it was created as an SQS standard queue, whose \
+         producers send no deduplication id; create a new queue named `{0}.fifo` instead"
+    )]
+    Standard(Name),
 }

@@ -84,7 +84,7 @@ pub(super) fn may_redrive(
         Some(RedriveTo::Subscription { topic, .. }) => return caller.may(Write, topic.as_str()),
         None => (),
     }
-    let directory = broker.directory();
+    let directory = broker.node.directory();
     match directory.queue(queue)?.entry.config.dead_letter {
         // Only the queue's own dead letters move, and they return to it.
         Some(_) => Ok(()),

@@ -1,5 +1,7 @@
 //! `/v1/cluster`: the brokers, what they carry, and changes of that.
 
+use std::sync::Arc;
+
 use api::broker::{
     Broker as BrokerView, BrokerAddRequest, BrokerAdded, CLUSTER, CLUSTER_GROUPS, Cluster,
     ClusterResponse, GroupStayed, Groups, MEMBER, MEMBER_DRAIN, MEMBER_UNDRAIN, MEMBERS, RECOVER,
@@ -20,12 +22,11 @@ use serde::Deserialize;
 
 use super::placement::{group_view, name_of};
 use crate::broker::Broker;
-use crate::cluster::RecoverError;
-use crate::cluster::leader_transfer::Handovers;
+use crate::cluster::{Handovers, RecoverError};
 use crate::directory::Home;
 use crate::error::AdminError;
 
-pub(super) fn router() -> Router<Broker> {
+pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
         .route(CLUSTER, get(show))
         .route(CLUSTER_GROUPS, get(groups))
@@ -40,9 +41,9 @@ pub(super) fn router() -> Router<Broker> {
 /// Get the cluster state
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster",
     responses((status = 200, body = ClusterResponse, description = "The brokers and their load.")))]
-async fn show(State(broker): State<Broker>) -> Result<Json<ClusterResponse>, Problem> {
-    let (catalog, members) = broker.cluster().await?;
-    let cluster_id = broker.shared.data_dir.cluster_id();
+async fn show(State(broker): State<Arc<Broker>>) -> Result<Json<ClusterResponse>, Problem> {
+    let (catalog, members) = broker.cluster.cluster().await?;
+    let cluster_id = broker.cluster.data_dir.cluster_id();
     Ok(Json(ClusterResponse { cluster_id, cluster: described(&broker, &catalog, &members) }))
 }
 
@@ -63,15 +64,15 @@ struct GroupParams {
         (status = 200, body = Groups, description = "The placements."),
         (status = 404, description = "`member-not-found`")))]
 async fn groups(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Query(GroupParams { node }): Query<GroupParams>,
 ) -> Result<Json<Groups>, Problem> {
-    broker.listed()?;
+    broker.node.complete_directory()?;
     let node = match node {
-        Some(node) => Some(broker.find_broker(&node).await?.node),
+        Some(node) => Some(broker.cluster.find_broker(&node).await?.node),
         None => None,
     };
-    let (catalog, _) = broker.cluster().await?;
+    let (catalog, _) = broker.cluster.cluster().await?;
     let has = |placement: &Placement| node.is_none_or(|node| placement.replica(node).is_some());
     let groups = catalog.groups().iter().filter(|(_, placement)| has(placement));
     let groups = groups.map(|(group, placement)| group_view(&broker, &catalog, *group, placement));
@@ -89,11 +90,11 @@ async fn groups(
         (status = 409, description = "`already-exists`: the name or URL is in use. `conflict`: \
             another membership change is in progress.")))]
 async fn add(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Json(request): Json<BrokerAddRequest>,
 ) -> Result<(StatusCode, Json<BrokerAdded>), Problem> {
     let BrokerAddRequest { name, peer_url } = request;
-    let added = broker.add_broker(name.unwrap_or_default(), peer_url).await;
+    let added = broker.cluster.add_broker(name.unwrap_or_default(), peer_url).await;
     let (node, members) = with_broker_names(&broker, added).await?;
     let command = command(node, &members);
     Ok((StatusCode::CREATED, Json(BrokerAdded { id: node.to_string(), command })))
@@ -113,11 +114,11 @@ async fn add(
         (status = 412, description = "`precondition-failed`: too few of the remaining brokers are \
             reachable.")))]
 async fn remove(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(id): Path<String>,
 ) -> Result<StatusCode, Problem> {
-    let node = broker.find_broker(&id).await?.node;
-    with_broker_names(&broker, broker.remove_broker(node).await).await?;
+    let node = broker.cluster.find_broker(&id).await?.node;
+    with_broker_names(&broker, broker.cluster.remove_broker(node).await).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -130,7 +131,7 @@ async fn remove(
         (status = 200, body = ClusterResponse, description = "The cluster state."),
         (status = 404, description = "`member-not-found`")))]
 async fn drain(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(id): Path<String>,
 ) -> Result<Json<ClusterResponse>, Problem> {
     set_draining(broker, &id, true).await
@@ -145,19 +146,19 @@ async fn drain(
         (status = 200, body = ClusterResponse, description = "The cluster state."),
         (status = 404, description = "`member-not-found`")))]
 async fn undrain(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(id): Path<String>,
 ) -> Result<Json<ClusterResponse>, Problem> {
     set_draining(broker, &id, false).await
 }
 
 async fn set_draining(
-    broker: Broker,
+    broker: Arc<Broker>,
     id: &str,
     on: bool,
 ) -> Result<Json<ClusterResponse>, Problem> {
-    let node = broker.find_broker(id).await?.node;
-    with_broker_names(&broker, broker.drain_broker(node, on).await).await?;
+    let node = broker.cluster.find_broker(id).await?.node;
+    with_broker_names(&broker, broker.cluster.drain_broker(node, on).await).await?;
     show(State(broker)).await
 }
 
@@ -174,11 +175,11 @@ async fn set_draining(
         (status = 409, description = "`conflict`: a broker in `lost` is running, or another broker \
             that the recovery needs is unavailable.")))]
 async fn recover(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Json(request): Json<RecoverRequest>,
 ) -> Result<Json<RecoverResponse>, Problem> {
-    broker.listed()?;
-    broker.recover(&request).await.map(Json).map_err(|error| match error {
+    broker.node.complete_directory()?;
+    broker.cluster.recover(&request).await.map(Json).map_err(|error| match error {
         RecoverError::Admin(error) => error.into(),
         RecoverError::BrokerUp(_)
         | RecoverError::Unavailable { .. }
@@ -202,28 +203,28 @@ async fn recover(
         (status = 409,
             description = "`conflict`: the target hosts no replica, is unreachable or lags.")))]
 async fn transfer(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Json(request): Json<TransferRequest>,
 ) -> Result<Json<Transferred>, Problem> {
     let wish = Wish::of(&request)?;
     let to = match &request.to {
-        Some(to) => Some(broker.find_broker(to).await?),
+        Some(to) => Some(broker.cluster.find_broker(to).await?),
         None => None,
     };
     let home = match (wish, &to) {
         (Wish::From(from), _) => {
-            let from = broker.find_broker(from).await?.node;
+            let from = broker.cluster.find_broker(from).await?.node;
             let to = to.map(|to| to.node);
             if to == Some(from) {
                 return Err(invalid("`from` and `to` must be different brokers"));
             }
-            return Ok(Json(handed_over(broker.transfer_all(from, to).await)));
+            return Ok(Json(handed_over(broker.cluster.transfer_all(from, to).await)));
         }
         (_, None) => return Err(invalid("`to` is required: the id or name of the new leader")),
         (wish, Some(_)) => wish.home(&broker)?,
     };
     let to = to.expect("`to` was checked above");
-    let handed = broker.transfer(&home, to.node).await?.map_err(|stays| {
+    let handed = broker.cluster.transfer(&home, to.node).await?.map_err(|stays| {
         let detail = format!(
             "cannot transfer leadership of {} to broker `{}`: {stays}",
             home.title(),
@@ -264,7 +265,7 @@ impl<'a> Wish<'a> {
 
     fn home(self, broker: &Broker) -> Result<Home, Problem> {
         let name = |name: &str| name.parse::<Name>().map_err(|error| invalid(error.to_string()));
-        let directory = broker.directory();
+        let directory = broker.node.directory();
         Ok(match self {
             Self::Partition(topic, partition) => {
                 let topic = directory.topic(&name(topic)?)?;
@@ -307,7 +308,7 @@ async fn with_broker_names<T>(
         Ok(value) => return Ok(value),
         Err(error) => Problem::from(error),
     };
-    let Ok((_, list)) = broker.cluster().await else { return Err(problem) };
+    let Ok((_, list)) = broker.cluster.cluster().await else { return Err(problem) };
     let named = list.members.iter().filter(|member| !member.info.name.is_empty());
     let detail = named.fold(problem.details().detail.clone(), |detail, member| {
         detail.replace(&member.node.to_string(), &member.info.name)
@@ -328,9 +329,9 @@ fn handed_over(all: Handovers) -> Transferred {
 }
 
 fn described(broker: &Broker, catalog: &Catalog, members: &MemberList) -> Cluster {
-    let leader = broker.shared.catalog.leadership().borrow().leader;
+    let leader = broker.node.catalog.leadership().borrow().leader;
     let is_moving = !catalog.moving().is_empty();
-    let lags = broker.shared.groups.lags();
+    let lags = broker.node.groups.lags();
     let members = members.members.iter();
     Cluster {
         leader: leader.map(|leader| name_of(catalog, leader)),
@@ -338,7 +339,7 @@ fn described(broker: &Broker, catalog: &Catalog, members: &MemberList) -> Cluste
         groups: catalog.groups().len() as u64,
         moving: catalog.moving().len() as u64,
         leaving: catalog.leaving().values().map(|nodes| nodes.len() as u64).sum(),
-        move_mib_per_second: is_moving.then_some(broker.shared.cluster.move_mib_per_second),
+        move_mib_per_second: is_moving.then_some(broker.cluster.move_mib_per_second),
         brokers: members
             .map(|member| broker_view(catalog, member, lags.get(&member.node).copied()))
             .collect(),

@@ -1,41 +1,36 @@
 //! Pull, receive, ack, nack, extend: the same shapes for subscriptions and queues.
 
+use std::sync::Arc;
+
 use api::broker::{
     AckOutcome, AckRequest, AckResult, DEFAULT_RECEIVE, Deliveries, Delivery, ExtendRequest,
-    MAX_ACK_IDS, MAX_REASON_BYTES, MAX_RECEIVE, NackRequest, PULL, PullRequest, QUEUE_ACK,
-    QUEUE_EXTEND, QUEUE_NACK, RECEIVE, SUBSCRIPTION_ACK, SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK,
-    Settled,
+    MAX_ACK_IDS, MAX_REASON_BYTES, MAX_RECEIVE, NackRequest, PullRequest, QUEUE_EXTEND, QUEUE_NACK,
+    SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK, Settled,
 };
 use api::problem::Code;
+use axum::Router;
 use axum::extract::State;
 use axum::routing::post;
-use chassis::RouteTable;
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path};
 use chassis::problem::Problem;
-use http::Method;
 use messaging::ack::AckId;
 use messaging::dispatch::Release;
 use messaging::ids::Name;
 
 use super::{outgoing, settings};
 use crate::broker::Broker;
-use crate::delivery::long_poll::Patience;
+use crate::delivery::long_poll::{Ask, Patience};
 use crate::delivery::settle::{Act, Outcome};
 use crate::error::MessageError;
-use crate::queues::receive::Ask;
 
 /// Longest delay of a nack: 24 hours.
 const MAX_NACK_DELAY_MS: u64 = 86_400_000;
 
-pub(super) fn routes() -> RouteTable<Broker> {
-    RouteTable::new()
-        .fast(&Method::POST, PULL, pull)
-        .fast(&Method::POST, SUBSCRIPTION_ACK, ack_messages)
+pub(super) fn router() -> Router<Arc<Broker>> {
+    Router::new()
         .route(SUBSCRIPTION_NACK, post(nack_messages))
         .route(SUBSCRIPTION_EXTEND, post(extend_messages))
-        .fast(&Method::POST, RECEIVE, receive)
-        .fast(&Method::POST, QUEUE_ACK, ack_jobs)
         .route(QUEUE_NACK, post(nack_jobs))
         .route(QUEUE_EXTEND, post(extend_jobs))
 }
@@ -53,7 +48,7 @@ pub(super) fn routes() -> RouteTable<Broker> {
         (status = 200, body = Deliveries, description = "The delivered messages, possibly none."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 pub(super) async fn pull(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     deadline: Option<Deadline>,
     request: Option<Json<PullRequest>>,
@@ -72,7 +67,7 @@ pub(super) async fn pull(
         (status = 200, body = Deliveries, description = "The delivered messages, possibly none."),
         (status = 404, description = "`queue-not-found`")))]
 pub(super) async fn receive(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     deadline: Option<Deadline>,
     request: Option<Json<PullRequest>>,
@@ -92,7 +87,7 @@ pub(super) async fn receive(
         (status = 200, body = Settled, description = "The result for each ack id."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 pub(super) async fn ack_messages(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     Json(request): Json<AckRequest>,
 ) -> Result<Json<Settled>, Problem> {
@@ -112,7 +107,7 @@ pub(super) async fn ack_messages(
         (status = 200, body = Settled, description = "The result for each ack id."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn nack_messages(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     Json(request): Json<NackRequest>,
 ) -> Result<Json<Settled>, Problem> {
@@ -134,7 +129,7 @@ async fn nack_messages(
         (status = 200, body = Settled, description = "The result for each ack id."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn extend_messages(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     Json(request): Json<ExtendRequest>,
 ) -> Result<Json<Settled>, Problem> {
@@ -154,7 +149,7 @@ async fn extend_messages(
         (status = 200, body = Settled, description = "The result for each ack id."),
         (status = 404, description = "`queue-not-found`")))]
 pub(super) async fn ack_jobs(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     Json(request): Json<AckRequest>,
 ) -> Result<Json<Settled>, Problem> {
@@ -172,7 +167,7 @@ pub(super) async fn ack_jobs(
         (status = 200, body = Settled, description = "The result for each ack id."),
         (status = 404, description = "`queue-not-found`")))]
 async fn nack_jobs(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     Json(request): Json<NackRequest>,
 ) -> Result<Json<Settled>, Problem> {
@@ -191,7 +186,7 @@ async fn nack_jobs(
         (status = 200, body = Settled, description = "The result for each ack id."),
         (status = 404, description = "`queue-not-found`")))]
 async fn extend_jobs(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     Json(request): Json<ExtendRequest>,
 ) -> Result<Json<Settled>, Problem> {
@@ -214,7 +209,7 @@ impl Source {
     /// asked for once more after them: they free what stands behind.
     async fn next(
         &self,
-        broker: &Broker,
+        broker: &Arc<Broker>,
         request: Option<Json<PullRequest>>,
         deadline: Option<Deadline>,
     ) -> Result<Json<Deliveries>, Problem> {
@@ -243,12 +238,12 @@ impl Source {
     async fn take(&self, broker: &Broker, ask: Ask) -> Result<Vec<Delivery>, MessageError> {
         Ok(match self {
             Self::Subscription(topic, name) => {
-                let taken = broker.pull((topic, name), ask).await?;
-                taken.into_iter().map(|it| outgoing::delivered(it, broker.skew())).collect()
+                let taken = broker.subscriptions.pull(topic, name, ask).await?;
+                taken.into_iter().map(|it| outgoing::delivered(it, broker.node.skew())).collect()
             }
             Self::Queue(queue) => {
-                let taken = broker.receive(queue, ask).await?;
-                taken.into_iter().map(|it| outgoing::job(it, broker.skew())).collect()
+                let taken = broker.queues.receive(queue, ask).await?;
+                taken.into_iter().map(|it| outgoing::job(it, broker.node.skew())).collect()
             }
         })
     }
@@ -256,9 +251,9 @@ impl Source {
     async fn settle(&self, broker: &Broker, ids: Ids, act: Act) -> Result<Settled, MessageError> {
         let outcomes = match self {
             Self::Subscription(topic, name) => {
-                broker.settle_messages((topic, name), &ids.parsed, act).await?
+                broker.subscriptions.settle_messages(topic, name, &ids.parsed, act).await?
             }
-            Self::Queue(queue) => broker.settle_jobs(queue, &ids.parsed, act).await?,
+            Self::Queue(queue) => broker.queues.settle_jobs(queue, &ids.parsed, act).await?,
         };
         Ok(settled(ids.texts, &outcomes))
     }
@@ -292,7 +287,7 @@ impl From<Vec<String>> for Ids {
 /// Messages for a consumer whose acks are still on their way to the disk. Dropped, as when it leaves
 /// or they fail, the messages go back; where that cannot be told, their time ends by itself.
 struct Unseen<'a> {
-    broker: &'a Broker,
+    broker: &'a Arc<Broker>,
     source: &'a Source,
     messages: Vec<Delivery>,
 }
@@ -310,7 +305,7 @@ impl Drop for Unseen<'_> {
         }
         let (broker, source) = (self.broker.clone(), self.source.clone());
         let ids: Vec<String> = self.messages.drain(..).map(|message| message.ack_id).collect();
-        self.broker.shared.tasks.spawn(async move {
+        self.broker.node.tasks.spawn(async move {
             let give_back = Act::Nack(Release::Free { delay_ms: 0 });
             let _ = source.settle(&broker, ids.into(), give_back).await;
         });
@@ -326,7 +321,7 @@ fn ask(
     let PullRequest { max, wait_seconds, ack_deadline_seconds, ack_ids } = request;
     let wait = settings::wait(wait_seconds)?;
     let ask = Ask {
-        max: settings::count("max", max, (DEFAULT_RECEIVE, MAX_RECEIVE))?,
+        max: settings::count("max", max, DEFAULT_RECEIVE, MAX_RECEIVE)?,
         ack_timeout_ms: settings::ack_timeout(ack_deadline_seconds)?,
         patience: Patience { wait, deadline },
     };
@@ -397,7 +392,7 @@ mod tests {
         let mut config = crate::Config::default();
         config.base.data_dir = dir.path().to_owned();
         let start = async |context| {
-            let (broker, service) = crate::open(context).await?;
+            let (broker, service) = crate::start::open(context).await?;
             let _ = told.send(broker);
             Ok(service)
         };

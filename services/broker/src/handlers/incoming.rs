@@ -17,9 +17,9 @@ use serde_json::value::RawValue;
 use super::cloudevents::{self, Mode};
 use super::settings::MAX_AHEAD_MS;
 use crate::config::Limits;
-use crate::encoding::cloudevents;
-use crate::encoding::message::NewMessage;
-use crate::queues::send::NewJob;
+use crate::encoding::cloudevents::decode;
+use crate::encoding::inline_json::is_json;
+use crate::encoding::message::{NewJob, NewMessage};
 
 /// Longest key, group, dedup id, idempotency key or content type, in bytes.
 const MAX_TEXT_BYTES: usize = 256;
@@ -195,7 +195,7 @@ fn attributes(request: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
             return Err(invalid(format!("the {name} header is not valid UTF-8")));
         };
         if stored.starts_with(headers::CLOUD_EVENT_PREFIX) {
-            value = cloudevents::decode(&value).ok_or_else(|| {
+            value = decode(&value).ok_or_else(|| {
                 invalid(format!("the {name} header is not valid percent-encoded UTF-8"))
             })?;
         }
@@ -389,13 +389,6 @@ fn is_batch(request: &HeaderMap) -> bool {
         .and_then(|value| value.to_str().ok())
         .map(|text| text.split(';').next().unwrap_or_default().trim());
     essence.is_some_and(|essence| essence.eq_ignore_ascii_case(headers::NDJSON))
-}
-
-/// Whether a content type says that its payload is JSON.
-pub(super) fn is_json(content_type: &str) -> bool {
-    let essence = content_type.split(';').next().unwrap_or_default().trim();
-    let is = |name: &str| essence.eq_ignore_ascii_case(name);
-    is(JSON) || is("text/json") || essence.to_ascii_lowercase().ends_with("+json")
 }
 
 fn invalid(detail: impl std::fmt::Display) -> Problem {

@@ -1,26 +1,27 @@
 //! Publishing to a topic, and reading it without a subscription.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api::broker::{
     Appended, DEFAULT_READ, MAX_READ, Message, Messages, PublishLine, TOPIC_MESSAGES,
 };
 use api::headers;
 use api::problem::Code;
+use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use chassis::RouteTable;
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path, Query, Whole};
 use chassis::problem::Problem;
 use chassis::sse::{self, Event, Piece};
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use messaging::ids::Name;
 use serde::Deserialize;
 
-use super::{incoming, outgoing, position, settings, trace_headers};
+use super::{incoming, node_header, position, settings, trace_headers};
 use crate::broker::Broker;
 use crate::delivery::long_poll::Patience;
 use crate::topics::fanout::Part;
@@ -30,8 +31,8 @@ use crate::topics::read::From;
 /// `from` of the page after an NDJSON page, which has no place for it in its body.
 const NEXT: HeaderName = HeaderName::from_static("x-next");
 
-pub(super) fn routes() -> RouteTable<Broker> {
-    RouteTable::new().fast(&Method::POST, TOPIC_MESSAGES, publish).route(TOPIC_MESSAGES, get(read))
+pub(super) fn router() -> Router<Arc<Broker>> {
+    Router::new().route(TOPIC_MESSAGES, get(read))
 }
 
 /// How to publish.
@@ -93,14 +94,14 @@ pub(super) struct PublishQuery {
         (status = 422,
             description = "`idempotency-mismatch`: the key was used with different messages.")))]
 pub(super) async fn publish(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
     Query(PublishQuery { dry_run }): Query<PublishQuery>,
     caller: chassis::Caller,
     Whole { headers: request, body }: Whole,
 ) -> Result<Response, Problem> {
-    let compacted = broker.directory().topic(&topic)?.entry.compacted;
-    let messages = incoming::messages(&request, body, compacted, broker.limits())?;
+    let topic = broker.node.directory().topic(&topic)?;
+    let messages = incoming::messages(&request, body, topic.entry.compacted, &broker.limits)?;
     // The CloudEvents batch format allows an empty batch.
     if messages.is_empty() {
         return Ok(Json(Vec::<Appended>::new()).into_response());
@@ -108,7 +109,7 @@ pub(super) async fn publish(
     if dry_run {
         let producer = incoming::producer(&request)?.map(|producer| producer.id);
         let remembered = producer.or(incoming::scoped_idempotency_key(&request, &caller)?);
-        let would = broker.would_publish(&topic, messages, remembered.as_deref())?;
+        let would = broker.topics.would_publish(&topic, messages, remembered.as_deref())?;
         return Ok(Json(would).into_response());
     }
     let batch = Batch {
@@ -116,7 +117,12 @@ pub(super) async fn publish(
         idempotency_key: incoming::scoped_idempotency_key(&request, &caller)?,
         producer: incoming::producer(&request)?,
     };
-    let Receipt { appended, repeated, creator } = broker.publish(&topic, batch).await?;
+    let (result, served_by) = broker.topics.publish(&topic, batch).await;
+    let response = result.map(publish_response).map_err(Problem::from).into_response();
+    Ok(node_header::set(response, &served_by))
+}
+
+fn publish_response(Receipt { appended, repeated, creator }: Receipt) -> Response {
     let appended = appended.into_iter().map(|it| Appended {
         partition: it.partition,
         count: it.count,
@@ -125,9 +131,9 @@ pub(super) async fn publish(
     });
     let appended: Vec<_> = appended.collect();
     let answer = (trace_headers(creator), Json(appended));
-    let Some(newest) = repeated else { return Ok((StatusCode::CREATED, answer).into_response()) };
+    let Some(newest) = repeated else { return (StatusCode::CREATED, answer).into_response() };
     let seq = [(HeaderName::from_static(headers::PRODUCER_SEQ), HeaderValue::from(newest))];
-    Ok((StatusCode::OK, seq, answer).into_response())
+    (StatusCode::OK, seq, answer).into_response()
 }
 
 /// What to read of a topic.
@@ -172,13 +178,13 @@ struct ReadQuery {
         (status = 416, description = "`range-not-satisfiable`: the offset is beyond the end of the \
             partition.")))]
 async fn read(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
     Query(query): Query<ReadQuery>,
     deadline: Option<Deadline>,
     request: HeaderMap,
 ) -> Result<Response, Problem> {
-    let max = settings::count("limit", query.limit, (DEFAULT_READ, MAX_READ))?;
+    let max = settings::count("limit", query.limit, DEFAULT_READ, MAX_READ)?;
     let wait = settings::wait(query.wait_seconds)?;
     let accept = Accept::of(&request);
     if accept == Accept::Events {
@@ -189,11 +195,10 @@ async fn read(
         return live(broker, topic, query, &request).await;
     }
     let from = position::from(query.from.as_deref().unwrap_or("earliest"))?;
-    let mut reader = broker.reader(&topic, query.partition, &from, max).await?;
+    let mut reader = broker.topics.reader(&topic, query.partition, &from, max).await?;
     let messages = reader.read(Patience { wait, deadline }).await?;
     let next = reader.cursor();
-    let messages: Vec<_> =
-        messages.into_iter().map(|it| outgoing::message(it, broker.skew())).collect();
+    let messages: Vec<_> = messages.into_iter().map(|it| it.into_api(broker.node.skew())).collect();
     match accept {
         Accept::Lines => lines(&messages, &next),
         _ => Ok(Json(Messages { messages, next }).into_response()),
@@ -201,7 +206,7 @@ async fn read(
 }
 
 async fn live(
-    broker: Broker,
+    broker: Arc<Broker>,
     topic: Name,
     query: ReadQuery,
     request: &HeaderMap,
@@ -210,10 +215,10 @@ async fn live(
         Some(id) => after(id)?,
         None => position::from(query.from.as_deref().unwrap_or("latest"))?,
     };
-    let reader = broker.reader(&topic, query.partition, &from, 1).await?;
+    let reader = broker.topics.reader(&topic, query.partition, &from, 1).await?;
     let ids = Ids { at: reader.positions().collect() };
     let begin = stream::iter([sse::begins_at(ids.text())]);
-    let live = reader.live()?;
+    let live = broker.topics.subscribe(&reader)?;
     let pieces = stream::unfold(Some((live, ids, query.limit)), |state| async {
         let (mut live, mut ids, left) = state?;
         let mut part = match live.next().await {
@@ -229,7 +234,7 @@ async fn live(
         let more = (left != Some(0)).then_some((live, ids, left));
         Some((stream::iter(pieces), more))
     });
-    Ok(sse::response(begin.chain(pieces.flatten()), broker.draining()))
+    Ok(sse::response(begin.chain(pieces.flatten()), &broker.node.draining))
 }
 
 /// Where a stream is, after each of its events.

@@ -2,7 +2,7 @@
 
 mod authz;
 mod incoming;
-pub(crate) mod outgoing;
+mod outgoing;
 mod placement;
 mod position;
 mod settings;
@@ -11,6 +11,7 @@ mod cloudevents;
 mod cluster;
 mod consume;
 mod messages;
+mod node_header;
 mod patch;
 pub(crate) mod peers;
 mod queues;
@@ -24,15 +25,13 @@ mod subscriptions;
 mod topics;
 mod webhooks;
 
-pub(crate) use crate::encoding::inline_json::embed;
-pub(crate) use authz::RULES;
-pub(crate) use outgoing::rfc3339;
-pub(crate) use snapshot::BOUNDS;
+use std::sync::Arc;
 
+use api::broker::{PULL, QUEUE_ACK, QUEUE_MESSAGES, RECEIVE, SUBSCRIPTION_ACK, TOPIC_MESSAGES};
 use axum::Router;
 use axum::response::IntoResponseParts;
 use chassis::{Front, RouteTable};
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use messaging::catalog::Changed;
 use messaging::ids::Millis;
 use tower::layer::layer_fn;
@@ -42,6 +41,10 @@ use utoipa::openapi::tag::TagBuilder;
 
 use crate::broker::Broker;
 use crate::encoding::message::Creator;
+use node_header::WithNodeHeader;
+
+pub(crate) use authz::RULES;
+pub(crate) use snapshot::BOUNDS;
 
 /// The introduction of the API reference.
 const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. Any broker accepts \
@@ -61,25 +64,33 @@ const TAGS: [(&str, &str); 6] = [
 ];
 
 /// The router and the fast path of the public listener.
-pub(crate) fn public(broker: Broker) -> (Router, Front) {
-    let (router, front) = RouteTable::new()
+pub(crate) fn public(broker: Arc<Broker>) -> (Router, Front) {
+    let router = Router::new()
         .merge(topics::router())
-        .merge(messages::routes())
+        .merge(messages::router())
         .merge(subjects::router())
         .merge(subscriptions::router())
         .merge(webhooks::router())
-        .merge(queues::routes())
+        .merge(queues::router())
         .merge(patch::router())
         .merge(redrives::router())
         .merge(request_reply::router())
-        .merge(consume::routes())
+        .merge(consume::router())
         .merge(sqs::router())
         .merge(streams::router(&broker))
         .merge(cluster::router())
         .merge(snapshot::router())
-        .with_state(broker);
-    let front = front.layer(|response| Box::pin(peers::named(response)));
-    (router.layer(layer_fn(peers::name_who_answered)), front)
+        .layer(layer_fn(node_header::middleware));
+    // The hot routes. A publish sets the node header itself, from its result.
+    RouteTable::new()
+        .fast(&Method::POST, TOPIC_MESSAGES, messages::publish)
+        .fast(&Method::POST, PULL, WithNodeHeader(consume::pull))
+        .fast(&Method::POST, SUBSCRIPTION_ACK, WithNodeHeader(consume::ack_messages))
+        .fast(&Method::POST, QUEUE_MESSAGES, WithNodeHeader(queues::send))
+        .fast(&Method::POST, RECEIVE, WithNodeHeader(consume::receive))
+        .fast(&Method::POST, QUEUE_ACK, WithNodeHeader(consume::ack_jobs))
+        .merge(router)
+        .with_state(broker)
 }
 
 /// Describes them.
@@ -115,7 +126,7 @@ pub(crate) fn faces(faces: &chassis::faces::Faces) {
 /// The URL under which the client reached this broker, including the path prefix of a proxy.
 fn base_url(broker: &Broker, uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> String {
     chassis::forwarded::base_url(uri, headers, extensions)
-        .unwrap_or_else(|| broker.shared.announced.client_url.clone())
+        .unwrap_or_else(|| broker.client_url.clone())
 }
 
 const fn created(changed: Changed) -> StatusCode {
@@ -135,5 +146,5 @@ fn trace_headers(creator: Creator) -> impl IntoResponseParts {
 }
 
 fn age_seconds(broker: &Broker, since: Option<Millis>) -> Option<f64> {
-    since.map(|since| broker.now_ms().saturating_sub(since) as f64 / 1_000.0)
+    since.map(|since| broker.node.now_ms().saturating_sub(since) as f64 / 1_000.0)
 }

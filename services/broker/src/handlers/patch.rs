@@ -3,6 +3,8 @@
 //! Each handler converts the stored settings to the body that `PUT` takes, applies the patch and
 //! validates the result as `PUT` does. [`Broker::update`] makes the read and the write atomic.
 
+use std::sync::Arc;
+
 use api::broker::{
     QUEUE, QueueSpec, QueueView, Retry, SUBSCRIPTION, SubscriptionSpec, SubscriptionView, TOPIC,
     TopicSpec, TopicView,
@@ -18,13 +20,13 @@ use messaging::config::QueueConfig;
 use messaging::ids::Name;
 
 use super::authz::may_send_to;
-use super::subscriptions::NewSettings;
-use super::{queues, settings, subscriptions, topics};
+use super::subscriptions::{self, NewSettings};
+use super::{queues, settings, topics};
 use crate::broker::Broker;
 use crate::error::{AdminError, NotFound};
 use crate::sqs::check_queue_type;
 
-pub(super) fn router() -> Router<Broker> {
+pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
         .route(TOPIC, patch(patch_topic))
         .route(SUBSCRIPTION, patch(patch_subscription))
@@ -45,7 +47,7 @@ pub(super) fn router() -> Router<Broker> {
         (status = 409, description = "`conflict`: the setting cannot be changed, or a broker runs \
             an older release.")))]
 async fn patch_topic(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(name): Path<Name>,
     patch: MergePatch,
 ) -> Result<Json<TopicView>, Problem> {
@@ -59,7 +61,7 @@ async fn patch_topic(
         })?;
         topics::command(&broker, name.clone(), &spec)
     };
-    broker.update(edit).await?;
+    broker.catalog.update(edit).await?;
     topics::view(&broker, &name).await.map(Json)
 }
 
@@ -79,7 +81,7 @@ async fn patch_topic(
         (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
         (status = 409, description = "`conflict`: a broker runs an older release.")))]
 async fn patch_subscription(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     caller: Caller,
     patch: MergePatch,
@@ -97,7 +99,7 @@ async fn patch_subscription(
         generated_secret = new.generated_secret();
         Ok::<_, Problem>(new.into_command(topic.clone(), name.clone()))
     };
-    broker.update(edit).await?;
+    broker.catalog.update(edit).await?;
     subscriptions::view_with_secret(&broker, &topic, &name, generated_secret).await.map(Json)
 }
 
@@ -118,7 +120,7 @@ async fn patch_subscription(
         (status = 409, description = "`conflict`: the patch would change the type of an SQS queue, \
             or shorten the deduplication window of an SQS FIFO queue below 5 minutes.")))]
 async fn patch_queue(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(name): Path<Name>,
     caller: Caller,
     patch: MergePatch,
@@ -133,10 +135,10 @@ async fn patch_queue(
             seen: Some((queue.group, queue.version)),
             config,
             notes: queue.notes.to_string(),
-            copies: broker.replica_request(replicas),
+            copies: broker.catalog.replica_request(replicas),
         })
     };
-    broker.update(edit).await?;
+    broker.catalog.update(edit).await?;
     queues::view(&broker, &name).await.map(Json)
 }
 

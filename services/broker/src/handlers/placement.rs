@@ -13,7 +13,7 @@ pub(super) async fn places(
     broker: &Broker,
     groups: impl Iterator<Item = GroupId>,
 ) -> Result<Vec<GroupView>, Problem> {
-    let catalog = broker.shared.catalog.local(|machine| machine.0.clone());
+    let catalog = broker.node.catalog.local(|machine| machine.0.clone());
     let catalog = catalog.await.map_err(AdminError::from)?;
     let place = |group| Some(group_view(broker, &catalog, group, catalog.groups().get(&group)?));
     Ok(groups.filter_map(place).collect())
@@ -35,9 +35,9 @@ pub(super) fn group_view(
         Kind::Queue { name } => queue = Some(name.to_string()),
         Kind::Streams { number } => streams = Some(*number),
     }
-    let directory = broker.directory();
+    let directory = broker.node.directory();
     let home = directory.groups.get(&group);
-    let leader = home.and_then(|home| home.leader(broker.node()));
+    let leader = home.and_then(|home| home.leader(broker.node.id()));
     let term = home.and_then(crate::directory::Home::term);
     GroupView {
         group: group.0,

@@ -4,18 +4,19 @@ use std::sync::Arc;
 
 use api::broker::{
     DEFAULT_RECEIVE, MAX_PRIORITY, MAX_RECEIVE, PEEK, PURGE, Peeked, PriorityDepth, Purged, QUEUE,
-    QUEUE_MESSAGES, QUEUES, QueueList, QueueSpec, QueueStats, QueueView, REDRIVE, RedriveRequest,
-    Redriven, SendLine, Sent, WouldSend,
+    QUEUES, QueueList, QueueSpec, QueueStats, QueueView, REDRIVE, RedriveRequest, Redriven,
+    SendLine, Sent, WouldSend,
 };
 use api::problem::Code;
+use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put as put_method};
+use chassis::Caller;
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path, Query, Whole};
 use chassis::problem::Problem;
-use chassis::{Caller, RouteTable};
-use http::{Method, StatusCode};
+use http::StatusCode;
 use messaging::ids::Name;
 use serde::Deserialize;
 
@@ -27,15 +28,16 @@ use crate::broker::Broker;
 use crate::delivery::long_poll::Patience;
 use crate::directory::QueueHandle;
 use crate::queues::send::Batch;
+use crate::request_reply::ReplyRetention;
 
-/// Messages one redrive moves when it names no `max`, and at most.
-const REDRIVE_MAX: (u32, u32) = (1_000, 10_000);
+/// Default number of messages that a synchronous redrive examines.
+const DEFAULT_REDRIVE: u32 = 1_000;
+const MAX_REDRIVE: u32 = 10_000;
 
-pub(super) fn routes() -> RouteTable<Broker> {
-    RouteTable::new()
+pub(super) fn router() -> Router<Arc<Broker>> {
+    Router::new()
         .route(QUEUES, get(list))
         .route(QUEUE, put_method(put).get(show).delete(delete))
-        .fast(&Method::POST, QUEUE_MESSAGES, send)
         .route(PEEK, get(peek))
         .route(PURGE, post(purge))
         .route(REDRIVE, post(redrive))
@@ -57,7 +59,7 @@ pub(super) fn routes() -> RouteTable<Broker> {
         (status = 409, description = "`conflict`: the settings would change the type of an SQS \
             queue, or shorten the deduplication window of an SQS FIFO queue below 5 minutes.")))]
 async fn put(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     caller: Caller,
     spec: Option<Json<QueueSpec>>,
@@ -66,7 +68,7 @@ async fn put(
     let replicas = settings::replicas(spec.replicas)?;
     let config = settings::queue(spec)?;
     may_send_to(&caller, config.dead_letter.as_ref())?;
-    let changed = broker.put_queue(queue.clone(), config, replicas).await?;
+    let changed = broker.catalog.put_queue(queue.clone(), config, replicas).await?;
     Ok((created(changed), Json(view(&broker, &queue).await?)))
 }
 
@@ -79,7 +81,7 @@ async fn put(
         (status = 200, body = QueueView, description = "The queue."),
         (status = 404, description = "`queue-not-found`")))]
 async fn show(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
 ) -> Result<Json<QueueView>, Problem> {
     view(&broker, &queue).await.map(Json)
@@ -91,9 +93,9 @@ async fn show(
         (status = 200, body = QueueList, description = "All queues, ordered by name."),
         (status = 503,
             description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
-async fn list(State(broker): State<Broker>) -> Result<Json<QueueList>, Problem> {
+async fn list(State(broker): State<Arc<Broker>>) -> Result<Json<QueueList>, Problem> {
     let mut queues = Vec::new();
-    for queue in broker.listed()?.queues.values() {
+    for queue in broker.node.complete_directory()?.queues.values() {
         queues.push(describe(&broker, queue).await?);
     }
     Ok(Json(QueueList { queues }))
@@ -109,10 +111,10 @@ async fn list(State(broker): State<Broker>) -> Result<Json<QueueList>, Problem> 
         (status = 404, description = "`queue-not-found`"),
         (status = 409, description = "`conflict`: the queue is in use as a dead-letter queue.")))]
 async fn delete(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
 ) -> Result<StatusCode, Problem> {
-    broker.delete_queue(queue).await?;
+    broker.catalog.delete_queue(queue).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -160,19 +162,19 @@ async fn delete(
             description = "`idempotency-mismatch`: the key was used with different messages."),
         (status = 429, description = "`queue-full`")))]
 pub(super) async fn send(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     Query(PublishQuery { dry_run }): Query<PublishQuery>,
     caller: Caller,
     Whole { headers: request, body }: Whole,
 ) -> Result<Response, Problem> {
-    let jobs = incoming::jobs(&request, body, broker.limits())?;
+    let jobs = incoming::jobs(&request, body, &broker.limits)?;
     if dry_run {
-        return Ok(Json(broker.would_send(&queue, &jobs)?).into_response());
+        return Ok(Json(broker.queues.would_send(&queue, &jobs)?).into_response());
     }
     let batch =
         Batch { jobs, idempotency_key: incoming::scoped_idempotency_key(&request, &caller)? };
-    let (stored, creator) = broker.send(&queue, batch).await?;
+    let (stored, creator) = broker.queues.send(&queue, batch).await?;
     let sent = Sent {
         count: stored.len() as u64,
         ids: stored.iter().map(|reply| reply.id.0.to_string()).collect(),
@@ -210,16 +212,22 @@ struct PeekQuery {
         (status = 200, body = Peeked, description = "The messages, possibly none."),
         (status = 404, description = "`queue-not-found`")))]
 async fn peek(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     Query(query): Query<PeekQuery>,
     deadline: Option<Deadline>,
 ) -> Result<Json<Peeked>, Problem> {
     let wait = settings::wait(query.wait_seconds)?;
     if let Some(id) = query.correlation_id {
-        let found = broker.answer(&queue, &id, (Patience { wait, deadline }, true)).await?;
+        let found = broker
+            .request_reply
+            .answer(&queue, &id, Patience { wait, deadline }, ReplyRetention::Keep)
+            .await?;
         return Ok(Json(Peeked {
-            messages: found.into_iter().map(|it| outgoing::peeked(it, broker.skew())).collect(),
+            messages: found
+                .into_iter()
+                .map(|it| outgoing::peeked(it, broker.node.skew()))
+                .collect(),
         }));
     }
     if !wait.is_zero() {
@@ -227,10 +235,10 @@ async fn peek(
             "wait_seconds requires correlation_id in a peek; use receive to wait for any message";
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
-    let max = settings::count("limit", query.limit, (DEFAULT_RECEIVE, MAX_RECEIVE))?;
-    let peeked = broker.peek(&queue, max).await?;
+    let max = settings::count("limit", query.limit, DEFAULT_RECEIVE, MAX_RECEIVE)?;
+    let peeked = broker.queues.peek(&queue, max).await?;
     Ok(Json(Peeked {
-        messages: peeked.into_iter().map(|it| outgoing::peeked(it, broker.skew())).collect(),
+        messages: peeked.into_iter().map(|it| outgoing::peeked(it, broker.node.skew())).collect(),
     }))
 }
 
@@ -248,11 +256,11 @@ struct PurgeQuery {}
         (status = 200, body = Purged, description = "The number of removed messages."),
         (status = 404, description = "`queue-not-found`")))]
 async fn purge(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     Query(PurgeQuery {}): Query<PurgeQuery>,
 ) -> Result<Json<Purged>, Problem> {
-    let removed = broker.purge(&queue).await?;
+    let removed = broker.queues.purge(&queue).await?;
     Ok(Json(Purged { removed }))
 }
 
@@ -268,28 +276,28 @@ async fn purge(
         (status = 200, body = Redriven, description = "The numbers of moved and skipped messages."),
         (status = 404, description = "`queue-not-found`")))]
 async fn redrive(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     caller: Caller,
     request: Option<Json<RedriveRequest>>,
 ) -> Result<Json<Redriven>, Problem> {
     let Json(RedriveRequest { to, max }) = request.unwrap_or_default();
-    let max = settings::count("max", max, REDRIVE_MAX)?;
+    let max = settings::count("max", max, DEFAULT_REDRIVE, MAX_REDRIVE)?;
     let to = redrives::destination(to.as_deref())?;
     may_redrive(&caller, &broker, &queue, to.as_ref())?;
-    let done = broker.redrive(&queue, to.as_ref(), max).await?;
+    let done = broker.queues.redrive(&queue, to.as_ref(), max).await?;
     Ok(Json(Redriven { moved: done.moved, left: done.left, reason: done.reason }))
 }
 
 pub(super) async fn view(broker: &Broker, queue: &Name) -> Result<QueueView, Problem> {
-    let queue = broker.directory().queue(queue)?;
+    let queue = broker.node.directory().queue(queue)?;
     let mut view = describe(broker, &queue).await?;
     view.placement = places(broker, [queue.port.id].into_iter()).await?.pop();
     Ok(view)
 }
 
 async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueView, Problem> {
-    let stats = broker.queue_stats(queue).await?;
+    let stats = broker.queues.queue_stats(queue).await?;
     let by_priority =
         (0..=MAX_PRIORITY).zip(&stats.depths).rev().map(|(priority, depth)| PriorityDepth {
             priority,
@@ -306,7 +314,7 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueView
             replicas: Some(queue.entry.replicas.into()),
             ..settings::shown_queue(&queue.entry.config)
         },
-        created_at: broker.timestamp(queue.entry.created_ms),
+        created_at: broker.node.timestamp(queue.entry.created_ms),
         stats: QueueStats {
             messages: stats.messages,
             bytes: stats.bytes,

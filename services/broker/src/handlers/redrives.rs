@@ -1,5 +1,7 @@
 //! Redrives as tasks: begin, look, cancel.
 
+use std::sync::Arc;
+
 use api::broker::{
     BeginRedrive, MAX_REDRIVE_RATE, REDRIVE_TASK, REDRIVES, RedriveList, RedriveState, RedriveView,
 };
@@ -20,7 +22,7 @@ use crate::broker::Broker;
 use crate::error::MessageError;
 use crate::queues::redrive::RedriveTo;
 
-pub(super) fn router() -> Router<Broker> {
+pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
         .route(REDRIVES, get(list).post(begin))
         .route(REDRIVE_TASK, get(show).delete(cancel))
@@ -40,7 +42,7 @@ pub(super) fn router() -> Router<Broker> {
         (status = 404, description = "`queue-not-found`"),
         (status = 409, description = "`conflict`: another task is running.")))]
 async fn begin(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     caller: Caller,
     request: Option<Json<BeginRedrive>>,
@@ -54,16 +56,16 @@ async fn begin(
     }
     let to = destination(to.as_deref())?;
     may_redrive(&caller, &broker, &queue, to.as_ref())?;
-    let (from, order) = broker.way_back(&queue, to.as_ref())?;
+    let (from, order) = broker.queues.way_back(&queue, to.as_ref())?;
     // The task routes of such a queue refer to the tasks of its dead-letter queue.
-    if broker.way_back(&queue, None)?.0 != from {
+    if broker.queues.way_back(&queue, None)?.0 != from {
         return Err(invalid(format!(
             "queue `{queue}` has a dead-letter queue, so it cannot run a task that redrives to a \
              subscription; use POST /v1/queues/{queue}/redrive"
         )));
     }
     let order = MoveOrder { rate: rate_per_second, max, ..order };
-    let task = broker.begin_move(&from, order).await?;
+    let task = broker.queues.begin_move(&from, order).await?;
     let location = format!("{}/{}", REDRIVES.replace("{queue}", queue.as_str()), task.id);
     Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(view(&broker, &from, task))))
 }
@@ -76,7 +78,7 @@ async fn begin(
         (status = 200, body = RedriveList, description = "The recent tasks, oldest first."),
         (status = 404, description = "`queue-not-found`")))]
 async fn list(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
 ) -> Result<Json<RedriveList>, Problem> {
     let (from, tasks) = tasks(&broker, &queue).await?;
@@ -94,7 +96,7 @@ async fn list(
         (status = 200, body = RedriveView, description = "The task and its progress."),
         (status = 404, description = "`queue-not-found`, or `not-found` for the task.")))]
 async fn show(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((queue, id)): Path<(Name, u64)>,
 ) -> Result<Json<RedriveView>, Problem> {
     let (from, task) = task(&broker, &queue, id).await?;
@@ -112,11 +114,11 @@ async fn show(
         (status = 200, body = RedriveView, description = "The task in its final state."),
         (status = 404, description = "`queue-not-found`, or `not-found` for the task.")))]
 async fn cancel(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((queue, id)): Path<(Name, u64)>,
 ) -> Result<Json<RedriveView>, Problem> {
     let (from, _) = task(&broker, &queue, id).await?;
-    let task = broker.cancel_move(&from, id).await?;
+    let task = broker.queues.cancel_move(&from, id).await?;
     Ok(Json(view(&broker, &from, task)))
 }
 
@@ -129,8 +131,8 @@ pub(super) fn destination(to: Option<&str>) -> Result<Option<RedriveTo>, Problem
 
 /// The redrives that begin at this queue: of those in its dead-letter queue, only its own.
 async fn tasks(broker: &Broker, queue: &Name) -> Result<(Name, Vec<MoveTask>), MessageError> {
-    let (from, order) = broker.way_back(queue, None)?;
-    let mut tasks = broker.moves(&from).await?;
+    let (from, order) = broker.queues.way_back(queue, None)?;
+    let mut tasks = broker.queues.moves(&from).await?;
     tasks.retain(|task| order.only.is_none() || task.order.only == order.only);
     Ok((from, tasks))
 }
@@ -161,8 +163,8 @@ fn view(broker: &Broker, from: &Name, task: MoveTask) -> RedriveView {
         left: task.left,
         remaining: if state == RedriveState::Running { task.ahead() } else { 0 },
         reason: task.reason,
-        began_at: broker.timestamp(task.begun_ms),
-        ended_at: (task.ended_ms != 0).then(|| broker.timestamp(task.ended_ms)),
+        began_at: broker.node.timestamp(task.begun_ms),
+        ended_at: (task.ended_ms != 0).then(|| broker.node.timestamp(task.ended_ms)),
     }
 }
 

@@ -1,5 +1,7 @@
 //! Questions through a queue, and their answers.
 
+use std::sync::Arc;
+
 use api::broker::{
     AckOutcome, DEFAULT_REPLY_SECONDS, Peeked, REPLIES, REPLY_SECONDS, REQUESTS, Replied,
     ReplyRequest, Requested,
@@ -24,10 +26,9 @@ use super::{incoming, outgoing, settings};
 use crate::broker::Broker;
 use crate::delivery::long_poll::Patience;
 use crate::delivery::settle::Outcome;
-use crate::queues::send::Batch;
-use crate::request_reply::{RequestError, correlation};
+use crate::request_reply::{ReplyRetention, RequestError, correlation};
 
-pub(super) fn router() -> Router<Broker> {
+pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(REQUESTS, post(request).get(find)).route(REPLIES, post(reply))
 }
 
@@ -66,26 +67,33 @@ struct RequestQuery {
             `Location`, where it is kept for 1 hour."),
         (status = 404, description = "`queue-not-found`")))]
 async fn request(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
-    (caller, Query(query), deadline): (Caller, Query<RequestQuery>, Option<Deadline>),
+    caller: Caller,
+    Query(query): Query<RequestQuery>,
+    deadline: Option<Deadline>,
     Whole { headers: request, body }: Whole,
 ) -> Result<Response, Problem> {
     let wait = settings::wait(Some(query.wait_seconds.unwrap_or(DEFAULT_REPLY_SECONDS)))?;
-    let mut job = incoming::job(&request, body, broker.limits())?;
+    let mut job = incoming::job(&request, body, &broker.limits)?;
     let idempotency_key = incoming::idempotency_key(&request)?;
     // Its caller may come again and find it by a name that he knows.
-    let is_kept = idempotency_key.is_some() || job.correlation_id.is_some();
+    let retention = if idempotency_key.is_some() || job.correlation_id.is_some() {
+        ReplyRetention::Keep
+    } else {
+        ReplyRetention::Delete
+    };
     let id = job.correlation_id.clone().or_else(|| idempotency_key.clone());
     let id = id.unwrap_or_else(|| TraceContext::random().trace_id.to_string());
     job.correlation_id = Some(correlation(&queue, &caller, &id));
     let idempotency_key = idempotency_key.map(|key| correlation(&queue, &caller, &key));
     let default_ttl = if wait.is_zero() { REPLY_SECONDS * 1_000 } else { wait.as_millis() as u64 };
     job.ttl_ms = Some(job.ttl_ms.unwrap_or(default_ttl));
-    let batch = Batch { jobs: Vec::new(), idempotency_key };
+
     let patience = Patience { wait, deadline };
-    let found = broker.request(&queue, (job, batch), (patience, is_kept)).await;
-    let reply = found.map_err(problem)?.map(|it| outgoing::peeked(it, broker.skew()));
+    let found =
+        broker.request_reply.request(&queue, job, idempotency_key, patience, retention).await;
+    let reply = found.map_err(problem)?.map(|it| outgoing::peeked(it, broker.node.skew()));
     let requested = Requested { correlation_id: id.clone(), reply };
     if requested.reply.is_some() {
         return Ok(Json(requested).into_response());
@@ -118,15 +126,17 @@ struct AnswerQuery {
             description = "The reply, or no messages if it has not arrived."),
         (status = 404, description = "`queue-not-found`")))]
 async fn find(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
-    (caller, Query(query), deadline): (Caller, Query<AnswerQuery>, Option<Deadline>),
+    caller: Caller,
+    Query(query): Query<AnswerQuery>,
+    deadline: Option<Deadline>,
 ) -> Result<Json<Peeked>, Problem> {
     let patience = Patience { wait: settings::wait(query.wait_seconds)?, deadline };
     let id = correlation(&queue, &caller, &query.correlation_id);
-    let found = broker.late_answer(&queue, &id, patience).await.map_err(problem)?;
+    let found = broker.request_reply.late_answer(&queue, &id, patience).await.map_err(problem)?;
     Ok(Json(Peeked {
-        messages: found.into_iter().map(|it| outgoing::peeked(it, broker.skew())).collect(),
+        messages: found.into_iter().map(|it| outgoing::peeked(it, broker.node.skew())).collect(),
     }))
 }
 
@@ -148,18 +158,19 @@ fn problem(error: RequestError) -> Problem {
             description = "The result. With `late` or `unknown`, nothing was stored."),
         (status = 404, description = "`queue-not-found`")))]
 async fn reply(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     caller: Caller,
     Json(request): Json<ReplyRequest>,
 ) -> Result<Json<Replied>, Problem> {
     let id = request.ack_id.parse().ok();
-    let message = incoming::reply(request, broker.limits())?;
-    broker.directory().queue(&queue)?;
+    let message = incoming::reply(request, &broker.limits)?;
+    broker.node.directory().queue(&queue)?;
     let Some(id) = id else {
         return Ok(Json(Replied { result: AckOutcome::Unknown, correlation_id: None }));
     };
-    let Some((outcome, asked)) = broker.reply(&queue, id, message, &caller).await? else {
+    let Some((outcome, asked)) = broker.request_reply.reply(&queue, id, message, &caller).await?
+    else {
         let detail = "the message is not a request: it has no reply-to and correlation-id \
             attributes; acknowledge it instead";
         return Err(Problem::new(Code::InvalidRequest, detail));

@@ -1,5 +1,6 @@
 //! Settings as the API spells them, checked and turned into what the machines keep, and back.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use api::broker::{
@@ -36,8 +37,9 @@ const MAX_CONDITIONS: usize = 32;
 pub(super) fn milliseconds(
     name: &str,
     seconds: Option<f64>,
-    (min, max): (f64, f64),
+    bounds: RangeInclusive<f64>,
 ) -> Result<Option<u64>, Problem> {
+    let (min, max) = bounds.into_inner();
     match seconds {
         None => Ok(None),
         Some(seconds) if (min..=max).contains(&seconds) => {
@@ -51,12 +53,12 @@ pub(super) fn milliseconds(
 
 /// The ack deadline of a request or a setting.
 pub(super) fn ack_timeout(seconds: Option<f64>) -> Result<Option<u64>, Problem> {
-    milliseconds("ack_deadline_seconds", seconds, (0.001, MAX_ACK_SECONDS))
+    milliseconds("ack_deadline_seconds", seconds, 0.001..=MAX_ACK_SECONDS)
 }
 
 /// How long a request waits.
 pub(super) fn wait(seconds: Option<f64>) -> Result<Duration, Problem> {
-    let wait = milliseconds("wait_seconds", seconds, (0.0, MAX_WAIT_SECONDS))?;
+    let wait = milliseconds("wait_seconds", seconds, 0.0..=MAX_WAIT_SECONDS)?;
     Ok(Duration::from_millis(wait.unwrap_or(0)))
 }
 
@@ -64,7 +66,8 @@ pub(super) fn wait(seconds: Option<f64>) -> Result<Duration, Problem> {
 pub(super) fn count(
     name: &str,
     given: Option<u32>,
-    (default, max): (u32, u32),
+    default: u32,
+    max: u32,
 ) -> Result<usize, Problem> {
     let count = given.unwrap_or(default);
     if (1..=max).contains(&count) {
@@ -97,7 +100,7 @@ pub(super) fn replicas(replicas: Option<u32>) -> Result<Option<u8>, Problem> {
 /// When old messages go.
 pub(super) fn retention(spec: Retention) -> Result<config::Retention, Problem> {
     let seconds = spec.seconds.map(|seconds| seconds as f64);
-    let age_ms = milliseconds("retention.seconds", seconds, (1.0, MAX_SECONDS))?;
+    let age_ms = milliseconds("retention.seconds", seconds, 1.0..=MAX_SECONDS)?;
     if spec.bytes == Some(0) {
         return Err(invalid("retention.bytes must be at least 1; use null for no limit"));
     }
@@ -172,8 +175,8 @@ pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
         spec.retry,
         dead_letter.is_some(),
     )?;
-    let ttl = milliseconds("message_ttl_seconds", spec.message_ttl_seconds, (0.001, MAX_SECONDS));
-    let window = (0.0, MAX_DEDUP_SECONDS);
+    let ttl = milliseconds("message_ttl_seconds", spec.message_ttl_seconds, 0.001..=MAX_SECONDS);
+    let window = 0.0..=MAX_DEDUP_SECONDS;
     let window = milliseconds("dedup_window_seconds", spec.dedup_window_seconds, window)?;
     if spec.max_in_flight == Some(0) {
         return Err(invalid("max_in_flight must be at least 1; use null for no limit"));

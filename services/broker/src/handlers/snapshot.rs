@@ -1,5 +1,7 @@
 //! `GET /v1/snapshot`: a backup of the whole cluster.
 
+use std::sync::Arc;
+
 use api::broker::{BACKUP_MISSING, BACKUP_STALE, SNAPSHOT};
 use api::problem::Code;
 use axum::Router;
@@ -23,7 +25,7 @@ pub(crate) const BOUNDS: &[(&str, Own)] = &[(SNAPSHOT, Own::Time)];
 #[openapi(paths(snapshot))]
 pub(super) struct Api;
 
-pub(super) fn router() -> Router<Broker> {
+pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(SNAPSHOT, get(snapshot))
 }
 
@@ -54,11 +56,11 @@ struct SnapshotParams {
         (status = 503, description = "`no-leader` or `unavailable`: the catalog or another group \
             has no quorum. `overloaded`: this broker is already streaming 4 backups.")))]
 async fn snapshot(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Query(SnapshotParams { stale }): Query<SnapshotParams>,
 ) -> Result<Response, Problem> {
     let freshness = if stale { Freshness::AllowStale } else { Freshness::Current };
-    let download = broker.back_up(freshness).await?;
+    let download = broker.backups.back_up(freshness).await?;
     let summary = &download.summary;
     let standard = [
         (CONTENT_TYPE, "application/octet-stream"),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use api::broker::SUBJECTS;
 use api::problem::Code;
@@ -29,7 +30,7 @@ const ID_PARTITIONS: usize = 256;
 /// The id where no topic matches yet.
 const NOTHING: &str = "-";
 
-pub(super) fn router() -> Router<Broker> {
+pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(SUBJECTS, get(listen))
 }
 
@@ -66,7 +67,7 @@ struct SubjectsQuery {
         (status = 200, content_type = "text/event-stream",
             description = "A live stream of messages.")))]
 async fn listen(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Query(query): Query<SubjectsQuery>,
     request: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -79,7 +80,7 @@ async fn listen(
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
     let known = sse::last_event_id(&request).map(known).transpose()?;
-    let listener = broker.listen(pattern, known.as_ref(), from).await?;
+    let listener = broker.topics.listen(pattern, known.as_ref(), from).await?;
     let begin = has_ids(&listener).then(|| sse::begins_at(id(listener.positions())));
     let pieces = stream::unfold(Some((listener, query.limit)), |state| async {
         let (mut listener, left) = state?;
@@ -96,7 +97,7 @@ async fn listen(
         let more = (left != Some(0)).then_some((listener, left));
         Some((stream::iter(pieces), more))
     });
-    Ok(sse::response(stream::iter(begin).chain(pieces.flatten()), broker.draining()))
+    Ok(sse::response(stream::iter(begin).chain(pieces.flatten()), &broker.node.draining))
 }
 
 /// The messages with the name of their topic, and ids where those are not too long.

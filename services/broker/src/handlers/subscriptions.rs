@@ -1,5 +1,7 @@
 //! Subscriptions: create, change, look, seek, delete.
 
+use std::sync::Arc;
+
 use api::broker::{
     SEEK, SUBSCRIPTION, SUBSCRIPTIONS, SeekRequest, Sought, SubscriptionList, SubscriptionSpec,
     SubscriptionStats, SubscriptionView,
@@ -20,7 +22,7 @@ use super::{age_seconds, created, position, settings, webhooks};
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
 
-pub(super) fn router() -> Router<Broker> {
+pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
         .route(SUBSCRIPTIONS, get(list))
         .route(SUBSCRIPTION, put_method(put).get(show).delete(delete))
@@ -44,7 +46,7 @@ pub(super) fn router() -> Router<Broker> {
             description = "The subscription existed and now has these settings."),
         (status = 404, description = "`topic-not-found`")))]
 async fn put(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     caller: Caller,
     spec: Option<Json<SubscriptionSpec>>,
@@ -53,7 +55,7 @@ async fn put(
     let Json(spec) = spec.unwrap_or_default();
     let new = NewSettings::validate(&broker, &caller, spec)?;
     let secret = new.generated_secret();
-    let changed = broker.change(new.into_command(topic.clone(), name.clone())).await?;
+    let changed = broker.catalog.change(new.into_command(topic.clone(), name.clone())).await?;
     let view = view_with_secret(&broker, &topic, &name, secret).await?;
     Ok((created(changed), Json(view)))
 }
@@ -69,10 +71,10 @@ async fn put(
         (status = 200, body = SubscriptionView, description = "The subscription."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn show(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
 ) -> Result<Json<SubscriptionView>, Problem> {
-    describe(&broker, &*broker.directory().topic(&topic)?, &name).await.map(Json)
+    describe(&broker, &*broker.node.directory().topic(&topic)?, &name).await.map(Json)
 }
 
 /// List the subscriptions of a topic
@@ -83,10 +85,10 @@ async fn show(
             description = "The subscriptions, ordered by name."),
         (status = 404, description = "`topic-not-found`")))]
 async fn list(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
 ) -> Result<Json<SubscriptionList>, Problem> {
-    let topic = broker.listed()?.topic(&topic)?;
+    let topic = broker.node.complete_directory()?.topic(&topic)?;
     let mut subscriptions = Vec::new();
     for name in topic.subscriptions.keys() {
         subscriptions.push(describe(&broker, &topic, name).await?);
@@ -105,10 +107,10 @@ async fn list(
         (status = 204, description = "The subscription was deleted."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn delete(
-    State(broker): State<Broker>,
-    Path(names): Path<(Name, Name)>,
+    State(broker): State<Arc<Broker>>,
+    Path((topic, name)): Path<(Name, Name)>,
 ) -> Result<StatusCode, Problem> {
-    broker.delete_subscription(names).await?;
+    broker.catalog.delete_subscription(topic, name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -125,12 +127,12 @@ async fn delete(
         (status = 200, body = Sought, description = "The new positions."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn seek(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     Json(request): Json<SeekRequest>,
 ) -> Result<Json<Sought>, Problem> {
     let to = position::from(&request.to)?;
-    let positions = broker.seek((&topic, &name), &to).await?;
+    let positions = broker.subscriptions.seek(&topic, &name, &to).await?;
     Ok(Json(Sought { positions }))
 }
 
@@ -173,7 +175,7 @@ pub(super) async fn view_with_secret(
     name: &Name,
     generated: Option<Secret>,
 ) -> Result<SubscriptionView, Problem> {
-    let topic = broker.directory().topic(topic)?;
+    let topic = broker.node.directory().topic(topic)?;
     let mut view = describe(broker, &topic, name).await?;
     if let Some(secret) = generated {
         webhooks::show_new(&mut view, &*topic.subscription(name)?, &secret);
@@ -187,22 +189,23 @@ pub(super) async fn describe(
     name: &Name,
 ) -> Result<SubscriptionView, Problem> {
     let subscription = topic.subscription(name)?;
-    let stats = broker.subscription_stats(topic, name).await?;
+    let stats = broker.subscriptions.subscription_stats(topic, name).await?;
     Ok(SubscriptionView {
         topic: topic.name.to_string(),
         name: name.to_string(),
         config: settings::shown_subscription(&subscription.entry),
-        created_at: broker.timestamp(subscription.entry.created_ms),
+        created_at: broker.node.timestamp(subscription.entry.created_ms),
         push_paused: subscription
             .entry
             .push
             .as_ref()
             .and_then(|it| webhooks::shown_pause(broker, it)),
         push_failing: broker
+            .webhooks
             .push_failing(topic, &subscription)
             .await
             .map(|it| webhooks::shown_failing(broker, it)),
-        paused: broker.delivery_pauses(topic, &subscription).await,
+        paused: broker.webhooks.delivery_pauses(topic, &subscription).await,
         stats: SubscriptionStats {
             lag: stats.lag,
             in_flight: stats.depth.in_flight,

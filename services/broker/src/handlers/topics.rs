@@ -1,5 +1,7 @@
 //! Topics: create, change, look, delete.
 
+use std::sync::Arc;
+
 use api::broker::{PartitionView, TOPIC, TOPICS, TopicList, TopicSpec, TopicView};
 use axum::Router;
 use axum::extract::State;
@@ -15,7 +17,7 @@ use super::{age_seconds, created, settings};
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
 
-pub(super) fn router() -> Router<Broker> {
+pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(TOPICS, get(list)).route(TOPIC, put_method(put).get(show).delete(delete))
 }
 
@@ -35,13 +37,13 @@ pub(super) fn router() -> Router<Broker> {
         (status = 409, description = "`conflict`: partitions cannot be removed, and compaction is \
             fixed at creation.")))]
 async fn put(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
     spec: Option<Json<TopicSpec>>,
 ) -> Result<(StatusCode, Json<TopicView>), Problem> {
     settings::plain(&topic)?;
     let Json(spec) = spec.unwrap_or_default();
-    let changed = broker.change(command(&broker, topic.clone(), &spec)?).await?;
+    let changed = broker.catalog.change(command(&broker, topic.clone(), &spec)?).await?;
     Ok((created(changed), Json(view(&broker, &topic).await?)))
 }
 
@@ -54,7 +56,7 @@ async fn put(
         (status = 200, body = TopicView, description = "The topic."),
         (status = 404, description = "`topic-not-found`")))]
 async fn show(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
 ) -> Result<Json<TopicView>, Problem> {
     view(&broker, &topic).await.map(Json)
@@ -66,9 +68,9 @@ async fn show(
         (status = 200, body = TopicList, description = "All topics, ordered by name."),
         (status = 503,
             description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
-async fn list(State(broker): State<Broker>) -> Result<Json<TopicList>, Problem> {
+async fn list(State(broker): State<Arc<Broker>>) -> Result<Json<TopicList>, Problem> {
     let mut topics = Vec::new();
-    for topic in broker.listed()?.topics.values() {
+    for topic in broker.node.complete_directory()?.topics.values() {
         topics.push(describe(&broker, topic).await?);
     }
     Ok(Json(TopicList { topics }))
@@ -83,10 +85,10 @@ async fn list(State(broker): State<Broker>) -> Result<Json<TopicList>, Problem> 
         (status = 204, description = "The topic was deleted."),
         (status = 404, description = "`topic-not-found`")))]
 async fn delete(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
 ) -> Result<StatusCode, Problem> {
-    broker.delete_topic(topic).await?;
+    broker.catalog.delete_topic(topic).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -96,7 +98,7 @@ pub(super) fn command(
     name: Name,
     spec: &TopicSpec,
 ) -> Result<CatalogCommand, Problem> {
-    let copies = broker.replica_request(settings::replicas(spec.replicas)?);
+    let copies = broker.catalog.replica_request(settings::replicas(spec.replicas)?);
     let (partitions, retention) = (spec.partitions, settings::retention(spec.retention)?);
     Ok(match spec.compact_by_key {
         None => CatalogCommand::PutTopic { name, partitions, retention, copies },
@@ -107,15 +109,15 @@ pub(super) fn command(
 }
 
 pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicView, Problem> {
-    let topic = broker.directory().topic(topic)?;
+    let topic = broker.node.directory().topic(topic)?;
     let mut view = describe(broker, &topic).await?;
     view.placement = places(broker, topic.partitions.iter().map(|one| one.port.id)).await?;
-    view.oldest_age_seconds = age_seconds(broker, broker.oldest_ms(&topic).await);
+    view.oldest_age_seconds = age_seconds(broker, broker.topics.oldest_ms(&topic).await);
     Ok(view)
 }
 
 async fn describe(broker: &Broker, topic: &TopicHandle) -> Result<TopicView, Problem> {
-    let partitions = broker.topic_stats(topic).await?;
+    let partitions = broker.topics.topic_stats(topic).await?;
     let stats = (0..).zip(&partitions).map(|(partition, stats)| PartitionView {
         partition,
         earliest: stats.earliest,
@@ -130,7 +132,7 @@ async fn describe(broker: &Broker, topic: &TopicHandle) -> Result<TopicView, Pro
         replicas: topic.entry.replicas.into(),
         retention: settings::shown_retention(topic.entry.retention),
         compact_by_key: topic.entry.compacted,
-        created_at: broker.timestamp(topic.entry.created_ms),
+        created_at: broker.node.timestamp(topic.entry.created_ms),
         subscriptions: topic.subscriptions.keys().map(Name::to_string).collect(),
         messages: partition_stats.iter().map(|stats| stats.messages).sum(),
         bytes: partition_stats.iter().map(|stats| stats.bytes).sum(),

@@ -1,5 +1,7 @@
 //! Webhooks of subscriptions: as they are asked for and shown, and what is done to them.
 
+use std::sync::Arc;
+
 use api::broker::{
     PUSH_RESUME, PUSH_ROTATE, PUSH_TEST, PushFailing, PushFormat, PushPaused, PushSpec, PushTested,
     RotateSecretRequest, RotatedSecret, SubscriptionView,
@@ -22,14 +24,15 @@ use crate::directory::SubscriptionHandle;
 use crate::error::AdminError;
 use crate::webhooks::Failing;
 
-/// Most calls at a time that may be asked for, and as many as there are if nothing is.
-const IN_FLIGHT: (u32, u32) = (32, 1_000);
-/// How long a call may take, in seconds.
-const TIMEOUT: (f64, f64) = (0.1, 300.0);
-/// How long a former secret signs, in seconds: at most, and if nothing is said.
-const KEEP: (f64, f64) = (7.0 * 86_400.0, 86_400.0);
+const DEFAULT_IN_FLIGHT: u32 = 32;
+const MAX_IN_FLIGHT: u32 = 1_000;
+/// Bounds of `push.timeout_seconds`.
+const TIMEOUT_SECONDS: std::ops::RangeInclusive<f64> = 0.1..=300.0;
+/// Default time for which the previous secret still signs after a rotation.
+const DEFAULT_KEEP_SECONDS: f64 = 86_400.0;
+const MAX_KEEP_SECONDS: f64 = 7.0 * 86_400.0;
 
-pub(super) fn router() -> Router<Broker> {
+pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
         .route(PUSH_RESUME, post(resume))
         .route(PUSH_ROTATE, post(rotate))
@@ -50,12 +53,12 @@ pub(super) fn router() -> Router<Broker> {
         (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
         (status = 409, description = "`conflict`: the subscription has no webhook.")))]
 async fn resume(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
 ) -> Result<Json<SubscriptionView>, Problem> {
     let (_, push) = pushing(&broker, &topic, &name)?;
-    broker.pause_push((topic.clone(), name.clone()), push.url, None).await?;
-    describe(&broker, &*broker.directory().topic(&topic)?, &name).await.map(Json)
+    broker.catalog.pause_push(topic.clone(), name.clone(), push.url, None).await?;
+    describe(&broker, &*broker.node.directory().topic(&topic)?, &name).await.map(Json)
 }
 
 /// Rotate a webhook secret
@@ -73,17 +76,18 @@ async fn resume(
         (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
         (status = 409, description = "`conflict`: the subscription has no webhook.")))]
 async fn rotate(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     request: Option<Json<RotateSecretRequest>>,
 ) -> Result<Json<RotatedSecret>, Problem> {
     let Json(RotateSecretRequest { secret, keep_seconds }) = request.unwrap_or_default();
     pushing(&broker, &topic, &name)?;
     let (secret, _) = secret_of(secret.as_deref())?;
-    let keep_seconds = Some(keep_seconds.unwrap_or(KEEP.1));
-    let keep_ms = milliseconds("keep_seconds", keep_seconds, (0.0, KEEP.0))?.unwrap_or_default();
-    broker.rotate_secret((topic, name), secret.clone(), keep_ms).await?;
-    let former_until = broker.timestamp(broker.now_ms().saturating_add(keep_ms));
+    let keep_seconds = Some(keep_seconds.unwrap_or(DEFAULT_KEEP_SECONDS));
+    let keep_ms =
+        milliseconds("keep_seconds", keep_seconds, 0.0..=MAX_KEEP_SECONDS)?.unwrap_or_default();
+    broker.catalog.rotate_secret(topic, name, secret.clone(), keep_ms).await?;
+    let former_until = broker.node.timestamp(broker.node.now_ms().saturating_add(keep_ms));
     Ok(Json(RotatedSecret { secret: sign::show(&secret.0), former_until }))
 }
 
@@ -100,12 +104,12 @@ async fn rotate(
         (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
         (status = 409, description = "`conflict`: the subscription has no webhook.")))]
 async fn test(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
 ) -> Result<Json<PushTested>, Problem> {
     pushing(&broker, &topic, &name)?;
-    let subscription = broker.directory().topic(&topic)?.subscription(&name)?;
-    match broker.test_push(&subscription).await {
+    let subscription = broker.node.directory().topic(&topic)?.subscription(&name)?;
+    match broker.webhooks.test_push(&subscription).await {
         Some(tested) => {
             let crate::webhooks::Tested { delivered, status, detail } = tested;
             Ok(Json(PushTested { delivered, status, detail }))
@@ -119,8 +123,8 @@ fn pushing(
     broker: &Broker,
     topic: &Name,
     name: &Name,
-) -> Result<(std::sync::Arc<SubscriptionHandle>, Push), Problem> {
-    let subscription = broker.directory().topic(topic)?.subscription(name)?;
+) -> Result<(Arc<SubscriptionHandle>, Push), Problem> {
+    let subscription = broker.node.directory().topic(topic)?.subscription(name)?;
     let push = subscription.entry.push.clone();
     let push = push.ok_or_else(|| refused(topic.clone(), name.clone()))?;
     Ok((subscription, push))
@@ -135,9 +139,14 @@ pub(super) fn asked(broker: &Broker, spec: PushSpec) -> Result<NewPush, Problem>
     let PushSpec { url, secret, format, max_in_flight, timeout_seconds } = spec;
     check_url(broker, &url)?;
     let (secret, is_drawn) = secret_of(secret.as_deref())?;
-    let in_flight = super::settings::count("push.max_in_flight", max_in_flight, IN_FLIGHT)?;
-    let timeout = milliseconds("push.timeout_seconds", timeout_seconds, TIMEOUT)?;
-    let default = broker.limits().webhooks.timeout_seconds * 1_000;
+    let in_flight = super::settings::count(
+        "push.max_in_flight",
+        max_in_flight,
+        DEFAULT_IN_FLIGHT,
+        MAX_IN_FLIGHT,
+    )?;
+    let timeout = milliseconds("push.timeout_seconds", timeout_seconds, TIMEOUT_SECONDS)?;
+    let default = broker.limits.webhooks.timeout_seconds * 1_000;
     Ok(NewPush {
         url,
         secret,
@@ -174,7 +183,7 @@ fn check_url(broker: &Broker, text: &str) -> Result<(), Problem> {
              signature",
         ));
     }
-    broker.shared.pushing.caller.check(&url).map_err(|forbidden| {
+    broker.webhooks.caller.check(&url).map_err(|forbidden| {
         invalid(format!(
             "push.url: {forbidden}; set broker.webhooks.allow_private to allow private addresses"
         ))
@@ -209,15 +218,15 @@ pub(super) fn shown(push: &Push) -> PushSpec {
 
 pub(super) fn shown_pause(broker: &Broker, push: &Push) -> Option<PushPaused> {
     let (reason, since) = push.paused.as_ref()?;
-    Some(PushPaused { reason: reason.clone(), since: broker.timestamp(*since) })
+    Some(PushPaused { reason: reason.clone(), since: broker.node.timestamp(*since) })
 }
 
 pub(super) fn shown_failing(broker: &Broker, failing: Failing) -> PushFailing {
     let Failing { reason, since_ms, next_ms, .. } = failing;
     PushFailing {
         reason,
-        since: broker.timestamp(since_ms),
-        next_try: next_ms.map(|ms| broker.timestamp(ms)),
+        since: broker.node.timestamp(since_ms),
+        next_try: next_ms.map(|ms| broker.node.timestamp(ms)),
     }
 }
 

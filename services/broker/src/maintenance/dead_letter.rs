@@ -14,11 +14,10 @@ use messaging::partition::PartitionCommand;
 use messaging::queue::{self, Outgoing, QueueCommand, Source, Stored};
 use messaging::subscription::{self, Settle};
 
-use crate::broker::Broker;
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::MessageError;
 use crate::queues::send::{self, Fitted, Moved};
-use crate::route::{At, propose_leading};
+use crate::route::{At, OnFullDisk, Router, propose_leading};
 use crate::storage::log::{self, Places, RedrivenMessages, Want};
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace;
@@ -32,12 +31,12 @@ pub(crate) async fn give_up_jobs(
     doomed: &[(Doomed, Stored)],
     target: Option<&Name>,
 ) -> Result<(), MessageError> {
-    let At { broker, handle: queue, group, .. } = at;
+    let At { router, handle: queue, group, .. } = at;
     let term = at.term()?;
     let mut full = None;
     if let Some(target) = target {
         let stored: Vec<_> = doomed.iter().map(|(_, stored)| stored).collect();
-        let records = log::stored(group, &stored, &broker.shared.recent).await?;
+        let records = log::stored(group, &stored, &router.node.entry_cache).await?;
         let moves = doomed.iter().zip(records).map(|((doomed, stored), record)| Move {
             doomed: doomed.clone(),
             record,
@@ -47,7 +46,7 @@ pub(crate) async fn give_up_jobs(
             priority: stored.priority,
             group: stored.group,
         });
-        full = store(broker, target, moves.collect()).await?;
+        full = store(router, target, moves.collect()).await?;
     }
     let doomed: Vec<_> = doomed.iter().map(|(doomed, _)| doomed).collect();
     let doomed = &doomed[..moved(&doomed, full.as_ref())];
@@ -63,8 +62,8 @@ pub(crate) async fn give_up_jobs(
         let items = doomed.iter().filter(|doomed| doomed.reason == reason);
         let items: Vec<_> = items.map(|doomed| (doomed.id, doomed.attempts)).collect();
         if !items.is_empty() {
-            let settle = broker.payload(&QueueCommand::Settle { why, items });
-            propose_leading(group, term, (settle, true)).await?;
+            let settle = router.node.payload(&QueueCommand::Settle { why, items });
+            propose_leading(group, term, settle, OnFullDisk::Allow).await?;
         }
     }
     full.map_or(Ok(()), |full| Err(full.error))
@@ -80,7 +79,7 @@ pub(crate) struct Messages<'a> {
 
 impl Messages<'_> {
     pub(crate) async fn give_up(&self, target: Option<&Name>) -> Result<(), MessageError> {
-        let At { broker, handle: partition, group, .. } = self.at;
+        let At { router, handle: partition, group, .. } = self.at;
         let term = self.at.term()?;
         let (id, name, generation) = self.subscription;
         let mut full = None;
@@ -96,7 +95,7 @@ impl Messages<'_> {
                 group: None,
                 doomed,
             });
-            full = store(broker, target, moves.collect()).await?;
+            full = store(router, target, moves.collect()).await?;
         }
         let why = match target {
             Some(_) => subscription::Why::DeadLettered,
@@ -107,9 +106,9 @@ impl Messages<'_> {
         if !doomed.is_empty() {
             let items = doomed.iter().map(|doomed| (doomed.id, doomed.attempts)).collect();
             let settle = Settle { generation, why, items };
-            let settle = broker.payload(&PartitionCommand::Settle { id, settle });
-            propose_leading(group, term, (settle, true)).await?;
-            let topic = partition.topic_in(&broker.directory()).filter(|_| target.is_some());
+            let settle = router.node.payload(&PartitionCommand::Settle { id, settle });
+            propose_leading(group, term, settle, OnFullDisk::Allow).await?;
+            let topic = partition.topic_in(&router.node.directory()).filter(|_| target.is_some());
             if let Some(subscription) = topic.and_then(|topic| topic.subscription(name).ok()) {
                 subscription.metrics.dead_lettered(doomed.len() as u64);
             }
@@ -174,19 +173,19 @@ fn moved(doomed: &[&Doomed], full: Option<&Full>) -> usize {
 
 /// Stores messages in a dead-letter queue, each once.
 async fn store(
-    broker: &Broker,
+    router: &Arc<Router>,
     target: &Name,
     moves: Vec<Move>,
 ) -> Result<Option<Full>, MessageError> {
     let Some(first) = moves.first() else { return Ok(None) };
-    let target = broker.directory().queue(target)?;
+    let target = router.node.directory().queue(target)?;
     // A full queue is retried indefinitely, so only the first failed attempt starts a trace.
     let is_retry = target.port.dead_letter_error.borrow().is_some();
     let envelopes = moves.iter().map(|one| &one.record.envelope);
     let describe = || trace::dead_letter(&first.source, &target.name, envelopes);
     let span =
         if is_retry { OperationSpan::child(describe) } else { OperationSpan::start(describe()) };
-    let stored = span.instrument(append(broker, &target, moves)).await;
+    let stored = span.instrument(append(router, &target, moves)).await;
     let error = match &stored {
         Ok(None) => None,
         Ok(Some(Full { error, .. })) | Err(error) => Some(error),
@@ -200,12 +199,12 @@ async fn store(
 }
 
 async fn append(
-    broker: &Broker,
+    router: &Arc<Router>,
     target: &Arc<QueueHandle>,
     moves: Vec<Move>,
 ) -> Result<Option<Full>, MessageError> {
     let ids: Vec<u64> = moves.iter().map(|one| one.doomed.id).collect();
-    let now = broker.now_ms();
+    let now = router.node.now_ms();
     let max_priority = target.entry.config.max_priority;
     let moved = moves.into_iter().map(|moved| {
         let Record { mut envelope, body } = moved.record;
@@ -234,6 +233,6 @@ async fn append(
         Moved { record: Record { envelope, body }, outgoing }
     });
     let moved: Vec<_> = moved.collect();
-    let Fitted { count, full } = send::store_moved(broker, target, &moved).await?;
+    let Fitted { count, full } = send::store_moved(router, target, &moved).await?;
     Ok(full.map(|error| Full { from: ids[count], error }))
 }

@@ -1,6 +1,53 @@
-//! Queues.
+//! x
 
 pub(crate) mod access;
+pub(crate) mod peek;
 pub(crate) mod receive;
 pub(crate) mod redrive;
 pub(crate) mod send;
+pub(crate) mod settle;
+pub(crate) mod stats;
+
+use std::sync::Arc;
+
+use chassis::config::Correlation;
+use messaging::ids::Name;
+use messaging::queue::{QueueCommand, QueueReply};
+
+use crate::error::{LogError, MessageError};
+use crate::node::Node;
+use crate::route::served_by::RequestScope;
+use crate::route::{OnFullDisk, Router};
+
+/// The operations on the messages of queues.
+#[derive(Clone)]
+pub(crate) struct Queues {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    /// The way in which a delivery's span refers to the trace of its publisher.
+    correlation: Correlation,
+}
+
+impl Queues {
+    pub(crate) fn new(router: &Arc<Router>, correlation: Correlation) -> Self {
+        Self { node: router.node.clone(), router: router.clone(), correlation }
+    }
+
+    /// Removes every message of a queue.
+    pub(crate) async fn purge(&self, queue: &Name) -> Result<u64, MessageError> {
+        let queue = self.node.directory().queue(queue)?;
+        match self
+            .router
+            .propose(
+                &queue,
+                self.node.payload(&QueueCommand::Purge),
+                OnFullDisk::Allow,
+                RequestScope,
+            )
+            .await?
+        {
+            QueueReply::Purged(removed) => Ok(removed),
+            _ => Err(LogError::Misunderstood.into()),
+        }
+    }
+}

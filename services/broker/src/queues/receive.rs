@@ -9,29 +9,15 @@ use messaging::ids::{Epoch, Name};
 use messaging::queue::{Receipt, Received};
 use serde::{Deserialize, Serialize};
 
-use crate::broker::Broker;
+use super::Queues;
 use crate::delivery::guard::Handed;
-use crate::delivery::long_poll::{Looked, Patience, Source};
-use crate::directory::QueueHandle;
+use crate::delivery::long_poll::{self, Ask, Looked, Patience, Source};
+use crate::directory::{Moment, QueueHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::{At, By, Kind, Moment, Op};
+use crate::route::{At, By, Kind, Op};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
 use crate::trace::{self, Destination};
-
-/// Bytes of messages that one answer holds; one message is always answered.
-pub(crate) const MAX_ANSWER_BYTES: u64 = 8 << 20;
-
-/// What a consumer asks for.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ask {
-    /// Most messages.
-    pub max: usize,
-    /// How long they are the consumer's; absent: as the queue or subscription says.
-    pub ack_timeout_ms: Option<u64>,
-    /// How long to wait for the first.
-    pub patience: Patience,
-}
 
 /// A message of a queue, handed to a consumer.
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,25 +30,26 @@ pub(crate) struct Job {
     pub record: Record,
 }
 
-impl Broker {
+impl Queues {
     /// Takes up to `max` messages. None, when there are none until patience ends.
     pub(crate) async fn receive(&self, queue: &Name, ask: Ask) -> Result<Vec<Job>, MessageError> {
-        let queue = self.directory().queue(queue)?;
+        let queue = self.node.directory().queue(queue)?;
         let from = Destination::named(&queue.name);
         let mut span = trace::receive(from);
         let Ask { max, ack_timeout_ms, patience } = ask;
-        let receive = |wait_ms| self.run(&queue, Receive { max, ack_timeout_ms, wait_ms });
-        let mut received =
-            span.instrument(self.patiently(&queue.port.gone, patience, receive)).await;
+        let receive = |wait_ms| self.router.run(&queue, Receive { max, ack_timeout_ms, wait_ms });
+        let mut received = span
+            .instrument(long_poll::poll_remote(&self.node, &queue.port.gone, patience, receive))
+            .await;
         if matches!(received, Err(MessageError::Log(..)))
-            && let Err(deleted) = self.directory().queue(&queue.name)
+            && let Err(deleted) = self.node.directory().queue(&queue.name)
         {
             // The queue was deleted during the wait, so a retry would not help.
             received = Err(deleted.into());
         }
         if let Ok(jobs) = &received {
             let envelopes = jobs.iter().map(|job: &Job| &job.record.envelope);
-            trace::received(&mut span, self.shared.correlation, from, envelopes);
+            trace::received(&mut span, self.correlation, from, envelopes);
         }
         trace::finish(span, &received);
         received
@@ -85,10 +72,10 @@ impl Op for Receive {
     type Answer = Vec<Job>;
 
     async fn run(self, at: At<QueueHandle>) -> Result<Vec<Job>, MessageError> {
-        let (broker, line) = (at.broker.clone(), at.handle.line.clone());
+        let (router, line) = (at.router.clone(), at.handle.line.clone());
         let patience = Patience { wait: Duration::from_millis(self.wait_ms), deadline: None };
         let source = QueueSource { at, ask: self, seen: Moment::default() };
-        broker.wait_for(&line, source, patience).await
+        long_poll::poll_local(&router.node, &line, source, patience).await
     }
 
     fn wait_ms(&self) -> u64 {
@@ -106,9 +93,9 @@ impl Source for QueueSource {
     type Message = Job;
 
     async fn take(&mut self) -> Result<Looked<Job>, MessageError> {
-        let At { broker, handle: queue, group, .. } = &self.at;
+        let At { router, handle: queue, group, .. } = &self.at;
         self.seen = queue.port.moment(group);
-        let begun = broker.shared.clock.now();
+        let begun = router.node.clock.now();
         let (received, handed) = self.hand_out().await?;
         if received.receipts.is_empty() {
             return Ok(Looked { messages: Vec::new(), next_due: received.next_due });
@@ -116,7 +103,7 @@ impl Source for QueueSource {
         let fits = log::reserve_fitting(&received.receipts, |receipt| receipt.stored.size.total())?;
         let receipts = &received.receipts[..fits];
         let stored: Vec<_> = receipts.iter().map(|receipt| &receipt.stored).collect();
-        let records = log::stored(group, &stored, &broker.shared.recent);
+        let records = log::stored(group, &stored, &router.node.entry_cache);
         let (records, confirmed) = tokio::join!(records, self.at.confirm());
         confirmed?;
         let records = records?;
@@ -129,7 +116,7 @@ impl Source for QueueSource {
         });
         let jobs: Vec<_> = jobs.collect();
         handed.deliver(jobs.len());
-        let took = broker.shared.clock.now() - begun;
+        let took = router.node.clock.now() - begun;
         queue.metrics.consumed(jobs.len() as u64, took);
         Ok(Looked { messages: jobs, next_due: None })
     }
@@ -143,7 +130,7 @@ impl QueueSource {
     /// Takes messages. A consumer that leaves drops what is handed here, and it goes back.
     async fn hand_out(&self) -> Result<(Received, Handed<Epoch, QueueMachine>), LogError> {
         let Receive { max, ack_timeout_ms, .. } = self.ask;
-        let now = self.at.broker.now_ms();
+        let now = self.at.node().now_ms();
         let (returned, port) = (self.at.handle.returned.clone(), self.at.handle.port.clone());
         let take = move |machine: &mut QueueMachine| {
             let received = machine.0.receive(now, max, ack_timeout_ms)?;
@@ -153,21 +140,4 @@ impl QueueSource {
         };
         Ok(self.at.group.local(take).await??)
     }
-}
-
-/// The size of a message's body and attributes.
-pub(crate) fn record_bytes(record: &Record) -> u64 {
-    let attributes =
-        record.envelope.attributes.iter().map(|(name, value)| name.len() + value.len());
-    (record.body.len() + attributes.sum::<usize>()) as u64
-}
-
-/// How many messages fit into one answer.
-pub(crate) fn fitting(sizes: impl Iterator<Item = u64>) -> usize {
-    let mut total = 0;
-    let fits = sizes.take_while(|size| {
-        total += size;
-        total <= MAX_ANSWER_BYTES
-    });
-    fits.count().max(1)
 }

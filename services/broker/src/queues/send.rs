@@ -2,34 +2,20 @@
 
 use std::sync::Arc;
 
+use api::broker::WouldSend;
 use bytes::Bytes;
 use messaging::config::QueueConfig;
 use messaging::frame::{self, Record, Records};
 use messaging::ids::{Name, stable_hash};
 use messaging::queue::{Outgoing, QueueCommand, QueueReply, Refused, SendReply};
 
-use crate::broker::Broker;
+use super::Queues;
 use crate::directory::QueueHandle;
-use crate::encoding::message::{Creator, NewMessage};
+use crate::encoding::message::{Creator, NewJob};
 use crate::error::{LogError, MessageError};
+use crate::route::served_by::RequestScope;
+use crate::route::{Deduplication, Router};
 use crate::trace;
-
-/// A message for a queue. The key of `message` is its group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NewJob {
-    /// The message itself.
-    pub message: NewMessage,
-    /// Higher goes first.
-    pub priority: u8,
-    /// Not before this much later; absent: as the queue says.
-    pub delay_ms: Option<u64>,
-    /// Not from this much later on.
-    pub ttl_ms: Option<u64>,
-    /// Stored once within the queue's window.
-    pub dedup_id: Option<String>,
-    /// What it answers.
-    pub correlation_id: Option<String>,
-}
 
 /// A batch for one queue.
 #[derive(Debug, Default)]
@@ -40,31 +26,33 @@ pub(crate) struct Batch {
     pub idempotency_key: Option<String>,
 }
 
-impl Broker {
+impl Queues {
     /// Stores a batch. Answers once all of it is on disk.
     pub(crate) async fn send(
         &self,
         queue: &Name,
         batch: Batch,
     ) -> Result<(Vec<SendReply>, Creator), MessageError> {
-        let begun = self.shared.clock.now();
-        let queue = self.directory().queue(queue)?;
+        let begun = self.node.clock.now();
+        let queue = self.node.directory().queue(queue)?;
         let Batch { jobs, idempotency_key } = batch;
-        jobs.iter().try_for_each(|job| queue.check_deliverable(job))?;
+        jobs.iter().try_for_each(|job| check_deliverable(&queue, job))?;
         let mut span = trace::publish(&queue.name, jobs.iter().map(|job| &job.message));
         let creator = Creator::of(&span);
         let room = jobs.iter().map(|job| job.message.room()).sum();
         let mut records = Records::with_capacity(room);
         let messages = jobs.into_iter().map(|job| outgoing(job, &creator, &mut records)).collect();
-        let is_keyed = idempotency_key.is_some();
+        let deduplication =
+            if idempotency_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
         let command = QueueCommand::Send { idempotency_key, messages };
-        let payload = frame::encode(self.now_ms(), &command, &records);
-        let size = (records.sizes.len() as u64, records.len() as u64);
-        let result = span.instrument(propose(self, &queue, (payload, is_keyed))).await;
-        let result = result.map_err(|error| never(error, size, &queue.entry.config));
+        let payload = frame::encode(self.node.now_ms(), &command, &records);
+        let (count, bytes) = (records.sizes.len() as u64, records.len() as u64);
+        let result = span.instrument(propose(&self.router, &queue, payload, deduplication)).await;
+        let result =
+            result.map_err(|error| reject_oversized(error, count, bytes, &queue.entry.config));
         if let Ok(stored) = &result {
             let new = stored.iter().filter(|reply| !reply.duplicate).count() as u64;
-            queue.metrics.sent(new, self.shared.clock.now() - begun);
+            queue.metrics.sent(new, self.node.clock.now() - begun);
             if let (Some(span), [one]) = (span.recorded(), &stored[..]) {
                 span.set("messaging.message.id", one.id.0.to_string());
             }
@@ -72,18 +60,42 @@ impl Broker {
         trace::finish(span, &result);
         Ok((result?, creator))
     }
-}
 
-impl QueueHandle {
-    /// Rejects a message that would expire before it is due.
-    pub(crate) fn check_deliverable(&self, job: &NewJob) -> Result<(), MessageError> {
-        let checked = self.entry.config.check_deliverable(job.delay_ms, job.ttl_ms);
-        checked.map_err(|cause| MessageError::Undeliverable { queue: self.name.clone(), cause })
+    /// What would become of these messages of one request. Whether there is room for them shows only
+    /// when they come.
+    pub(crate) fn would_send(
+        &self,
+        queue: &Name,
+        jobs: &[NewJob],
+    ) -> Result<WouldSend, MessageError> {
+        let queue = self.node.directory().queue(queue)?;
+        jobs.iter().try_for_each(|job| check_deliverable(&queue, job))?;
+        let max = queue.entry.config.max_priority;
+        if let Some(NewJob { priority, .. }) = jobs.iter().find(|job| job.priority > max) {
+            return Err(MessageError::Priority(Refused::Priority { priority: *priority, max }));
+        }
+        Ok(WouldSend {
+            queue: queue.name.to_string(),
+            count: jobs.len() as u64,
+            leader: self.router.leader_name(&queue.port),
+            replicas: self.router.replica_names(&queue.port),
+        })
     }
 }
 
+/// Rejects a message that would expire before it is due.
+pub(crate) fn check_deliverable(queue: &QueueHandle, job: &NewJob) -> Result<(), MessageError> {
+    let checked = queue.entry.config.check_deliverable(job.delay_ms, job.ttl_ms);
+    checked.map_err(|cause| MessageError::Undeliverable { queue: queue.name.clone(), cause })
+}
+
 /// What a queue was too full for comes again later, unless it is more than the queue may ever hold.
-fn never(error: MessageError, (len, bytes): (u64, u64), config: &QueueConfig) -> MessageError {
+fn reject_oversized(
+    error: MessageError,
+    len: u64,
+    bytes: u64,
+    config: &QueueConfig,
+) -> MessageError {
     let MessageError::QueueFull { queue, refused } = error else { return error };
     let (max_messages, max_bytes) = (config.max_messages, config.max_bytes);
     if len > max_messages {
@@ -115,12 +127,13 @@ fn outgoing(mut job: NewJob, creator: &Creator, records: &mut Records) -> Outgoi
 }
 
 /// Proposes a send, encoded, and whether it has a key; reads its reply.
-pub(crate) async fn propose(
-    broker: &Broker,
+async fn propose(
+    router: &Arc<Router>,
     queue: &Arc<QueueHandle>,
-    new: (Bytes, bool),
+    payload: Bytes,
+    deduplication: Deduplication,
 ) -> Result<Vec<SendReply>, MessageError> {
-    match broker.propose_new(queue, new).await? {
+    match router.propose_messages(queue, payload, deduplication, RequestScope).await? {
         QueueReply::Sent(replies) => Ok(replies),
         QueueReply::Refused(refused @ (Refused::TooMany { .. } | Refused::TooBig { .. })) => {
             Err(MessageError::QueueFull { queue: queue.name.clone(), refused })
@@ -154,14 +167,14 @@ pub(crate) struct Fitted {
 /// Stores messages that are moved from elsewhere, as many as there is room for: in as many commands
 /// as their bytes need. Those that name their source are stored once, however often this is repeated.
 pub(crate) async fn store_moved(
-    broker: &Broker,
+    router: &Arc<Router>,
     target: &Arc<QueueHandle>,
     moved: &[Moved],
 ) -> Result<Fitted, MessageError> {
     let (mut count, mut most) = (0, usize::MAX);
     while count < moved.len() {
-        let (len, payload) = command(broker, moved[count..].iter().take(most));
-        match propose(broker, target, (payload, false)).await {
+        let (len, payload) = command(router, moved[count..].iter().take(most));
+        match propose(router, target, payload, Deduplication::None).await {
             Ok(_) => count += len,
             // A command is taken whole or not at all: fewer may fit.
             Err(MessageError::QueueFull { .. }) if len > 1 => most = len / 2,
@@ -175,7 +188,7 @@ pub(crate) async fn store_moved(
 }
 
 /// One that stores the first of these, and how many.
-fn command<'a>(broker: &Broker, moved: impl Iterator<Item = &'a Moved>) -> (usize, Bytes) {
+fn command<'a>(router: &Arc<Router>, moved: impl Iterator<Item = &'a Moved>) -> (usize, Bytes) {
     /// It ends with the message that reaches so many bytes.
     const MAX_BYTES: usize = 1 << 20;
     let (mut records, mut messages) = (Records::default(), Vec::new());
@@ -189,5 +202,5 @@ fn command<'a>(broker: &Broker, moved: impl Iterator<Item = &'a Moved>) -> (usiz
     }
     let len = messages.len();
     let command = QueueCommand::Send { idempotency_key: None, messages };
-    (len, frame::encode(broker.now_ms(), &command, &records))
+    (len, frame::encode(router.node.now_ms(), &command, &records))
 }

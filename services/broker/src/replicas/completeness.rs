@@ -12,10 +12,10 @@ use messaging::catalog::{CatalogCommand, Placement};
 use raft_node::{Group, QueryError};
 use serde::{Deserialize, Serialize};
 
-use crate::broker::Broker;
-use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
+use crate::directory::{PartitionHandle, Port, QueueHandle, StreamsHandle};
 use crate::error::MessageError;
-use crate::route::{At, By, Handle, Kind, Op, Port};
+use crate::node::Node;
+use crate::route::{At, By, Handle, Kind, Op};
 use crate::storage::state_machine::Hosted;
 
 /// Between two looks: what was let go between asking the machine and asking the log is not missing.
@@ -37,28 +37,24 @@ pub(crate) async fn is_whole<M: Hosted>(group: &Group<M>) -> Result<bool, QueryE
 
 /// Tells the catalog that this node cannot use its copy, until it knows: another broker is to have
 /// one, or this one a new one.
-pub(crate) fn report_damaged<M: Send + 'static>(broker: &Broker, port: &Arc<Port<M>>) {
-    let (broker, port) = (broker.clone(), port.clone());
-    let (tasks, stop) = (broker.shared.tasks.clone(), broker.shared.stop.clone());
+pub(crate) fn report_damaged<M: Send + 'static>(node: &Arc<Node>, port: &Arc<Port<M>>) {
+    let (node, port) = (node.clone(), port.clone());
+    let (tasks, stop) = (node.tasks.clone(), node.stop.clone());
     tasks.spawn(stop.run_until_cancelled_owned(async move {
-        while say_damaged(&broker, port.id, &port.placement()).await {
+        while say_damaged(&node, port.id, &port.placement()).await {
             tokio::time::sleep(AGAIN).await;
         }
     }));
 }
 
 /// Says so once. False if nobody has to hear it any more.
-pub(super) async fn say_damaged(
-    broker: &Broker,
-    group: GroupId,
-    placement: &Arc<Placement>,
-) -> bool {
-    let node = broker.node();
-    let Some(replica) = placement.replica(node).filter(|replica| !replica.damaged) else {
+pub(super) async fn say_damaged(node: &Node, group: GroupId, placement: &Arc<Placement>) -> bool {
+    let me = node.id();
+    let Some(replica) = placement.replica(me).filter(|replica| !replica.damaged) else {
         return false;
     };
-    let command = CatalogCommand::ReportDamaged { node, group, since: replica.since };
-    let said = broker.shared.catalog.propose_freeing(broker.payload(&command)).await;
+    let command = CatalogCommand::ReportDamaged { node: me, group, since: replica.since };
+    let said = node.catalog.propose_freeing(node.payload(&command)).await;
     if let Err(error) = said {
         tracing::debug!(group = group.0, %error, "cannot report a corrupt replica to the catalog");
     }

@@ -13,23 +13,23 @@
 mod completeness;
 mod sleep;
 
+use crate::route::Handle as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Term;
 use messaging::ids::Epoch;
-use raft_node::{Failure, Group, Leadership};
+use raft_node::{Group, Leadership};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::broker::Broker;
-use crate::directory::Directory;
+use crate::directory::{Directory, Here, Led, Unserved};
 use crate::error::MessageError;
-use crate::route::{At, Here, Led, Unserved};
+use crate::route::{At, Router};
 use crate::storage::state_machine::Hosted;
-
 use completeness::say_damaged;
+
 pub(crate) use completeness::{HasWhole, Whole, is_whole, report_damaged};
 pub(crate) use sleep::Next;
 
@@ -38,73 +38,71 @@ const UNFIT: Duration = Duration::from_secs(1);
 /// Between two tries to lead, while no majority confirms it.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// What the leader of a group does for it.
-pub(crate) trait Keep: HasWhole {
-    /// Its settings in the catalog.
+/// The background work of a group's leader. An instance lives for one term.
+pub(crate) trait LeaderTask: Send + 'static {
+    type On: HasWhole;
+    /// The group's settings in the catalog.
     type Entry: Send + Sync + 'static;
 
-    /// What runs beside it in a term, and ends with this.
-    type Attended: Default + Send;
+    /// Returns the group's current settings, or `None` if it was deleted.
+    fn entry(handle: &Self::On, directory: &Directory) -> Option<Arc<Self::Entry>>;
 
-    /// Its settings as this node knows them; none if it is deleted.
-    fn entry(&self, directory: &Directory) -> Option<Arc<Self::Entry>>;
+    /// Applies the current settings. Runs at the start of the term and after each change.
+    fn configure(
+        &mut self,
+        at: &At<Self::On>,
+    ) -> impl Future<Output = Result<(), MessageError>> + Send;
 
-    /// Brings the group up to its settings.
-    fn configure(at: &At<Self>) -> impl Future<Output = Result<(), MessageError>> + Send;
-
-    /// Begins and ends what runs beside it, after its settings have changed.
-    fn attend(at: &At<Self>, attended: &mut Self::Attended);
-
-    /// Reports, gives up, redelivers and trims what is due.
-    fn tend(at: &At<Self>) -> impl Future<Output = Result<Next, MessageError>> + Send;
+    /// Does the work that is due, and returns when to run next.
+    fn maintain(at: &At<Self::On>) -> impl Future<Output = Result<Next, MessageError>> + Send;
 }
 
 /// Follows and leads until the copy goes, or the process stops.
-pub(crate) fn spawn<H: Keep>(
-    broker: &Broker,
+pub(crate) fn spawn<H: HasWhole, T: LeaderTask<On = H>>(
+    router: &Arc<Router>,
     handle: Arc<H>,
     group: Group<H::Machine>,
     end: CancellationToken,
+    new_task: impl Fn() -> T + Send + 'static,
 ) {
-    let broker = broker.clone();
-    let tasks = broker.shared.tasks.clone();
+    let router = router.clone();
+    let tasks = router.node.tasks.clone();
     tasks.spawn(async move {
-        let stop = broker.shared.stop.clone();
+        let stop = router.node.stop.clone();
+// A group only ends by itself if its log or state machine is unusable.
+let failed = async {
+serve(&router, &handle, &group, new_task).await;
+group.ended().await
+};
         tokio::select! {
             biased;
             () = stop.cancelled() => (),
             () = end.cancelled() => (),
-            reason = host(&broker, &handle, &group) => {
+            reason = failed => {
                 let port = handle.port();
                 tracing::error!(group = port.id.0, title = port.title(), %reason, "replica stopped");
                 port.be(Here::Unserved(Unserved::Damaged(reason.to_string())));
-                report_damaged(&broker, port);
+                report_damaged(&router.node, port);
             }
         }
         handle.port().lead(None);
     });
 }
 
-/// Ends with the group, if that ends by itself: what it has on disk, or its machine, is of no use.
-async fn host<H: Keep>(broker: &Broker, handle: &Arc<H>, group: &Group<H::Machine>) -> Failure {
-    serve(broker, handle, group).await;
-    group.ended().await
-}
-
-async fn serve<H: Keep>(broker: &Broker, handle: &Arc<H>, group: &Group<H::Machine>) {
+async fn serve<H: HasWhole, T: LeaderTask<On = H>>(
+    router: &Arc<Router>,
+    handle: &Arc<H>,
+    group: &Group<H::Machine>,
+    new_task: impl Fn() -> T,
+) {
     let mut leadership = group.leadership();
     loop {
         let now = *leadership.borrow_and_update();
         if now.is_here {
-            let at = |led| At {
-                broker: broker.clone(),
-                handle: handle.clone(),
-                group: group.clone(),
-                led: Some(led),
-            };
+            let at = At::new(router, handle, group.clone(), None, ());
             tokio::select! {
                 () = is_over(leadership.clone(), now.term) => (),
-                () = lead(at, now.term) => (),
+                () = lead(at, now.term, new_task()) => (),
             }
             handle.port().lead(None);
             if group.local(Hosted::follow).await.is_err() {
@@ -124,12 +122,11 @@ async fn is_over(mut leadership: watch::Receiver<Leadership>, term: Term) {
 }
 
 /// Leads until it is cancelled, or the group has ended.
-async fn lead<H: Keep>(at: impl FnOnce(Led) -> At<H>, term: Term) {
-    let mut at = at(Led { term, since: Instant::now(), is_alone: false });
+async fn lead<T: LeaderTask>(mut at: At<T::On>, term: Term, task: T) {
     while at.group.leading().await != Some(term) {
         tokio::time::sleep(RETRY).await;
     }
-    let me = at.broker.node();
+    let me = at.node().id();
     let is_alone = at.group.status().await.is_ok_and(|status| {
         status.membership.members().into_iter().eq([me]) && !status.membership.is_joint()
     });
@@ -137,7 +134,7 @@ async fn lead<H: Keep>(at: impl FnOnce(Led) -> At<H>, term: Term) {
     while !is_alone && !is_whole(&at.group).await.unwrap_or(true) {
         let (group, title) = (at.group.id().0, at.handle.port().title());
         tracing::error!(group, title, "replica is missing messages and cannot lead");
-        say_damaged(&at.broker, at.group.id(), &at.handle.port().placement()).await;
+        say_damaged(at.node(), at.group.id(), &at.handle.port().placement()).await;
         at.group.resign().await;
         tokio::time::sleep(UNFIT).await;
     }
@@ -150,30 +147,30 @@ async fn lead<H: Keep>(at: impl FnOnce(Led) -> At<H>, term: Term) {
     let led = Led { term, since: Instant::now(), is_alone };
     at.led = Some(led);
     at.handle.port().lead(at.led);
-    keep(&at).await;
+    run_task(&at, task).await;
 }
 
-async fn keep<H: Keep>(at: &At<H>) {
-    let mut configured: Option<Arc<H::Entry>> = None;
-    let mut attended = H::Attended::default();
+async fn run_task<T: LeaderTask>(at: &At<T::On>, mut task: T) {
+    let mut configured: Option<Arc<T::Entry>> = None;
+
     loop {
-        let entry = at.handle.entry(&at.broker.directory());
+        let entry = T::entry(&at.handle, &at.node().directory());
         let is_new = match (&entry, &configured) {
             (Some(entry), Some(known)) => !Arc::ptr_eq(entry, known),
             (entry, _) => entry.is_some(),
         };
         let mut outcome = Ok(());
         if is_new {
-            outcome = H::configure(at).await;
+            outcome = task.configure(at).await;
             if outcome.is_ok() {
                 configured = entry;
-                H::attend(at, &mut attended);
+
                 // Consumers that wait find a subscription gone.
                 at.handle.port().wake();
             }
         }
         let next = match outcome {
-            Ok(()) => H::tend(at).await,
+            Ok(()) => T::maintain(at).await,
             Err(error) => Err(error),
         };
         sleep::until(at, next).await;

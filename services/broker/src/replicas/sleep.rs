@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use messaging::ids::Millis;
 
-use super::Keep;
 use crate::error::MessageError;
-use crate::route::At;
+use crate::route::{At, Handle};
 
 /// How long progress is gathered before it is reported: what a restart may deliver again at once.
 const GATHER: Duration = Duration::from_millis(50);
@@ -23,11 +22,11 @@ pub(crate) enum Next {
     Due(Option<Millis>),
 }
 
-pub(super) async fn until<H: Keep>(at: &At<H>, next: Result<Next, MessageError>) {
+pub(super) async fn until<H: Handle>(at: &At<H>, next: Result<Next, MessageError>) {
     let pause = match next {
         Ok(Next::Now) => Duration::ZERO,
         Ok(Next::Due(due)) => due.map_or(MAX_SLEEP, |due| {
-            Duration::from_millis(due.saturating_sub(at.broker.now_ms())).min(MAX_SLEEP)
+            Duration::from_millis(due.saturating_sub(at.node().now_ms())).min(MAX_SLEEP)
         }),
         Err(error) => {
             if !at.handle.port().gone.is_cancelled() {

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use consensus::{GroupId, Term};
+use futures_util::future::BoxFuture;
+use messaging::frame::Record;
 use raft_node::{Group, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::broker::Broker;
-use crate::delivery::span_links::LinkLookup;
-use crate::directory::group_route::{Led, Port};
-use crate::directory::{Directory, PartitionHandle, QueueHandle, StreamsHandle};
+use super::Router;
+use crate::directory::{Directory, Led, PartitionHandle, Port, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError, NotFound};
+use crate::node::Node;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
 /// Something that lives in a group.
@@ -125,49 +126,70 @@ pub(crate) enum By {
     ThisCopy,
 }
 
-/// An operation on a group, carried out where the group is.
-pub(crate) trait Op: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
+/// A read of the messages that a span links to.
+pub(crate) type LinkLookup = BoxFuture<'static, Result<Vec<Record>, LogError>>;
+
+/// An operation on a group. The same code runs for a local request and for a peer's request.
+///
+/// `S` is the feature state that the operation reads on the broker that executes it.
+pub(crate) trait Op<S = ()>:
+    Serialize + DeserializeOwned + Clone + Send + Sync + 'static
+{
     const KIND: Kind;
     const BY: By;
-    /// Whether it does no harm twice, as it only looks, or takes what comes again by itself: then an
-    /// answer that was lost is no reason not to ask somebody else.
+    /// True if a second execution is harmless, because the operation only reads, or leases messages
+    /// that are redelivered anyway. It is then retried even if its reply was lost.
     const MAY_REPEAT: bool = false;
     type On: Handle;
     type Answer: Serialize + DeserializeOwned + Send;
 
     fn run(
         self,
-        at: At<Self::On>,
+        at: At<Self::On, S>,
     ) -> impl Future<Output = Result<Self::Answer, MessageError>> + Send;
 
-    /// How long it may wait on purpose, in milliseconds.
+    /// Returns the duration of the operation's long poll, in milliseconds.
     fn wait_ms(&self) -> u64 {
         0
     }
 
     /// Reads the messages that the operation's span links to.
-    fn links(&self, _broker: &Broker, _on: &Self::On) -> Option<LinkLookup> {
+    fn links(&self, _node: &Arc<Node>, _on: &Self::On) -> Option<LinkLookup> {
         None
     }
 }
 
-/// Where an operation runs.
-pub(crate) struct At<H: Handle> {
-    pub(crate) broker: Broker,
+/// The local replica on which an operation runs.
+pub(crate) struct At<H: Handle, S = ()> {
+    pub(crate) router: Arc<Router>,
     pub(crate) handle: Arc<H>,
     pub(crate) group: Group<H::Machine>,
-    /// Set where [`Op::BY`] is the leader.
+    /// Set if this broker leads the group.
     pub(crate) led: Option<Led>,
+    pub(crate) state: S,
 }
 
 impl<H: Handle> Clone for At<H> {
     fn clone(&self) -> Self {
-        let Self { broker, handle, group, led } = self;
-        Self { broker: broker.clone(), handle: handle.clone(), group: group.clone(), led: *led }
+        Self::new(&self.router, &self.handle, self.group.clone(), self.led, ())
     }
 }
 
-impl<H: Handle> At<H> {
+impl<H: Handle, S> At<H, S> {
+    pub(crate) fn new(
+        router: &Arc<Router>,
+        handle: &Arc<H>,
+        group: Group<H::Machine>,
+        led: Option<Led>,
+        state: S,
+    ) -> Self {
+        Self { router: router.clone(), handle: handle.clone(), group, led, state }
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        &self.router.node
+    }
+
     /// The term in which this node leads.
     pub(crate) fn term(&self) -> Result<Term, LogError> {
         self.led.map(|led| led.term).ok_or(LogError::NoLeader { hint: None })

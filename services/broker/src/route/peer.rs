@@ -13,10 +13,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::peer_probe::Pulse;
+use super::served_by::Recorder;
 use super::wire::{self, Head};
-use super::{Kind, Op, served_by};
-use crate::broker::Broker;
+use super::{Kind, Op};
 use crate::error::{LogError, MessageError};
+use crate::node::Node;
 
 /// How long another broker may take, besides what it waits on purpose.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -24,7 +25,7 @@ const ANSWER: Duration = Duration::from_secs(10);
 pub(super) const USER_AGENT: &str = concat!("quartet-broker/", env!("CARGO_PKG_VERSION"));
 
 /// A request that one broker sends to another. The items mean the same as in [`Op`].
-pub(crate) trait Call: Serialize {
+pub(crate) trait Call<S = ()>: Serialize {
     const KIND: Kind;
     const MAY_REPEAT: bool;
     type Answer: DeserializeOwned;
@@ -32,10 +33,10 @@ pub(crate) trait Call: Serialize {
     fn wait_ms(&self) -> u64;
 }
 
-impl<O: Op> Call for O {
-    const KIND: Kind = <O as Op>::KIND;
-    const MAY_REPEAT: bool = <O as Op>::MAY_REPEAT;
-    type Answer = <O as Op>::Answer;
+impl<S, O: Op<S>> Call<S> for O {
+    const KIND: Kind = <O as Op<S>>::KIND;
+    const MAY_REPEAT: bool = <O as Op<S>>::MAY_REPEAT;
+    type Answer = <O as Op<S>>::Answer;
 
     fn wait_ms(&self) -> u64 {
         Op::wait_ms(self)
@@ -116,22 +117,24 @@ impl Peers {
     }
 
     /// Asks this broker, and nobody else.
-    pub(crate) async fn call<O: Call>(
+    pub(super) async fn call<S, O: Call<S>>(
         &self,
-        broker: &Broker,
+        node: &Node,
         to: NodeId,
-        (group, op): (GroupId, &O),
+        group: GroupId,
+        op: &O,
+        mut recorder: impl Recorder,
     ) -> Result<O::Answer, MessageError> {
         let Some(peer) = self.get(to) else {
             let reason = "the address of its broker is not known yet".to_owned();
             return Err(LogError::OutOfReach { reason }.into());
         };
-        let (version, cluster, from) = (wire::VERSION, self.cluster, broker.node());
+        let (version, cluster, from) = (wire::VERSION, self.cluster, node.id());
         let head = Head { version, cluster, from, to, kind: O::KIND, group };
         let call = peer.client.call(Method::POST, wire::PATH);
         let call = call
             .body(wire::MEDIA_TYPE, wire::encode(&head, op))
-            .header(api::headers::FORWARDED_BY, &broker.shared.name)
+            .header(api::headers::FORWARDED_BY, &node.name)
             .timeout(ANSWER + Duration::from_millis(op.wait_ms()))
             .repeat(Repeat::Unsafe);
         let call = if op.wait_ms() == 0 { call } else { call.waits() };
@@ -145,7 +148,7 @@ impl Peers {
         };
         match sent {
             Ok(reply) => {
-                served_by::note(&peer.name);
+                recorder.record(&peer.name);
                 let answer = wire::decode::<Result<O::Answer, MessageError>>(&reply.body);
                 answer.unwrap_or_else(|| Err(LogError::Indeterminate.into()))
             }

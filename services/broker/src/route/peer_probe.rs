@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
 
-use crate::broker::Broker;
+use super::Router;
 use crate::time::{Clocks, MAX_APART, Time};
 
 /// Where a broker says what time it is, on the peer listener.
@@ -125,35 +125,35 @@ impl Pulse {
 }
 
 /// Listens to the others for as long as the process lives.
-pub(crate) async fn listen(broker: Broker) {
-    let patience = Duration::from_millis(broker.shared.cluster.members.election_ms);
+pub(crate) async fn listen(router: Arc<Router>) {
+    let patience = router.election_timeout;
     let mut rested = tokio::time::Instant::now();
-    let stop = broker.shared.stop.clone();
+    let stop = router.node.stop.clone();
     let listening = async {
         loop {
             let is_everybody = rested.elapsed() >= REST;
             if is_everybody {
                 rested = tokio::time::Instant::now();
             }
-            let pulses = broker.shared.peers.pulses(broker.node());
+            let pulses = router.peers.pulses(router.node.id());
             let asked = pulses.iter().filter(|(_, pulse)| is_everybody || pulse.is_watched());
             let asked = asked.map(|(_, pulse)| {
-                let time = &broker.shared.time;
+                let time = &router.node.time;
                 async move { pulse.ask(time, patience).await }
             });
             futures_util::future::join_all(asked).await;
             let others: Vec<_> = pulses.iter().filter_map(|(_, pulse)| *pulse.clocks()).collect();
-            broker.shared.time.synchronize(&others);
+            router.node.time.synchronize(&others);
             tokio::time::sleep(patience / 2).await;
         }
     };
     stop.run_until_cancelled(listening).await;
 }
 
-impl Broker {
+impl Router {
     /// Which clock is wrong, if one is: this one, or else another that was heard.
     pub(crate) fn wrong_clock(&self) -> Option<String> {
-        let time = &self.shared.time;
+        let time = &self.node.time;
         let seconds = |ms: i64| {
             let side = if ms < 0 { "behind" } else { "ahead of" };
             format!("{:.1} s {side}", ms.unsigned_abs() as f64 / 1_000.0)
@@ -167,10 +167,10 @@ impl Broker {
             ));
         }
         let own = time.start_of(time.wall_ms());
-        let pulses = self.shared.peers.pulses(self.node()).into_iter();
+        let pulses = self.peers.pulses(self.node.id()).into_iter();
         let mut apart = pulses.filter_map(|(name, pulse)| Some((name, pulse.start_ms()? - own)));
         let (name, ahead_ms) =
-            apart.find(|(_, ahead)| ahead.unsigned_abs().into() > MAX_APART.as_millis())?;
+            apart.find(|(_, ahead)| u128::from(ahead.unsigned_abs()) > MAX_APART.as_millis())?;
         let how = seconds(ahead_ms);
         Some(format!(
             "the clock of broker `{name}` is {how} this broker's clock; synchronize the clocks \

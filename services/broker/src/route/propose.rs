@@ -9,30 +9,43 @@ use raft_node::{Group, ProposeError, StateMachine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{At, By, Handle, Kind, Op, Route};
-use crate::broker::Broker;
-use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
+use super::served_by::Recorder;
+use super::{At, By, Handle, Kind, Op, Router};
+use crate::directory::{PartitionHandle, QueueHandle, Route, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
-/// Proposes what follows from a leader's own knowledge: only while it leads in this term.
+/// The treatment of a command while the disk is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnFullDisk {
+    Reject,
+    /// For commands that reclaim space or let consumers drain the backlog.
+    Allow,
+}
+
+/// The effect of proposing the same messages twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Deduplication {
+    /// They are stored twice.
+    None,
+    /// They have an idempotency key or a producer sequence, and are stored once.
+    Keyed,
+}
+
+/// Proposes a command that depends on leader-local state. Fails unless this broker leads in `term`.
 pub(crate) async fn propose_leading<M: StateMachine>(
     group: &Group<M>,
     term: Term,
-    (payload, freeing): (Bytes, bool),
+    payload: Bytes,
+    on_full_disk: OnFullDisk,
 ) -> Result<M::Reply, ProposeError> {
-    Ok(group.propose_leading(term, payload, freeing).await?.reply)
-}
-
-/// A command with the time of this broker.
-fn restamped(broker: &Broker, payload: Bytes) -> Bytes {
-    frame::restamp(payload, broker.now_ms())
+    Ok(group.propose_leading(term, payload, on_full_disk == OnFullDisk::Allow).await?.reply)
 }
 
 /// A command from a broker that has no copy of the group.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-pub(super) struct Propose<H> {
+pub(crate) struct Propose<H> {
     payload: Bytes,
     freeing: bool,
     #[serde(skip)]
@@ -79,12 +92,13 @@ impl<H: TakesCommands> Op for Propose<H> {
     type Answer = H::Reply;
 
     async fn run(self, at: At<H>) -> Result<H::Reply, MessageError> {
-        let payload = restamped(&at.broker, self.payload);
-        take(&at.group, payload, self.freeing).await
+        let payload = frame::restamp(self.payload, at.node().now_ms());
+        propose_local(&at.group, payload, self.freeing).await
     }
 }
 
-async fn take<M: StateMachine>(
+/// Proposes to the local replica. On a follower, `raft-node` forwards the entry to the leader.
+async fn propose_local<M: StateMachine>(
     group: &Group<M>,
     payload: Bytes,
     freeing: bool,
@@ -96,40 +110,44 @@ async fn take<M: StateMachine>(
     Ok(applied.reply)
 }
 
-impl Broker {
-    /// Puts a command into the log of a group, wherever that is.
+impl Router {
+    /// Appends a command to the log of a group, wherever its replicas are.
     pub(crate) async fn propose<H: TakesCommands>(
-        &self,
+        self: &Arc<Self>,
         on: &Arc<H>,
         payload: Bytes,
-        freeing: bool,
+        on_full_disk: OnFullDisk,
+        mut recorder: impl Recorder,
     ) -> Result<H::Reply, MessageError> {
-        let route =
-            on.port().route().map_err(|error| MessageError::from(error).in_group(on.port()))?;
+        let freeing = on_full_disk == OnFullDisk::Allow;
+        let in_group = |error: MessageError| error.in_group(|| on.port().title());
+        let route = on.port().route().map_err(|error| in_group(error.into()))?;
         if let Route::Leading { group, .. } | Route::Member { group, .. } = route {
-            super::served_by::note(&self.shared.name);
-            match take(&group, payload.clone(), freeing).await {
-                // The copy here has gone meanwhile, and nothing was done.
+            recorder.record(&self.node.name);
+            match propose_local(&group, payload.clone(), freeing).await {
+                // The local replica was just removed, and nothing was applied.
                 Err(MessageError::Log(LogError::Stopped, _)) => (),
-                outcome => return outcome.map_err(|error| error.in_group(on.port())),
+                outcome => return outcome.map_err(in_group),
             }
         }
-        Box::pin(self.run(on, Propose::new(payload, freeing))).await
+        Box::pin(self.run_with(on, Propose::new(payload, freeing), (), recorder)).await
     }
 
-    /// Like [`propose`](Self::propose), for new messages. Those that have a key are stored once however
-    /// often they come: they come again where nobody knows whether they are.
-    pub(crate) async fn propose_new<H: TakesCommands>(
-        &self,
+    /// Proposes new messages. If they are deduplicated, a proposal with an unknown outcome is retried
+    /// once.
+    pub(crate) async fn propose_messages<H: TakesCommands>(
+        self: &Arc<Self>,
         on: &Arc<H>,
-        (payload, is_keyed): (Bytes, bool),
+        payload: Bytes,
+        deduplication: Deduplication,
+        mut recorder: impl Recorder,
     ) -> Result<H::Reply, MessageError> {
-        let again = is_keyed.then(|| payload.clone());
-        match (self.propose(on, payload, false).await, again) {
-            (Err(MessageError::Log(LogError::Indeterminate, _)), Some(payload)) => {
-                let outcome = Box::pin(self.run(on, Propose::new(payload, false))).await;
-                // That nothing was done is true of the second time only.
-                outcome.map_err(|_| MessageError::from(LogError::Indeterminate).in_group(on.port()))
+        let retry = (deduplication == Deduplication::Keyed).then(|| payload.clone());
+        match (self.propose(on, payload, OnFullDisk::Reject, &mut recorder).await, retry) {
+            (Err(unknown @ MessageError::Log(LogError::Indeterminate, _)), Some(payload)) => {
+                let retry = self.run_with(on, Propose::new(payload, false), (), recorder);
+                // Even if the retry was not applied, the first attempt may have been.
+                Box::pin(retry).await.map_err(|_| unknown)
             }
             (outcome, _) => outcome,
         }

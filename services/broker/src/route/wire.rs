@@ -11,37 +11,37 @@ pub(crate) const PATH: &str = "/peer/v1/broker";
 /// What calls and answers are.
 pub(crate) const MEDIA_TYPE: &str = "application/vnd.quartet.broker.v1+postcard";
 /// The version of [`Head`] and of what follows it.
-pub(super) const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 /// The longest call or answer, in bytes.
 pub(crate) const MAX_BYTES: usize = 64 << 20;
 
 /// What stands before an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Head {
-    pub(super) version: u8,
+pub(crate) struct Head {
+    pub(crate) version: u8,
     /// Which cluster both belong to.
-    pub(super) cluster: u64,
-    pub(super) from: NodeId,
-    pub(super) to: NodeId,
-    pub(super) kind: Kind,
-    pub(super) group: GroupId,
+    pub(crate) cluster: u64,
+    pub(crate) from: NodeId,
+    pub(crate) to: NodeId,
+    pub(crate) kind: Kind,
+    pub(crate) group: GroupId,
 }
 
-pub(super) fn encode(head: &Head, op: &impl Serialize) -> Vec<u8> {
+pub(crate) fn encode(head: &Head, op: &impl Serialize) -> Vec<u8> {
     let bytes =
         postcard::to_extend(head, Vec::new()).and_then(|head| postcard::to_extend(op, head));
     bytes.expect("encoding an operation into a Vec cannot fail")
 }
 
-pub(super) fn encode_answer(answer: &impl Serialize) -> Vec<u8> {
+pub(crate) fn encode_answer(answer: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(answer, Vec::new()).expect("encoding a reply into a Vec cannot fail")
 }
 
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::from_bytes(bytes).ok()
 }
 
-pub(super) fn decode_head(bytes: &[u8]) -> Option<(Head, &[u8])> {
+pub(crate) fn decode_head(bytes: &[u8]) -> Option<(Head, &[u8])> {
     postcard::take_from_bytes(bytes).ok()
 }
 

@@ -15,6 +15,9 @@ const MAX_ATTEMPTS: usize = 10_000;
 /// Most bytes of answers remembered at once.
 const MAX_BYTES: usize = 64 << 20;
 
+/// A queue's group id and a `ReceiveRequestAttemptId`.
+type AttemptKey = (u64, String);
+
 /// An answer that may be asked for again.
 #[derive(Clone, Debug)]
 pub(crate) struct Remembered {
@@ -29,22 +32,22 @@ pub(crate) struct Remembered {
 /// The answers that are remembered, by group and attempt id.
 #[derive(Debug, Default)]
 pub(crate) struct Attempts {
-    known: BTreeMap<(u64, String), (u64, Remembered)>,
+    known: BTreeMap<AttemptKey, (u64, Remembered)>,
     /// By age.
-    order: BTreeMap<u64, (Millis, (u64, String))>,
+    order: BTreeMap<u64, (Millis, AttemptKey)>,
     next: u64,
     bytes: usize,
 }
 
 impl Attempts {
     /// What was answered under this id within the last five minutes.
-    pub(crate) fn get(&mut self, now: Millis, key: &(u64, String)) -> Option<Remembered> {
+    pub(crate) fn get(&mut self, now: Millis, key: &AttemptKey) -> Option<Remembered> {
         self.expire(now);
         self.known.get(key).map(|(_, remembered)| remembered.clone())
     }
 
     /// Remembers an answer.
-    pub(crate) fn put(&mut self, now: Millis, key: (u64, String), remembered: Remembered) {
+    pub(crate) fn put(&mut self, now: Millis, key: AttemptKey, remembered: Remembered) {
         self.expire(now);
         self.remove(&key);
         self.bytes += remembered.bytes;
@@ -75,7 +78,7 @@ impl Attempts {
         }
     }
 
-    fn remove(&mut self, key: &(u64, String)) {
+    fn remove(&mut self, key: &AttemptKey) {
         if let Some((at, remembered)) = self.known.remove(key) {
             self.order.remove(&at);
             self.bytes -= remembered.bytes;

@@ -13,8 +13,7 @@ use super::settings::Settings;
 use super::system::System;
 use super::text::{check_body, check_token};
 use super::trace_header::traceparent;
-use crate::encoding::message::NewMessage;
-use crate::queues::send::NewJob;
+use crate::encoding::message::{NewJob, NewMessage};
 
 /// Longest delay, in seconds.
 const MAX_DELAY: i64 = 900;

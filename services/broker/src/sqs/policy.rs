@@ -17,7 +17,8 @@ pub(crate) fn grant(
     policy: &str,
     arn: &str,
     label: &str,
-    (accounts, actions): (&[String], &[String]),
+    accounts: &[String],
+    actions: &[String],
 ) -> Result<String, Fault> {
     let fits = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
     if !(1..=MAX_LABEL).contains(&label.len()) || !label.bytes().all(fits) {
@@ -103,8 +104,8 @@ mod tests {
     #[test]
     fn a_permission_is_a_statement_that_can_be_taken_back() {
         let (accounts, actions) = (texts(&["123456789012"]), texts(&["SendMessage", "*"]));
-        let policy = grant("", ARN, "a", (&accounts, &actions)).unwrap();
-        let both = grant(&policy, ARN, "b", (&accounts, &actions)).unwrap();
+        let policy = grant("", ARN, "a", &accounts, &actions).unwrap();
+        let both = grant(&policy, ARN, "b", &accounts, &actions).unwrap();
         let read: Value = serde_json::from_str(&both).unwrap();
         assert_eq!(read["Statement"][1]["Sid"], "b");
         assert_eq!(read["Statement"][0]["Principal"]["AWS"], "arn:aws:iam::123456789012:root");
@@ -117,9 +118,9 @@ mod tests {
     #[test]
     fn a_permission_that_makes_no_sense_is_refused() {
         let (accounts, actions) = (texts(&["123456789012"]), texts(&["SendMessage"]));
-        let policy = grant("", ARN, "a", (&accounts, &actions)).unwrap();
+        let policy = grant("", ARN, "a", &accounts, &actions).unwrap();
         let code = |policy: &str, label: &str, accounts: &[String], actions: &[String]| {
-            grant(policy, ARN, label, (accounts, actions)).unwrap_err().code
+            grant(policy, ARN, label, accounts, actions).unwrap_err().code
         };
         let invalid = Code::InvalidParameterValue;
         assert_eq!(code(&policy, "a", &accounts, &actions), invalid);

@@ -9,29 +9,10 @@ use messaging::config::QueueConfig;
 use messaging::ids::Name;
 
 use super::names::FIFO;
+use crate::error::QueueTypeError;
 
 /// The minimum deduplication interval of an SQS FIFO queue.
 const MIN_DEDUP_WINDOW_MS: u64 = 300_000;
-
-/// A change of settings that would break the SQS clients of a queue.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum QueueTypeError {
-    #[error(
-        "cannot turn off `fifo` on queue `{0}`: it is an SQS FIFO queue, whose clients rely on its \
-         ordering; leave `fifo` on (a PUT must include `\"fifo\": true`), or create another queue"
-    )]
-    Ordering(Name),
-    #[error(
-        "cannot lower `dedup_window_seconds` of queue `{0}` below 300: it is an SQS FIFO queue, \
-         whose producers rely on 5 minutes of deduplication; use 300 or more"
-    )]
-    Deduplication(Name),
-    #[error(
-        "cannot turn on `fifo` on queue `{0}`: it was created as an SQS standard queue, whose \
-         producers send no deduplication id; create a new queue named `{0}.fifo` instead"
-    )]
-    Standard(Name),
-}
 
 /// Checks that `new` keeps the guarantees that SQS clients have under `old`.
 pub(crate) fn check_queue_type(

@@ -1,6 +1,7 @@
 //! A queue's attributes: names and texts outside, settings of the engine and notes inside.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use messaging::config::{Overflow, QueueConfig};
 use messaging::dispatch::LEVELS;
@@ -129,15 +130,15 @@ impl Settings {
         let value = if is_json { value.trim_start_matches('\u{feff}') } else { value };
         match name {
             "VisibilityTimeout" => {
-                config.policy.ack_timeout_ms = number(name, value, (0, 43_200))? * 1_000;
+                config.policy.ack_timeout_ms = number(name, value, 0..=43_200)? * 1_000;
             }
             "MessageRetentionPeriod" => {
-                config.ttl_ms = Some(number(name, value, (60, LONGEST_S))? * 1_000);
+                config.ttl_ms = Some(number(name, value, 60..=LONGEST_S)? * 1_000);
             }
-            "DelaySeconds" => config.delay_ms = number(name, value, (0, 900))? * 1_000,
-            MAX_SIZE => self.keep_number(name, value, (1_024, 1_048_576), 1_048_576)?,
-            WAIT => self.keep_number(name, value, (0, 20), 0)?,
-            DATA_KEY_REUSE => self.keep_number(name, value, (60, 86_400), 300)?,
+            "DelaySeconds" => config.delay_ms = number(name, value, 0..=900)? * 1_000,
+            MAX_SIZE => self.keep_number(name, value, 1_024..=1_048_576, 1_048_576)?,
+            WAIT => self.keep_number(name, value, 0..=20, 0)?,
+            DATA_KEY_REUSE => self.keep_number(name, value, 60..=86_400, 300)?,
             "RedrivePolicy" => self.set_redrive_policy(value, home)?,
             REDRIVE_ALLOW => {
                 check_allow(value)?;
@@ -164,13 +165,13 @@ impl Settings {
                 self.keep_choice(name, value, ["perQueue", "perMessageGroupId"])?;
             }
             "MaxPriority" => {
-                let max = number(name, value, (0, LEVELS as u64 - 1))?;
+                let max = number(name, value, 0..=LEVELS as u64 - 1)?;
                 config.max_priority = u8::try_from(max).expect("the priority is below 32");
             }
-            "MaxMessages" => config.max_messages = number(name, value, (1, u64::MAX))?,
-            "MaxBytes" => config.max_bytes = number(name, value, (1, u64::MAX))?,
+            "MaxMessages" => config.max_messages = number(name, value, 1..=u64::MAX)?,
+            "MaxBytes" => config.max_bytes = number(name, value, 1..=u64::MAX)?,
             "MaxInFlight" => {
-                let max = number(name, value, (0, u64::MAX))?;
+                let max = number(name, value, 0..=u64::MAX)?;
                 config.max_in_flight = (max > 0).then_some(max);
             }
             "OverflowPolicy" => {
@@ -265,7 +266,8 @@ impl Settings {
     pub(crate) fn show(
         &self,
         asked: &[String],
-        (queue, home): (&Name, &Home),
+        queue: &Name,
+        home: &Home,
     ) -> Result<BTreeMap<String, String>, Fault> {
         let mut shown = BTreeMap::new();
         for name in asked {
@@ -356,7 +358,7 @@ impl Settings {
         &mut self,
         name: &str,
         value: &str,
-        bounds: (u64, u64),
+        bounds: RangeInclusive<u64>,
         default: u64,
     ) -> Result<(), Fault> {
         let value = number(name, value, bounds)?;
@@ -402,8 +404,9 @@ fn is_object(text: &str) -> bool {
     serde_json::from_str::<Value>(text).is_ok_and(|value| value.is_object())
 }
 
-fn number(name: &str, value: &str, (min, max): (u64, u64)) -> Result<u64, Fault> {
-    let number = value.parse().ok().filter(|number| (min..=max).contains(number));
+fn number(name: &str, value: &str, bounds: RangeInclusive<u64>) -> Result<u64, Fault> {
+    let (min, max) = (bounds.start(), bounds.end());
+    let number = value.parse().ok().filter(|number| bounds.contains(number));
     number
         .ok_or_else(|| Fault::attribute(name, &format!("Must be an integer from {min} to {max}.")))
 }
@@ -442,7 +445,7 @@ mod tests {
     fn shown(attributes: &[(&str, &str)], asked: &[&str]) -> BTreeMap<String, String> {
         let (name, settings) = queue(attributes).unwrap();
         let asked: Vec<_> = asked.iter().map(|name| (*name).to_owned()).collect();
-        settings.show(&asked, (&name, &home())).unwrap()
+        settings.show(&asked, &name, &home()).unwrap()
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! Storage.
+//! x
 
 pub(crate) mod capture;
 pub(crate) mod entry_cache;
 pub(crate) mod log;
+mod reply_waiters;
 pub(crate) mod state_machine;
-pub(crate) mod stream_waiters;
+mod stream_waiters;

@@ -3,7 +3,6 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::request_reply::Waiters;
 use consensus::Index;
 use messaging::catalog::{Catalog, CatalogReply};
 use messaging::ids::{Epoch, Millis};
@@ -13,8 +12,9 @@ use messaging::stream::{StreamReply, Streams};
 use raft_node::{Encode, Entry, RestoreError, StateMachine};
 use tokio::sync::Notify;
 
-use crate::backup::Captures;
-use crate::streams::Bells;
+use super::capture::Captures;
+use super::reply_waiters::Waiters;
+use super::stream_waiters::Bells;
 
 /// What exists.
 #[derive(Debug, Default)]

@@ -8,36 +8,37 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory::{Directory, StreamsHandle};
 use crate::error::MessageError;
-use crate::replicas::{Keep, Next};
-use crate::route::{At, By, Kind, Op, propose_leading};
+use crate::replicas::{LeaderTask, Next};
+use crate::route::{At, By, Kind, OnFullDisk, Op, propose_leading};
 
 /// Most streams that expire with one log entry.
 const MAX_OVERDUE: usize = 256;
 
-impl Keep for StreamsHandle {
-    type Entry = StreamsEntry;
-    type Attended = ();
+/// The leader task of a stream group.
+pub(crate) struct StreamExpiry;
 
-    fn entry(&self, _: &Directory) -> Option<Arc<StreamsEntry>> {
-        Some(self.entry.clone())
+impl LeaderTask for StreamExpiry {
+    type On = StreamsHandle;
+    type Entry = StreamsEntry;
+
+    fn entry(streams: &StreamsHandle, _: &Directory) -> Option<Arc<StreamsEntry>> {
+        Some(streams.entry.clone())
     }
 
     /// Streams bring their settings with them.
-    async fn configure(_: &At<Self>) -> Result<(), MessageError> {
+    async fn configure(&mut self, _: &At<StreamsHandle>) -> Result<(), MessageError> {
         Ok(())
     }
 
-    fn attend(_: &At<Self>, (): &mut ()) {}
-
-    async fn tend(at: &At<Self>) -> Result<Next, MessageError> {
-        let now = at.broker.now_ms();
+    async fn maintain(at: &At<StreamsHandle>) -> Result<Next, MessageError> {
+        let now = at.node().now_ms();
         let look = at.group.local(move |machine| machine.streams.overdue(now, MAX_OVERDUE));
         let (streams, next) = look.await?;
         if streams.is_empty() {
             return Ok(Next::Due(next));
         }
-        let expire = at.broker.payload(&StreamCommand::Expire { streams });
-        propose_leading(&at.group, at.term()?, (expire, true)).await??;
+        let expire = at.node().payload(&StreamCommand::Expire { streams });
+        propose_leading(&at.group, at.term()?, expire, OnFullDisk::Allow).await??;
         Ok(Next::Now)
     }
 }
@@ -59,7 +60,7 @@ impl Op for Used {
 
     async fn run(self, at: At<StreamsHandle>) -> Result<(), MessageError> {
         let Self { path, is_new } = self;
-        let now = at.broker.now_ms();
+        let now = at.node().now_ms();
         at.group.local(move |machine| machine.streams.touch(&path, now)).await?;
         if is_new {
             at.handle.port.keeper.notify_one();

@@ -7,8 +7,7 @@ use messaging::stream::{Lifetime, StreamConfig, StreamPath, StreamRefused};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::{Grown, Start, View};
-use crate::broker::Broker;
+use super::{Grown, Start, Streams, View};
 use crate::directory::StreamsHandle;
 use crate::error::MessageError;
 
@@ -21,7 +20,7 @@ const MIN_USE: Duration = Duration::from_millis(250);
 
 /// A reader that stays.
 pub(crate) struct Live {
-    broker: Broker,
+    streams: Arc<Streams>,
     path: StreamPath,
     home: Arc<StreamsHandle>,
     /// Where it is.
@@ -37,18 +36,18 @@ pub(crate) enum Waiting {
     TimedOut,
 }
 
-impl Broker {
+impl Streams {
     /// A reader of a stream, from this position on. What is there is in its first view.
     pub(crate) async fn live_stream(
-        &self,
+        self: &Arc<Self>,
         path: &StreamPath,
         start: Start,
     ) -> Result<Live, MessageError> {
         let (home, view) = self.read_stream(path, start).await?;
         let Ok(place) = home.places.clone().try_acquire_owned() else {
-            return Err(MessageError::TooManyWaiting { max: self.limits().max_waiters });
+            return Err(MessageError::TooManyWaiting { max: self.max_waiters });
         };
-        Ok(Live { broker: self.clone(), path: path.clone(), home, view, _place: place })
+        Ok(Live { streams: self.clone(), path: path.clone(), home, view, _place: place })
     }
 }
 
@@ -66,7 +65,7 @@ impl Live {
     /// Goes on behind what it found last.
     pub(crate) async fn read_on(&mut self) -> Result<(), MessageError> {
         let start = Start::At(self.view.next);
-        let (_, view) = self.broker.look_at_stream(&self.path, start).await?;
+        let (_, view) = self.streams.look_at_stream(&self.path, start).await?;
         if view.id != self.view.id {
             // Its place was taken by another, with other offsets.
             return Err(StreamRefused::NoStream.into());
@@ -80,7 +79,7 @@ impl Live {
         let config = self.view.config.clone();
         while self.view.appends.is_empty() && !self.view.is_end() {
             let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() || self.broker.draining().is_cancelled() {
+            if left.is_zero() || self.streams.node.draining.is_cancelled() {
                 return Ok(Waiting::TimedOut);
             }
             let wait = left.min(GROWN).min(pause(&config));
@@ -90,13 +89,13 @@ impl Live {
                 tail: self.view.tail,
                 wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1),
             };
-            let grown = self.broker.run_on(&self.home, grown);
+            let grown = self.streams.router.run_until_available(&self.home, grown);
             match tokio::time::timeout(left, grown).await {
                 Ok(grown) => grown?,
                 Err(_elapsed) => return Ok(Waiting::TimedOut),
             }
             self.read_on().await?;
-            self.broker.use_stream(&self.home, &self.path, &config).await;
+            self.streams.use_stream(&self.home, &self.path, &config).await;
         }
         Ok(Waiting::Over)
     }

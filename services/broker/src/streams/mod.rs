@@ -20,18 +20,20 @@ mod read;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use messaging::catalog::{CatalogCommand, Copies};
+use messaging::catalog::CatalogCommand;
 use messaging::frame;
 use messaging::ids::stable_hash;
 use messaging::stream::{Lifetime, StreamCommand, StreamDone, StreamPath, StreamRefused};
 
-use crate::broker::Broker;
+use crate::catalog::CatalogAdmin;
 use crate::directory::StreamsHandle;
 use crate::error::{AdminError, LogError, MessageError};
+use crate::node::Node;
+use crate::route::served_by::RequestScope;
+use crate::route::{OnFullDisk, Router};
 use crate::storage::state_machine::CatalogMachine;
 
-pub(crate) use crate::storage::stream_waiters::Bells;
-pub(crate) use expiry::Used;
+pub(crate) use expiry::{StreamExpiry, Used};
 pub(crate) use live::{Live, Waiting};
 pub(crate) use read::{Grown, Look, Start, View};
 
@@ -51,21 +53,38 @@ pub(crate) enum CreateStreamError {
     Stream(#[from] MessageError),
 }
 
-impl Broker {
+/// The operations on Durable Streams.
+pub(crate) struct Streams {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    catalog: Arc<CatalogAdmin>,
+    /// Maximum number of live readers per group.
+    max_waiters: usize,
+}
+
+impl Streams {
+    pub(crate) fn new(
+        router: &Arc<Router>,
+        catalog: Arc<CatalogAdmin>,
+        max_waiters: usize,
+    ) -> Self {
+        Self { node: router.node.clone(), router: router.clone(), catalog, max_waiters }
+    }
+
     /// Where a stream of this path lives, if there are streams at all.
     pub(crate) async fn stream_home(
         &self,
         path: &StreamPath,
     ) -> Result<Option<Arc<StreamsHandle>>, LogError> {
-        if self.directory().streams.is_empty() {
+        if self.node.directory().streams.is_empty() {
             // A broker that has just started does not know yet what there is.
             let look = |machine: &CatalogMachine| {
                 machine.0.streams().is_some().then(|| machine.0.revision())
             };
-            let Some(revision) = self.shared.catalog.query(look).await? else { return Ok(None) };
-            self.reach(revision).await?;
+            let Some(revision) = self.node.catalog.query(look).await? else { return Ok(None) };
+            self.node.wait_for_revision(revision).await?;
         }
-        let streams = self.directory().streams.clone();
+        let streams = self.node.directory().streams.clone();
         let number = stable_hash(path.as_str().as_bytes()) % (streams.len().max(1) as u64);
         Ok(usize::try_from(number).ok().and_then(|number| streams.get(number).cloned()))
     }
@@ -82,19 +101,20 @@ impl Broker {
         let home = match self.stream_home(path).await.map_err(MessageError::from)? {
             Some(home) => home,
             None => {
-                let default = self.limits().default_replicas;
-                let copies = Copies { asked: None, default };
-                self.change(CatalogCommand::FoundStreams { groups: GROUPS, copies }).await?;
+                let copies = self.catalog.replica_request(None);
+                self.catalog
+                    .change(CatalogCommand::FoundStreams { groups: GROUPS, copies })
+                    .await?;
                 let home = self.stream_home(path).await.map_err(MessageError::from)?;
                 home.ok_or(MessageError::from(LogError::NotHere))?
             }
         };
         let (path, lifetime) = (path.clone(), config.lifetime);
-        let payload = frame::encode_with(self.now_ms(), &command, content);
-        let done = self.command(&home, payload, false).await?;
+        let payload = frame::encode_with(self.node.now_ms(), &command, content);
+        let done = self.command(&home, payload, OnFullDisk::Reject).await?;
         if lifetime != Lifetime::Unbounded {
             // Its leader has to know when it is due, but is none the wiser for being told twice.
-            let _ = self.run(&home, Used { path, is_new: true }).await;
+            let _ = self.router.run(&home, Used { path, is_new: true }).await;
         }
         Ok(done)
     }
@@ -107,8 +127,12 @@ impl Broker {
         content: &[u8],
     ) -> Result<StreamDone, MessageError> {
         let home = self.stream_home(path).await?.ok_or(StreamRefused::NoStream)?;
-        let payload = frame::encode_with(self.now_ms(), command, content);
-        self.command(&home, payload, matches!(command, StreamCommand::Delete { .. })).await
+        let payload = frame::encode_with(self.node.now_ms(), command, content);
+        let on_full_disk = match command {
+            StreamCommand::Delete { .. } => OnFullDisk::Allow,
+            _ => OnFullDisk::Reject,
+        };
+        self.command(&home, payload, on_full_disk).await
     }
 
     /// Repeats what was certainly not done.
@@ -116,12 +140,12 @@ impl Broker {
         &self,
         home: &Arc<StreamsHandle>,
         payload: Bytes,
-        freeing: bool,
+        on_full_disk: OnFullDisk,
     ) -> Result<StreamDone, MessageError> {
-        let until = self.shared.clock.now() + PATIENCE;
+        let until = self.node.clock.now() + PATIENCE;
         loop {
-            match self.propose(home, payload.clone(), freeing).await {
-                Err(error) if error.may_pass() && self.shared.clock.now() < until => {
+            match self.router.propose(home, payload.clone(), on_full_disk, RequestScope).await {
+                Err(error) if error.may_pass() && self.node.clock.now() < until => {
                     home.port.settle().await;
                 }
                 reply => return Ok(reply??),

@@ -14,8 +14,8 @@ use messaging::stream::{
 use raft_node::Group;
 use serde::{Deserialize, Serialize};
 
+use super::Streams;
 use super::expiry::Used;
-use crate::broker::Broker;
 use crate::directory::StreamsHandle;
 use crate::error::{LogError, MessageError};
 use crate::route::{At, By, Kind, Op};
@@ -68,7 +68,7 @@ impl View {
     }
 }
 
-impl Broker {
+impl Streams {
     /// Looks at a stream without using it.
     pub(crate) async fn look_at_stream(
         &self,
@@ -76,7 +76,7 @@ impl Broker {
         start: Start,
     ) -> Result<(Arc<StreamsHandle>, View), MessageError> {
         let home = self.stream_home(path).await?.ok_or(StreamRefused::NoStream)?;
-        let view = self.run(&home, Look { path: path.clone(), start }).await?;
+        let view = self.router.run(&home, Look { path: path.clone(), start }).await?;
         Ok((home, view))
     }
 
@@ -100,7 +100,7 @@ impl Broker {
     ) {
         if matches!(config.lifetime, Lifetime::Idle(_)) {
             let used = Used { path: path.clone(), is_new: false };
-            if let Err(error) = self.run(home, used).await {
+            if let Err(error) = self.router.run(home, used).await {
                 tracing::debug!(%error, "cannot report a stream read to its leader");
             }
         }
@@ -155,7 +155,7 @@ impl Op for Look {
 
 impl Look {
     async fn plan(&self, at: &At<StreamsHandle>) -> Result<Plan, MessageError> {
-        let (path, start, now) = (self.path.clone(), self.start, at.broker.now_ms());
+        let (path, start, now) = (self.path.clone(), self.start, at.node().now_ms());
         let look = move |machine: &StreamsMachine| {
             let stream = machine.streams.get(&path, now).ok_or(StreamRefused::NoStream)?.clone();
             let start = match start {
@@ -248,7 +248,7 @@ impl Op for Grown {
             is_same.then(|| machine.bells.hear(&path))
         };
         let Some(mut bell) = at.group.local(listen).await? else { return Ok(()) };
-        let (wait, draining) = (Duration::from_millis(wait_ms), at.broker.draining());
+        let (wait, draining) = (Duration::from_millis(wait_ms), &at.node().draining);
         // A bell that is gone says that this copy is: somebody else is asked then.
         chassis::long_poll::wait(bell.changed(), wait, None, draining).await;
         Ok(())

@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chassis::long_poll;
 use futures_util::future::select_all;
 use messaging::ack::AckId;
 use messaging::dispatch::{NotLeading, PerGroup, Taken};
@@ -16,14 +15,15 @@ use messaging::ids::{Millis, Name, SubscriptionId, stable_hash};
 use messaging::subscription::{Fed, Pulled};
 use serde::{Deserialize, Serialize};
 
-use crate::broker::Broker;
+use super::Subscriptions;
 use crate::delivery::guard::Handed;
-use crate::delivery::long_poll::{Looked, Source};
-use crate::directory::{Part, PartitionHandle, SubscriptionHandle, TopicHandle};
+use crate::delivery::long_poll::{self, Ask, Looked, Source};
+use crate::directory::{Moment, Part, PartitionHandle, SubscriptionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
-use crate::queues::receive::{Ask, MAX_ANSWER_BYTES, record_bytes};
-use crate::route::{At, By, Kind, Moment, Op};
-use crate::storage::log::{self, Places, Published, RedrivenMessages, Want};
+use crate::route::{At, By, Kind, Op, Router};
+use crate::storage::log::{
+    self, MAX_ANSWER_BYTES, Places, Published, RedrivenMessages, Want, record_bytes,
+};
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace::{self, Destination};
 
@@ -48,35 +48,36 @@ pub(crate) struct Delivered {
     pub record: Record,
 }
 
-impl Broker {
+impl Subscriptions {
     /// Takes up to `max` messages. None, when there are none until patience ends.
     pub(crate) async fn pull(
         &self,
-        (topic, subscription): (&Name, &Name),
+        topic: &Name,
+        subscription: &Name,
         ask: Ask,
     ) -> Result<Vec<Delivered>, MessageError> {
-        let topic = self.directory().topic(topic)?;
+        let topic = self.node.directory().topic(topic)?;
         let subscription = topic.subscription(subscription)?;
         let from = Destination::subscription(&topic.name, &subscription.name);
         let mut span = trace::receive(from);
         let source = SubscriptionSource {
-            broker: self.clone(),
+            router: self.router.clone(),
             topic: topic.clone(),
             subscription: subscription.clone(),
             seen: vec![Moment::default(); topic.partitions.len()],
             ask,
         };
-        let wait = self.wait_for(&subscription.line, source, ask.patience);
+        let wait = long_poll::poll_local(&self.node, &subscription.line, source, ask.patience);
         let mut pulled: Result<Vec<Delivered>, _> = span.instrument(wait).await;
         if matches!(pulled, Err(MessageError::Log(..)))
-            && let Err(deleted) = self.directory().topic(&topic.name)
+            && let Err(deleted) = self.node.directory().topic(&topic.name)
         {
             // The topic was deleted during the wait, so a retry would not help.
             pulled = Err(deleted.into());
         }
         if let Ok(messages) = &pulled {
             let envelopes = messages.iter().map(|message| &message.record.envelope);
-            trace::received(&mut span, self.shared.correlation, from, envelopes);
+            trace::received(&mut span, self.correlation, from, envelopes);
         }
         trace::finish(span, &pulled);
         pulled
@@ -84,7 +85,7 @@ impl Broker {
 }
 
 struct SubscriptionSource {
-    broker: Broker,
+    router: Arc<Router>,
     topic: Arc<TopicHandle>,
     subscription: Arc<SubscriptionHandle>,
     /// The moment of each partition when it was last looked at.
@@ -96,7 +97,7 @@ impl Source for SubscriptionSource {
     type Message = Delivered;
 
     async fn take(&mut self) -> Result<Looked<Delivered>, MessageError> {
-        let begun = self.broker.shared.clock.now();
+        let begun = self.router.node.clock.now();
         let mut looked = Looked::default();
         let mut bytes = 0;
         for number in self.subscription.order(self.topic.partition_count()) {
@@ -109,13 +110,14 @@ impl Source for SubscriptionSource {
                 (self.subscription.entry.id, self.ask.ack_timeout_ms);
             let per_group = PerGroup::Many;
             let take = Take { subscription, max: left, ack_timeout_ms, per_group };
-            match self.broker.run(partition, take).await {
+            match self.router.run(partition, take).await {
                 Ok(None) => return Err(self.gone().into()),
                 Ok(Some(here)) => {
                     self.seen[number as usize] = here.seen;
                     bytes += here.messages.iter().map(|it| record_bytes(&it.record)).sum::<u64>();
                     looked.messages.extend(here.messages);
-                    let due = here.due_in_ms.map(|due| self.broker.now_ms().saturating_add(due));
+                    let due =
+                        here.due_in_ms.map(|due| self.router.node.now_ms().saturating_add(due));
                     looked.next_due = looked.next_due.into_iter().chain(due).min();
                 }
                 // What other partitions gave is delivered; the next pull meets the error again.
@@ -127,7 +129,7 @@ impl Source for SubscriptionSource {
         }
         let count = looked.messages.len() as u64;
         if count > 0 {
-            let took = self.broker.shared.clock.now() - begun;
+            let took = self.router.node.clock.now() - begun;
             self.subscription.metrics.consumed(count, took);
         }
         Ok(looked)
@@ -136,9 +138,9 @@ impl Source for SubscriptionSource {
     async fn changed(&mut self) {
         let partitions = self.topic.partitions.iter().zip(&self.seen);
         let changes = partitions.map(|(partition, seen)| {
-            let (broker, ready) = (&self.broker, Ready { seen: *seen, wait_ms: READY_MS });
+            let (router, ready) = (&self.router, Ready { seen: *seen, wait_ms: READY_MS });
             Box::pin(async move {
-                if broker.run(partition, ready).await.is_err() {
+                if router.run(partition, ready).await.is_err() {
                     tokio::time::sleep(PAUSE).await;
                 }
             })
@@ -193,7 +195,7 @@ impl Op for Take {
         let Some(looked) = (PartitionSource { at: &at, ask: self }).take().await? else {
             return Ok(None);
         };
-        let now = at.broker.now_ms();
+        let now = at.node().now_ms();
         let due_in_ms = looked.next_due.map(|due| due.saturating_sub(now));
         Ok(Some(TakenHere { messages: looked.messages, due_in_ms, seen }))
     }
@@ -214,9 +216,9 @@ impl Op for Ready {
     type Answer = ();
 
     async fn run(self, at: At<PartitionHandle>) -> Result<(), MessageError> {
-        let (wait, draining) = (Duration::from_millis(self.wait_ms), at.broker.draining());
+        let (wait, draining) = (Duration::from_millis(self.wait_ms), &at.node().draining);
         let change = at.handle.port.after(&at.group, self.seen);
-        if long_poll::wait(change, wait, None, draining).await.is_none() {
+        if chassis::long_poll::wait(change, wait, None, draining).await.is_none() {
             // Another leads soon; until then nobody has to ask without a pause.
             tokio::time::sleep(PAUSE).await;
         }
@@ -258,7 +260,7 @@ impl PartitionSource<'_> {
 
     /// Takes messages, as `receive` does.
     async fn hand_out(&self) -> Result<Option<Out>, LogError> {
-        let (now, id) = (self.at.broker.now_ms(), self.ask.subscription);
+        let (now, id) = (self.at.node().now_ms(), self.ask.subscription);
         let Take { max, ack_timeout_ms, per_group, .. } = self.ask;
         let (returned, port) = (self.at.handle.returned.clone(), self.at.handle.port.clone());
         let take = move |machine: &mut PartitionMachine| {

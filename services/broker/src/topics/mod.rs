@@ -1,8 +1,35 @@
-//! Topics.
+//! x
 
-pub(crate) mod dry_run;
+mod dry_run;
 pub(crate) mod fanout;
 pub(crate) mod publish;
 pub(crate) mod read;
 pub(crate) mod stats;
 pub(crate) mod wildcard;
+
+use std::sync::Arc;
+
+use crate::error::MessageError;
+use crate::node::Node;
+use crate::route::Router;
+use fanout::{Hub, Live};
+use read::Reader;
+
+/// The operations on the messages of topics.
+#[derive(Clone)]
+pub(crate) struct Topics {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    hub: Arc<Hub>,
+}
+
+impl Topics {
+    pub(crate) fn new(router: &Arc<Router>) -> Self {
+        Self { node: router.node.clone(), router: router.clone(), hub: Arc::new(Hub::new(router)) }
+    }
+
+    /// Continues from the reader's positions with a live subscription.
+    pub(crate) fn subscribe(&self, reader: &Reader) -> Result<Live, MessageError> {
+        Live::new(&self.hub, reader.topic.clone(), reader.positions(), reader.is_whole)
+    }
+}

@@ -1,10 +1,8 @@
 //! Publishing to a topic: one command for each partition that a batch touches.
 
-use std::sync::Arc;
-
 use futures_util::future::join_all;
 use messaging::frame::{self, Records};
-use messaging::ids::{Name, Offset, stable_hash};
+use messaging::ids::{Offset, stable_hash};
 use messaging::partition::keyed::MAX_KEYS;
 use messaging::partition::{
     Key, KeyedRecord, PartitionCommand, PartitionReply, Producer, Published,
@@ -12,10 +10,12 @@ use messaging::partition::{
 use sha2::{Digest as _, Sha256};
 use telemetry::trace::TraceContext;
 
-use crate::broker::Broker;
+use super::Topics;
 use crate::directory::TopicHandle;
 use crate::encoding::message::{Creator, NewMessage};
 use crate::error::{LogError, MessageError};
+use crate::route::Deduplication;
+use crate::route::served_by::ServedBy;
 use crate::trace;
 
 /// A batch for one topic.
@@ -52,40 +52,42 @@ pub(crate) struct Appended {
     pub count: u64,
 }
 
-impl Broker {
-    /// Appends a batch. Answers once all of it is on disk.
+impl Topics {
+    /// Appends a batch and returns once all of it is durable. Also returns the brokers that served the
+    /// publish, whether it succeeded or not.
     pub(crate) async fn publish(
         &self,
-        topic: &Name,
+        topic: &TopicHandle,
         batch: Batch,
-    ) -> Result<Receipt, MessageError> {
-        let begun = self.shared.clock.now();
-        let topic = self.directory().topic(topic)?;
+    ) -> (Result<Receipt, MessageError>, ServedBy) {
+        let start = self.node.clock.now();
         let mut span = trace::publish(&topic.name, batch.messages.iter());
         let creator = Creator::of(&span);
-        let result = span.instrument(self.append(&topic, batch, &creator)).await;
+        let mut served_by = ServedBy::None;
+        let result = span.instrument(self.append(topic, batch, &creator, &mut served_by)).await;
         if let Ok((appended, _)) = &result {
             let count = appended.iter().map(|appended| appended.count).sum();
-            topic.metrics.sent(count, self.shared.clock.now() - begun);
+            topic.metrics.sent(count, self.node.clock.now() - start);
             if let (Some(span), [one]) = (span.recorded(), &appended[..]) {
                 span.set("messaging.destination.partition.id", one.partition.to_string());
                 span.set("messaging.quartet.message.offset", one.first);
             }
         }
         trace::finish(span, &result);
-        let (appended, repeated) = result?;
-        Ok(Receipt { appended, repeated, creator })
+        (result.map(|(appended, repeated)| Receipt { appended, repeated, creator }), served_by)
     }
 
-    /// Says also whether its producer repeats it, as [`Receipt::repeated`] does.
+    /// Splits the batch by partition and appends the parts concurrently. Returns
+    /// [`Receipt::appended`] and [`Receipt::repeated`].
     async fn append(
         &self,
-        topic: &Arc<TopicHandle>,
+        topic: &TopicHandle,
         batch: Batch,
         creator: &Creator,
+        served_by: &mut ServedBy,
     ) -> Result<(Vec<Appended>, Option<u64>), MessageError> {
         let Batch { messages, idempotency_key, producer } = batch;
-        topic.check_keys(&messages)?;
+        check_keys(topic, &messages)?;
         // What a producer sends without a key stays in order: in the partition that knows it.
         let id = producer.as_ref().map(|producer| producer.id.as_str());
         // A retry must reach the partition that remembers its producer or idempotency key.
@@ -93,12 +95,14 @@ impl Broker {
         let keyless = remembered
             .map_or_else(|| topic.next_partition(), |text| pick(text, topic.partition_count()));
         let parts = split(topic, messages, keyless, creator);
-        parts.iter().try_for_each(|part| topic.check_retention(part.records.len()))?;
+        parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))?;
         if producer.is_some() && parts.len() != 1 {
             return Err(MessageError::SeveralPartitions);
         }
-        let (is_one, is_keyed) = (parts.len() == 1, id.is_some() || idempotency_key.is_some());
-        let now = self.now_ms();
+        let is_one = parts.len() == 1;
+        let deduplication =
+            if remembered.is_some() { Deduplication::Keyed } else { Deduplication::None };
+        let now = self.node.now_ms();
         let mut payloads = parts.into_iter().map(|part| {
             let Part { partition, mut records, keys } = part;
             let sizes = std::mem::take(&mut records.sizes);
@@ -117,14 +121,22 @@ impl Broker {
         });
         if is_one && let Some((partition, payload)) = payloads.next() {
             let (appended, repeated) =
-                self.append_to(topic, partition, (payload, is_keyed)).await?;
+                self.append_to(topic, partition, payload, deduplication, served_by).await?;
             // Of a repeat that is long ago, nobody knows any more what was appended.
             let is_known = appended.count > 0;
             return Ok((if is_known { vec![appended] } else { Vec::new() }, repeated));
         }
-        let appends = payloads
-            .map(|(partition, payload)| self.append_to(topic, partition, (payload, is_keyed)));
-        let results = join_all(appends).await;
+        let appends = payloads.map(|(partition, payload)| async move {
+            let mut served_by = ServedBy::None;
+            let result =
+                self.append_to(topic, partition, payload, deduplication, &mut served_by).await;
+            (result, served_by)
+        });
+        let results = join_all(appends).await.into_iter().map(|(result, part_served_by)| {
+            served_by.merge(&part_served_by);
+            result
+        });
+        let results: Vec<_> = results.collect();
         if results.iter().any(|result| matches!(result, Err(MessageError::OtherMessages))) {
             return Err(MessageError::OtherMessages);
         }
@@ -137,12 +149,14 @@ impl Broker {
         Ok((appended, None))
     }
 
-    /// Says also whether it is a repeat.
+    /// Appends to one partition. For a duplicate, also returns the producer's highest sequence number.
     async fn append_to(
         &self,
         topic: &TopicHandle,
         partition: u32,
-        new: (bytes::Bytes, bool),
+        payload: bytes::Bytes,
+        deduplication: Deduplication,
+        served_by: &mut ServedBy,
     ) -> Result<(Appended, Option<u64>), MessageError> {
         let handle = topic.partition(partition)?;
         let appended = |published: Published| Appended {
@@ -150,7 +164,7 @@ impl Broker {
             first: published.first.0,
             count: published.count,
         };
-        match self.propose_new(handle, new).await? {
+        match self.router.propose_messages(handle, payload, deduplication, served_by).await? {
             PartitionReply::Published(published) => Ok((appended(published), None)),
             PartitionReply::Repeated { result, highest } => {
                 let result = result.unwrap_or(Published { first: Offset(0), count: 0 });
@@ -166,34 +180,32 @@ impl Broker {
     }
 }
 
-impl TopicHandle {
-    /// Refuses messages that nothing could take the place of, if the topic is compacted.
-    pub(crate) fn check_keys(&self, messages: &[NewMessage]) -> Result<(), MessageError> {
-        let is_refused = self.entry.compacted && messages.iter().any(|it| it.key.is_none());
-        if is_refused { Err(MessageError::NoKey(self.name.clone())) } else { Ok(()) }
-    }
+/// Refuses messages that nothing could take the place of, if the topic is compacted.
+pub(super) fn check_keys(topic: &TopicHandle, messages: &[NewMessage]) -> Result<(), MessageError> {
+    let is_refused = topic.entry.compacted && messages.iter().any(|it| it.key.is_none());
+    if is_refused { Err(MessageError::NoKey(topic.name.clone())) } else { Ok(()) }
+}
 
-    /// Rejects records for one partition that retention would remove as soon as they are stored.
-    fn check_retention(&self, bytes: usize) -> Result<(), MessageError> {
-        let bytes = bytes as u64;
-        match self.entry.retention.bytes {
-            Some(max) if bytes > max => {
-                Err(MessageError::ExceedsRetention { topic: self.name.clone(), bytes, max })
-            }
-            _ => Ok(()),
+/// Rejects records for one partition that retention would remove as soon as they are stored.
+fn check_retention(topic: &TopicHandle, bytes: usize) -> Result<(), MessageError> {
+    let bytes = bytes as u64;
+    match topic.entry.retention.bytes {
+        Some(max) if bytes > max => {
+            Err(MessageError::ExceedsRetention { topic: topic.name.clone(), bytes, max })
         }
+        _ => Ok(()),
     }
+}
 
-    /// The same check for a dry run, in which messages without a key go to the partition `keyless`.
-    pub(crate) fn check_retention_of(
-        &self,
-        messages: &[NewMessage],
-        keyless: u32,
-    ) -> Result<(), MessageError> {
-        let creator = Creator { traceparent: TraceContext::random().text(), tracestate: None };
-        let parts = split(self, messages.to_vec(), keyless, &creator);
-        parts.iter().try_for_each(|part| self.check_retention(part.records.len()))
-    }
+/// The same check for a dry run, in which messages without a key go to the partition `keyless`.
+pub(super) fn check_retention_of(
+    topic: &TopicHandle,
+    messages: &[NewMessage],
+    keyless: u32,
+) -> Result<(), MessageError> {
+    let creator = Creator { traceparent: TraceContext::random().text(), tracestate: None };
+    let parts = split(topic, messages.to_vec(), keyless, &creator);
+    parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))
 }
 
 /// The partition of what has this key.

@@ -1,21 +1,23 @@
 //! Reading a topic without a subscription: pages, long polls, live streams.
 
+use api::broker::Message;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chassis::clock_file::Skew;
 use futures_util::future::try_join_all;
 use messaging::config::Start;
 use messaging::ids::Name;
 use serde::{Deserialize, Serialize};
 
-use crate::broker::Broker;
+use super::Topics;
 use crate::delivery::long_poll::{Looked, Source};
-use crate::directory::{PartitionHandle, TopicHandle};
+use crate::directory::{Moment, PartitionHandle, TopicHandle};
+use crate::encoding::outgoing::Parts;
+use crate::encoding::timestamp::rfc3339;
 use crate::error::{LogError, MessageError, NotFound};
-use crate::queues::receive::{MAX_ANSWER_BYTES, record_bytes};
-use crate::route::{At, By, Kind, Moment, Op};
-use crate::storage::log::{self, Places, Published, Want};
-use crate::topics::fanout::Live;
+use crate::route::{At, By, Kind, Op, Router};
+use crate::storage::log::{self, MAX_ANSWER_BYTES, Places, Published, Want, record_bytes};
 
 /// How long a partition is asked to wait at a time.
 const GROWN_MS: u64 = 30_000;
@@ -26,11 +28,11 @@ const LOOKS: usize = 5;
 
 /// A reader of some partitions of a topic: where it is in each.
 pub(crate) struct Reader {
-    broker: Broker,
-    topic: Arc<TopicHandle>,
+    router: Arc<Router>,
+    pub(super) topic: Arc<TopicHandle>,
     positions: Vec<Position>,
     /// Reads every partition, also those that are added.
-    is_whole: bool,
+    pub(super) is_whole: bool,
     max: usize,
     /// The position that is read first next time, so that a busy partition starves none.
     turn: usize,
@@ -62,7 +64,7 @@ pub(crate) struct ReadMessage {
     pub message: Published,
 }
 
-impl Broker {
+impl Topics {
     /// A reader of one partition or of all, `max` messages at a time.
     pub(crate) async fn reader(
         &self,
@@ -71,7 +73,7 @@ impl Broker {
         from: &From,
         max: usize,
     ) -> Result<Reader, MessageError> {
-        let topic = self.directory().topic(topic)?;
+        let topic = self.node.directory().topic(topic)?;
         let partitions = match partition {
             Some(partition) => vec![partition],
             None => from.order(topic.partition_count()),
@@ -84,7 +86,7 @@ impl Broker {
                 From::Start(Start::Offset(_)) if partition.is_none() && number > 0 => 0,
                 From::Start(Start::Offset(offset)) => *offset,
                 From::Start(Start::Earliest) => 0,
-                From::Start(from) => self.run(handle, Locate { from: *from }).await?,
+                From::Start(from) => self.router.run(handle, Locate { from: *from }).await?,
                 From::Offsets(offsets) => {
                     offsets.iter().find(|(other, _)| *other == number).map_or(0, |(_, at)| *at)
                 }
@@ -96,14 +98,15 @@ impl Broker {
             try_join_all(given.map(|at| self.check(&topic, at))).await?;
         }
         let is_whole = partition.is_none();
-        Ok(Reader { broker: self.clone(), topic, positions, is_whole, max, turn: 0 })
+        Ok(Reader { router: self.router.clone(), topic, positions, is_whole, max, turn: 0 })
     }
 
     /// Refuses a position that its partition has not come to. Whoever waited there would miss what is
     /// published meanwhile: it may be one of a topic that had this name before.
     async fn check(&self, topic: &TopicHandle, at: &Position) -> Result<(), MessageError> {
         let Position { partition, offset, .. } = *at;
-        let next = self.run(topic.partition(partition)?, Locate { from: Start::Latest }).await?;
+        let next =
+            self.router.run(topic.partition(partition)?, Locate { from: Start::Latest }).await?;
         if offset <= next {
             return Ok(());
         }
@@ -135,11 +138,6 @@ impl Reader {
     pub(crate) fn positions(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
         self.positions.iter().map(|at| (at.partition, at.offset))
     }
-
-    /// From here on as it is published.
-    pub(crate) fn live(self) -> Result<Live, MessageError> {
-        Live::new(&self.broker, self.topic.clone(), self.positions(), self.is_whole)
-    }
 }
 
 /// Where something is in a partition, by any member.
@@ -160,7 +158,7 @@ impl Op for Locate {
             Start::Offset(offset) => offset,
             Start::Earliest => 0,
             Start::Time(time) => {
-                log::offset_at(&at.group, at.broker.skew().to_service(time)).await?.0
+                log::offset_at(&at.group, at.node().skew().to_service(time)).await?.0
             }
             Start::Latest => at.group.query(|machine| machine.0.next()).await?.0,
         })
@@ -227,7 +225,7 @@ impl Op for Grown {
     type Answer = ();
 
     async fn run(self, at: At<PartitionHandle>) -> Result<(), MessageError> {
-        let (wait, draining) = (Duration::from_millis(self.wait_ms), at.broker.draining());
+        let (wait, draining) = (Duration::from_millis(self.wait_ms), &at.node().draining);
         let growth = at.handle.port.after(&at.group, self.seen);
         if chassis::long_poll::wait(growth, wait, None, draining).await.is_none() {
             // It may be draining: nobody has to ask without a pause.
@@ -257,7 +255,7 @@ impl Source for Reader {
             let number = (self.turn + step) % count;
             let at = &mut self.positions[number];
             let page = Page { from: at.offset, max: left };
-            let paged = match self.broker.run(self.topic.partition(at.partition)?, page).await {
+            let paged = match self.router.run(self.topic.partition(at.partition)?, page).await {
                 // The messages that were read may be the ones that exhaust the memory budget.
                 Err(MessageError::Log(LogError::Overloaded, _)) if bytes > 0 => break,
                 paged => paged?,
@@ -278,12 +276,12 @@ impl Source for Reader {
     }
 
     async fn changed(&mut self) {
-        let (broker, topic) = (&self.broker, &self.topic);
+        let (router, topic) = (&self.router, &self.topic);
         let changes = self.positions.iter().map(|at| {
             Box::pin(async move {
                 let grown = Grown { seen: at.seen, wait_ms: GROWN_MS };
                 let Ok(partition) = topic.partition(at.partition) else { return };
-                if broker.run(partition, grown).await.is_err() {
+                if router.run(partition, grown).await.is_err() {
                     tokio::time::sleep(PAUSE).await;
                 }
             })
@@ -319,9 +317,33 @@ impl Reader {
         if !looked.messages.is_empty() || patience.wait.is_zero() {
             return Ok(looked.messages);
         }
-        let draining = self.broker.draining().clone();
+        let draining = self.router.node.draining.clone();
         let wait =
             chassis::long_poll::wait(self.next(), patience.wait, patience.deadline, &draining);
         wait.await.unwrap_or(Ok(Vec::new()))
+    }
+}
+
+impl ReadMessage {
+    /// Converts the message to its API representation.
+    pub(crate) fn into_api(self, skew: Skew) -> Message {
+        let Self { partition, message } = self;
+        let Parts { key, data, data_base64, content_type, attributes, .. } =
+            Parts::new(message.record, skew);
+        Message {
+            partition,
+            offset: message.offset,
+            key,
+            data,
+            data_base64,
+            content_type,
+            attributes,
+            published_at: rfc3339(skew.to_wall(message.at_ms)),
+        }
+    }
+
+    /// Encodes the message as the data of an SSE event.
+    pub(super) fn into_json(self, skew: Skew) -> String {
+        serde_json::to_string(&self.into_api(skew)).expect("encoding a message as JSON cannot fail")
     }
 }

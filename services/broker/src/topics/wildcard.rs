@@ -13,7 +13,7 @@ use messaging::ids::Name;
 use messaging::subject::Pattern;
 use tokio::sync::watch;
 
-use crate::broker::Broker;
+use super::Topics;
 use crate::directory::Directory;
 use crate::error::{MessageError, NotFound};
 use crate::topics::fanout::{Live, Part};
@@ -36,7 +36,7 @@ pub(crate) struct Heard {
 
 /// See the module.
 pub(crate) struct Listener {
-    broker: Broker,
+    source: Topics,
     pattern: Pattern,
     directory: watch::Receiver<Arc<Directory>>,
     topics: SelectAll<BoxStream<'static, Result<Heard, MessageError>>>,
@@ -45,7 +45,7 @@ pub(crate) struct Listener {
     partitions: usize,
 }
 
-impl Broker {
+impl Topics {
     /// Follows what matches. Topics that are `known` go on from there; others begin at `from`, and
     /// those made later at their first message.
     pub(crate) async fn listen(
@@ -54,12 +54,12 @@ impl Broker {
         known: Option<&BTreeMap<Name, Positions>>,
         from: Start,
     ) -> Result<Listener, MessageError> {
-        let mut directory = self.shared.directory.subscribe();
+        let mut directory = self.node.directory.subscribe();
         let now = directory.borrow_and_update().clone();
         // What is seen later counts as made later, and begins at its first message.
         now.check_whole()?;
         let mut listener = Listener {
-            broker: self.clone(),
+            source: self.clone(),
             pattern,
             directory,
             topics: SelectAll::new(),
@@ -125,16 +125,16 @@ impl Listener {
         if self.positions.len() + names.len() > MAX_TOPICS {
             return Err(MessageError::TooManyTopics { max: MAX_TOPICS });
         }
-        let broker = self.broker.clone();
+        let source = self.source.clone();
         let open = |name: Name| {
-            let (broker, from) = (broker.clone(), place(&name));
+            let (source, from) = (source.clone(), place(&name));
             async move {
-                let reader = match broker.reader(&name, None, &from, 1).await {
+                let reader = match source.reader(&name, None, &from, 1).await {
                     // It was deleted and made anew since: it begins at its first message.
                     Err(
                         MessageError::Future { .. }
                         | MessageError::NotFound(NotFound::Partition { .. }),
-                    ) => broker.reader(&name, None, &From::Start(Start::Earliest), 1).await,
+                    ) => source.reader(&name, None, &From::Start(Start::Earliest), 1).await,
                     reader => reader,
                 };
                 reader.map(|it| (name, it))
@@ -148,7 +148,7 @@ impl Listener {
         });
         for (name, reader) in there.try_collect::<Vec<_>>().await? {
             self.positions.insert(name.clone(), reader.positions().collect());
-            self.topics.push(parts(name, reader.live()?));
+            self.topics.push(parts(name, self.source.subscribe(&reader)?));
         }
         let followed = self.positions.keys().filter_map(|name| directory.topics.get(name));
         self.partitions = followed.map(|topic| topic.partitions.len()).sum();

@@ -3,11 +3,12 @@
 //! Known to the broker that calls, and to nobody else. Another leader begins anew, with its first
 //! call.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use messaging::ids::{Millis, SubscriptionId};
 use serde::{Deserialize, Serialize};
 
+use super::Endpoints;
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
 use crate::route::{At, By, Kind, Op};
@@ -103,18 +104,20 @@ pub(crate) struct PushLook {
     pub(super) id: SubscriptionId,
 }
 
-impl Op for PushLook {
+impl Op<Arc<Endpoints>> for PushLook {
     const KIND: Kind = Kind::PushLook;
     const BY: By = By::Leader;
     type On = PartitionHandle;
     type Answer = Option<Failing>;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<Option<Failing>, MessageError> {
+    async fn run(
+        self,
+        at: At<PartitionHandle, Arc<Endpoints>>,
+    ) -> Result<Option<Failing>, MessageError> {
         let Self { id } = self;
-        let endpoints = &at.broker.shared.pushing.endpoints;
-        let looked = endpoints.failing(id, at.broker.shared.clock.now());
+        let looked = at.state.failing(id, at.node().clock.now());
         let Some((failing, left)) = looked else { return Ok(None) };
-        let now = at.broker.now_ms();
+        let now = at.node().now_ms();
         let next = move |machine: &mut PartitionMachine| {
             let mut leading = machine.0.subscription_mut(id)?;
             leading.advance(now);

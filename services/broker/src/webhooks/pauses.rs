@@ -1,6 +1,7 @@
 //! The reasons for which a subscription is not delivering, collected from its partition leaders.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api::broker::DeliveryPause;
 use futures_util::future::join_all;
@@ -8,9 +9,13 @@ use messaging::ids::{Millis, Name, SubscriptionId};
 use messaging::subscription::MAX_OUTSTANDING;
 use serde::{Deserialize, Serialize};
 
-use crate::broker::Broker;
+use super::pusher::share;
+use super::settlement::millis;
+use super::{Endpoints, Webhooks};
 use crate::directory::{PartitionHandle, SubscriptionHandle, TopicHandle};
 use crate::error::MessageError;
+use crate::node::Node;
+use crate::route::served_by::RequestScope;
 use crate::route::{At, By, Kind, Op};
 use crate::storage::state_machine::PartitionMachine;
 
@@ -61,7 +66,7 @@ pub(crate) struct Pause {
     pub(crate) until_ms: Option<Millis>,
 }
 
-impl Broker {
+impl Webhooks {
     /// The pauses of a subscription, one per cause. Where partitions differ, the result describes
     /// the partition that resumes first.
     pub(crate) async fn delivery_pauses(
@@ -71,7 +76,9 @@ impl Broker {
     ) -> Vec<DeliveryPause> {
         let query = PauseQuery { id: subscription.entry.id };
         // No retries: a leader that runs release 013e6e4 rejects the query every time.
-        let queries = topic.partitions.iter().map(|partition| self.try_once(partition, &query, 0));
+        let queries = topic.partitions.iter().map(|partition| {
+            self.router.try_once(partition, &query, self.endpoints.clone(), 0, RequestScope)
+        });
         let stored = subscription.entry.push.as_ref().and_then(|push| push.paused.as_ref());
         let stored = stored.map(|(reason, _)| Pause {
             cause: Cause::WebhookPaused,
@@ -92,7 +99,7 @@ impl Broker {
         let shown = merged.into_values().map(|(pause, partitions)| DeliveryPause {
             cause: pause.cause.name().to_owned(),
             reason: pause.reason,
-            until: pause.until_ms.map(|ms| self.timestamp(ms)),
+            until: pause.until_ms.map(|ms| self.node.timestamp(ms)),
             resumes_when: pause.cause.resumes_when().to_owned(),
             partitions,
         });
@@ -106,20 +113,23 @@ pub(crate) struct PauseQuery {
     id: SubscriptionId,
 }
 
-impl Op for PauseQuery {
+impl Op<Arc<Endpoints>> for PauseQuery {
     const KIND: Kind = Kind::PauseQuery;
     const BY: By = By::Leader;
     const MAY_REPEAT: bool = true;
     type On = PartitionHandle;
     type Answer = Vec<Pause>;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<Vec<Pause>, MessageError> {
-        let (id, now) = (self.id, at.broker.now_ms());
+    async fn run(
+        self,
+        at: At<PartitionHandle, Arc<Endpoints>>,
+    ) -> Result<Vec<Pause>, MessageError> {
+        let (id, now) = (self.id, at.node().now_ms());
         let read = move |machine: &mut PartitionMachine| Backlog::read(machine, id, now);
         let Some(backlog) = at.group.local(read).await? else { return Ok(Vec::new()) };
-        let mut pauses = crate::webhooks::pauses(&at, id, backlog.has_ready);
+        let mut pauses = webhook_pauses(&at, id, backlog.has_ready);
         let dead_letter = backlog.blocked_dead_letter_queue.as_ref();
-        pauses.extend(dead_letter.and_then(|queue| dead_letter_pause(&at.broker, queue)));
+        pauses.extend(dead_letter.and_then(|queue| dead_letter_pause(at.node(), queue)));
         pauses.extend(backlog.pause);
         Ok(pauses)
     }
@@ -168,11 +178,45 @@ impl Backlog {
 }
 
 /// The pause of messages that wait for `queue`, if this broker's latest move to it failed.
-fn dead_letter_pause(broker: &Broker, queue: &Name) -> Option<Pause> {
-    let error = match broker.directory().queue(queue) {
+fn dead_letter_pause(node: &Node, queue: &Name) -> Option<Pause> {
+    let error = match node.directory().queue(queue) {
         Ok(queue) => queue.port.dead_letter_error.borrow().clone()?,
         Err(error) => error.to_string(),
     };
     let reason = format!("cannot move messages that reached max_deliveries: {error}");
     Some(Pause { cause: Cause::DeadLetterQueue, reason, until_ms: None })
+}
+
+/// The webhook's pauses in one partition. `has_ready` is true if a message is waiting to be sent.
+fn webhook_pauses(
+    at: &At<PartitionHandle, Arc<Endpoints>>,
+    id: SubscriptionId,
+    has_ready: bool,
+) -> Vec<Pause> {
+    let endpoints = &at.state;
+    let topic = at.handle.topic_in(&at.node().directory());
+    let push = topic.as_ref().and_then(|topic| {
+        topic.subscriptions.values().find(|it| it.entry.id == id)?.entry.push.as_ref()
+    });
+    let push = push.filter(|push| push.paused.is_none());
+    let (Some(push), Some(webhook)) = (push, endpoints.find(id)) else { return Vec::new() };
+    let until = |left| Some(at.node().now_ms().saturating_add(millis(left)));
+    let latest = webhook.health.failing().map(|failing| failing.reason);
+    let latest = latest.map_or_else(String::new, |reason| format!("; last error: {reason}"));
+    let mut pauses = Vec::new();
+    if let Some(left) = webhook.requested_delay(at.node().clock.now()) {
+        let reason = format!("the endpoint requested a delay{latest}");
+        pauses.push(Pause { cause: Cause::RetryAfter, reason, until_ms: until(left) });
+    }
+    if let Some((left, trigger)) = webhook.open_breaker() {
+        let reason = format!("the circuit breaker is open because {trigger}{latest}");
+        pauses.push(Pause { cause: Cause::CircuitOpen, reason, until_ms: until(left) });
+    }
+    let max = share(at.node(), &at.handle, push);
+    if has_ready && endpoints.slots(id).taken() >= max {
+        let reason =
+            format!("the partition leader has reached its share of push.max_in_flight, {max}");
+        pauses.push(Pause { cause: Cause::MaxInFlight, reason, until_ms: None });
+    }
+    pauses
 }

@@ -10,15 +10,18 @@ use futures_util::stream::FuturesUnordered;
 use messaging::catalog::Push;
 use messaging::dispatch::{PerGroup, Release};
 
+use super::Webhooks;
 use super::endpoint::{Permit, Slot, Slots, Webhook};
 use super::health::News;
 use super::outcome::{Class, Outcome, classify};
 use super::request::{self, Subject};
 use super::settlement::{Attempt, Settlement};
-use crate::delivery::settle::{Act, SettleMessages};
-use crate::directory::{PartitionHandle, SubscriptionHandle};
-use crate::route::{At, Moment, Op as _};
+use crate::delivery::settle::Act;
+use crate::directory::{Moment, PartitionHandle, SubscriptionHandle};
+use crate::node::Node;
+use crate::route::{At, Op as _};
 use crate::subscriptions::pull::{Delivered, Take};
+use crate::subscriptions::settle::SettleMessages;
 use crate::trace::{self, Destination};
 
 /// Most messages taken at a time.
@@ -33,6 +36,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 const ACK_TRIES: u32 = 5;
 
 pub(super) struct Pusher {
+    pub(super) webhooks: Arc<Webhooks>,
     pub(super) at: At<PartitionHandle>,
     pub(super) subscription: Arc<SubscriptionHandle>,
     pub(super) push: Push,
@@ -56,9 +60,9 @@ enum Wait {
 }
 
 /// This broker's part of `max_in_flight`, in proportion to the partitions that it leads.
-pub(super) fn share(at: &At<PartitionHandle>, push: &Push) -> usize {
+pub(super) fn share(node: &Node, partition: &PartitionHandle, push: &Push) -> usize {
     let max = push.max_in_flight as usize;
-    let Some(topic) = at.handle.topic_in(&at.broker.directory()) else { return 1 };
+    let Some(topic) = partition.topic_in(&node.directory()) else { return 1 };
     let led = topic.partitions.iter().filter(|one| one.port.led().is_some()).count();
     (max * led / topic.partitions.len()).max(1)
 }
@@ -66,7 +70,7 @@ pub(super) fn share(at: &At<PartitionHandle>, push: &Push) -> usize {
 impl Pusher {
     /// Takes and calls until it is cancelled or the broker drains.
     pub(super) async fn run(self) {
-        let draining = self.at.broker.draining().clone();
+        let draining = self.at.node().draining.clone();
         let mut calls = FuturesUnordered::new();
         while !draining.is_cancelled() {
             let wait = match self.turn().await {
@@ -109,14 +113,14 @@ impl Pusher {
     }
 
     fn is_current(&self) -> bool {
-        let topic = self.at.handle.topic_in(&self.at.broker.directory());
+        let topic = self.at.handle.topic_in(&self.at.node().directory());
         let now = topic.as_ref().and_then(|topic| topic.subscriptions.get(&self.subscription.name));
         now.is_some_and(|now| Arc::ptr_eq(now, &self.subscription))
     }
 
     fn admit(&self) -> Result<Vec<Admitted>, Wait> {
-        let now = self.at.broker.shared.clock.now();
-        let share = share(&self.at, &self.push);
+        let now = self.at.node().clock.now();
+        let share = share(self.at.node(), &self.at.handle, &self.push);
         let mut admitted = Vec::new();
         while admitted.len() < MAX_TAKE
             && let Some(slot) = self.slots.take(share)
@@ -150,9 +154,9 @@ impl Pusher {
             drop(permit);
             return self.apply(&message, Act::Nack(release)).await;
         }
-        let broker = &self.at.broker;
-        let (topic, begun) = (&self.at.handle.topic, broker.shared.clock.now());
-        let correlation = broker.shared.correlation;
+        let node = self.at.node();
+        let (topic, begun) = (&self.at.handle.topic, node.clock.now());
+        let correlation = self.webhooks.correlation;
         let subscription = &self.subscription.name;
         let envelope = &message.record.envelope;
         let from = Destination::subscription(topic, subscription);
@@ -165,9 +169,8 @@ impl Pusher {
             message: &message,
         };
         let call = async {
-            let letter =
-                request::write(&subject, (&self.webhook.url, &self.push), &broker.shared.time);
-            broker.shared.pushing.caller.post(letter).await
+            let letter = request::write(&subject, &self.webhook.url, &self.push, &node.time);
+            self.webhooks.caller.post(letter).await
         };
         let called = span.instrument(call).await;
         if let Some(span) = span.recorded() {
@@ -178,7 +181,7 @@ impl Pusher {
             }
         }
         let outcome = self.note(classify(&called));
-        let elapsed = broker.shared.clock.now() - begun;
+        let elapsed = node.clock.now() - begun;
         let attempt = Attempt { message: &message, outcome: &outcome, elapsed };
         let settlement = self.settlement(&attempt, permit).await;
         let metrics = &self.subscription.metrics;
@@ -195,8 +198,8 @@ impl Pusher {
 
     /// Records the outcome, and turns it into a stop after `pause_after_seconds` without a success.
     fn note(&self, outcome: Outcome) -> Outcome {
-        let broker = &self.at.broker;
-        let (now, max) = (broker.now_ms(), broker.limits().webhooks.pause_after_seconds * 1_000);
+        let node = self.at.node();
+        let (now, max) = (node.now_ms(), self.webhooks.pause_after_ms);
         if outcome.class == Class::Delivered {
             self.log(self.webhook.health.succeeded(), "");
             return outcome;
@@ -218,11 +221,11 @@ impl Pusher {
         match news {
             None => (),
             Some(News::Fails(since)) => {
-                let since = self.at.broker.timestamp(since);
+                let since = self.at.node().timestamp(since);
                 tracing::warn!(%topic, %subscription, since, reason, "webhook requests are failing");
             }
             Some(News::IsWell(since)) => {
-                let since = self.at.broker.timestamp(since);
+                let since = self.at.node().timestamp(since);
                 tracing::info!(%topic, %subscription, since, "webhook requests succeed again");
             }
         }
@@ -263,13 +266,17 @@ impl Pusher {
     async fn stop(&self, reason: String) {
         let (topic, name) = (self.at.handle.topic.clone(), self.subscription.name.clone());
         tracing::warn!(%topic, subscription = %name, reason, "pausing a webhook");
-        let broker = &self.at.broker;
+        let node = self.at.node();
         self.webhook.health.forget();
-        let paused = broker.pause_push((topic, name), self.push.url.clone(), Some(reason)).await;
+        let paused = self
+            .webhooks
+            .catalog
+            .pause_push(topic, name, self.push.url.clone(), Some(reason))
+            .await;
         if let Err(error) = paused {
             tracing::warn!(%error, "cannot record a webhook pause in the catalog");
             // Until the next answer says the same.
-            self.webhook.close(broker.shared.clock.now() + MAX_PAUSE);
+            self.webhook.close(node.clock.now() + MAX_PAUSE);
         }
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn id(created_ms: Millis, message: &Delivered) -> String {
 }
 
 /// The webhook request for a message. It carries the context of the current span.
-pub(super) fn write(subject: &Subject<'_>, (url, push): (&Url, &Push), time: &Time) -> Letter {
+pub(super) fn write(subject: &Subject<'_>, url: &Url, push: &Push, time: &Time) -> Letter {
     let (id, message) = (subject.id, subject.message);
     let mut headers = HeaderMap::new();
     let place = |headers: &mut HeaderMap| {
@@ -62,7 +62,7 @@ pub(super) fn write(subject: &Subject<'_>, (url, push): (&Url, &Push), time: &Ti
     if let PushFormat::Raw = push.format {
         raw(&mut headers, envelope);
     } else {
-        let event = Event::of(envelope, (subject.topic, id, time.skew().to_wall(message.at_ms)));
+        let event = Event::of(envelope, subject.topic, id, time.skew().to_wall(message.at_ms));
         // In binary mode, a receiver would mistake data of a CloudEvents type for the event itself.
         if push.format == PushFormat::CloudeventsBinary
             && !cloudevents::is_format(&envelope.content_type)
@@ -76,22 +76,25 @@ pub(super) fn write(subject: &Subject<'_>, (url, push): (&Url, &Push), time: &Ti
             body = event.document(&body);
         }
     }
-    sign_and_seal((headers, body), (url, push), (id, time))
+    sign_and_seal(headers, body, url, push, id, time)
 }
 
 /// A made-up message, to see whether anybody is there.
-pub(super) fn test((url, push): (&Url, &Push), time: &Time) -> Letter {
+pub(super) fn test(url: &Url, push: &Push, time: &Time) -> Letter {
     let mut headers = HeaderMap::new();
     put(&mut headers, header::CONTENT_TYPE.as_str(), "application/json");
     let body = Bytes::from_static(br#"{"type":"quartet.test"}"#);
     let id = format!("msg_test_{:032x}", rand::random::<u128>());
-    sign_and_seal((headers, body), (url, push), (&id, time))
+    sign_and_seal(headers, body, url, push, &id, time)
 }
 
 fn sign_and_seal(
-    (mut headers, body): (HeaderMap, Bytes),
-    (url, push): (&Url, &Push),
-    (id, time): (&str, &Time),
+    mut headers: HeaderMap,
+    body: Bytes,
+    url: &Url,
+    push: &Push,
+    id: &str,
+    time: &Time,
 ) -> Letter {
     let now_ms = time.now_ms();
     let seconds = time.skew().to_wall(now_ms) / 1_000;

@@ -113,7 +113,7 @@ impl Pusher {
         let is_repeat = attribution.is_suspect(attempt.key());
         let fault = attribution.failed(&attribution::Failure {
             message: attempt.key(),
-            now: self.at.broker.now_ms(),
+            now: self.at.node().now_ms(),
             others,
             is_overload: *class == Class::Overloaded,
             is_only_delivery: max_deliveries == Some(1),
@@ -134,7 +134,7 @@ impl Pusher {
             _ => Failure,
         };
         if let Some(delay) = retry_after.filter(|_| fault != Fault::Message) {
-            self.webhook.close(self.at.broker.shared.clock.now() + delay);
+            self.webhook.close(self.at.node().clock.now() + delay);
         }
         permit.record(Success, breaker);
 

@@ -7,6 +7,7 @@
 mod json;
 mod validate;
 
+use super::inline_json::embed;
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
@@ -16,8 +17,7 @@ use messaging::frame::Envelope;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::encoding::inline_json;
-use crate::handlers::rfc3339;
+use crate::encoding::timestamp::rfc3339;
 
 pub(crate) use json::{
     DATA, DATA_BASE64, JSON_HINTS, declares_json, default_member, is_binary_event,
@@ -45,7 +45,7 @@ pub(crate) struct Event<'a> {
 impl<'a> Event<'a> {
     /// Converts a message. Missing required attributes are generated, and attributes that are not
     /// valid in a CloudEvent are omitted: NDJSON lines and `x-attr-*` headers are not validated.
-    pub(crate) fn of(envelope: &'a Envelope, (topic, id, at_ms): (&str, &str, u64)) -> Self {
+    pub(crate) fn of(envelope: &'a Envelope, topic: &str, id: &str, at_ms: u64) -> Self {
         let mut attributes = BTreeMap::new();
         let mut add = |name: &str, value: &str| {
             let name = name.to_ascii_lowercase();
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn a_message_that_is_no_event_becomes_one() {
         let envelope = envelope("text/plain", &[("kind", "x"), ("not-a-name", "y")]);
-        let event = Event::of(&envelope, ("t", "msg_7_1", 0));
+        let event = Event::of(&envelope, "t", "msg_7_1", 0);
         let document: serde_json::Value =
             serde_json::from_slice(&event.document(b"hello")).unwrap();
         let expected = serde_json::json!({
@@ -201,7 +201,7 @@ mod tests {
             ("application/json", "\"\\ud800\"", r#""data_base64":"Ilx1ZDgwMCI=""#),
         ] {
             let envelope = envelope(content_type, &[]);
-            let document = Event::of(&envelope, ("t", "msg_7_1", 0)).document(body.as_bytes());
+            let document = Event::of(&envelope, "t", "msg_7_1", 0).document(body.as_bytes());
             let document = std::str::from_utf8(&document).unwrap();
             assert!(document.contains(member), "{document}");
         }
@@ -221,7 +221,7 @@ mod tests {
             (JSON_HINTS, "eventtype"),
         ];
         let envelope = envelope("text/plain", &attributes);
-        let event = Event::of(&envelope, ("t", "msg_7_1", 0));
+        let event = Event::of(&envelope, "t", "msg_7_1", 0);
         let document: serde_json::Value = serde_json::from_slice(&event.document(b"")).unwrap();
         let expected = serde_json::json!({
             "specversion": "1.0", "id": "msg_7_1", "source": "/v1/topics/t", "type": "x",
@@ -236,7 +236,7 @@ mod tests {
         let own =
             [("ce-specversion", "1.0"), ("ce-id", "1"), ("ce-source", "/s"), ("ce-type", "é")];
         let envelope = envelope("application/json", &own);
-        let event = Event::of(&envelope, ("t", "msg_7_1", 0));
+        let event = Event::of(&envelope, "t", "msg_7_1", 0);
         let headers: BTreeMap<_, _> = event.headers().collect();
         assert_eq!(headers["ce-id"], "1");
         assert_eq!(headers["ce-type"], "%C3%A9");

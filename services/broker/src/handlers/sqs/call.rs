@@ -1,5 +1,6 @@
 //! What the actions share: who asks, how requests are read, which queue is meant.
 
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(25);
 
 /// A request of a client.
 pub(super) struct Call {
-    pub(super) broker: Broker,
+    pub(super) broker: Arc<Broker>,
     pub(super) home: Home,
     pub(super) deadline: Option<Deadline>,
     pub(super) trace_header: Option<TraceHeader>,
@@ -40,13 +41,14 @@ pub(super) struct Call {
 
 impl Call {
     pub(super) fn new(
-        broker: Broker,
+        broker: Arc<Broker>,
         attempts: Arc<Mutex<Attempts>>,
         deadline: Option<Deadline>,
-        (caller, role): (Caller, Option<Role>),
+        caller: Caller,
+        role: Option<Role>,
         request: &Request,
     ) -> Self {
-        let settings = &broker.limits().sqs;
+        let settings = &broker.limits.sqs;
         let headers = request.headers();
         let base = base_url(&broker, request.uri(), headers, request.extensions());
         let region = signed_region(headers).unwrap_or_else(|| settings.region.clone());
@@ -57,7 +59,7 @@ impl Call {
 
     /// Answers that may be asked for again. Locked for a look only.
     pub(super) fn attempts<R>(&self, look: impl FnOnce(&mut Attempts, Millis) -> R) -> R {
-        let now = self.broker.now_ms();
+        let now = self.broker.node.now_ms();
         look(&mut self.attempts.lock().unwrap_or_else(PoisonError::into_inner), now)
     }
 
@@ -67,7 +69,7 @@ impl Call {
         let name = self.home.queue_of_url(url)?;
         telemetry::trace::annotate_request("messaging.destination.name", name.as_str());
         self.allow(&name)?;
-        Ok(self.broker.directory().queue(&name)?)
+        Ok(self.broker.node.directory().queue(&name)?)
     }
 
     /// Fails unless the caller may do this to a queue.
@@ -93,7 +95,7 @@ impl Call {
 
     /// Fails unless the caller may return the dead letters in this queue to their sources.
     pub(super) fn allow_returning(&self, name: &Name) -> Result<(), Fault> {
-        may_return_dead_letters(&self.caller, &self.broker.directory(), name)
+        may_return_dead_letters(&self.caller, &self.broker.node.directory(), name)
             .map_err(|problem| denied(&problem))
     }
 
@@ -114,7 +116,7 @@ impl Call {
         mut edit: impl FnMut(&mut Settings) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         for _ in 0..TRIES {
-            let queue = self.broker.directory().queue(name)?;
+            let queue = self.broker.node.directory().queue(name)?;
             let before = settings(&queue);
             let mut after = before.clone();
             edit(&mut after)?;
@@ -122,11 +124,11 @@ impl Call {
                 return Ok(());
             }
             if !after.has_same_attributes(&before) {
-                after.notes.modified_ms = Some(self.broker.now_ms());
+                after.notes.modified_ms = Some(self.broker.node.now_ms());
             }
             let seen = Some((queue.entry.group, queue.entry.version));
             let notes = after.notes.text();
-            match self.broker.put_queue_as(name.clone(), seen, after.config, notes).await {
+            match self.broker.catalog.put_queue_as(name.clone(), seen, after.config, notes).await {
                 Err(AdminError::Refused(CatalogRefused::QueueChanged(_))) => {
                     tokio::time::sleep(PAUSE).await;
                 }
@@ -170,13 +172,14 @@ fn signed_region(headers: &HeaderMap) -> Option<String> {
 pub(super) fn bounded(
     name: &str,
     given: Option<i64>,
-    (min, max): (u32, u32),
+    bounds: RangeInclusive<u32>,
     default: u32,
 ) -> Result<u32, Fault> {
     let Some(given) = given else { return Ok(default) };
-    let number = u32::try_from(given).ok().filter(|number| (min..=max).contains(number));
+    let number = u32::try_from(given).ok().filter(|number| bounds.contains(number));
     number.ok_or_else(|| {
-        let reason = format!("Must be between {min} and {max}, if provided.");
+        let reason =
+            format!("Must be between {} and {}, if provided.", bounds.start(), bounds.end());
         Fault::value(name, given, &reason)
     })
 }

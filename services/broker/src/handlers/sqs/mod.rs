@@ -4,7 +4,6 @@
 //! body. See `crate::sqs` for the rules.
 
 mod call;
-mod faults;
 mod move_tasks;
 mod permissions;
 mod queues;
@@ -42,7 +41,7 @@ pub(crate) const TARGET: &str = "x-amz-target";
 /// Before the action in it.
 const SERVICE: &str = "AmazonSQS.";
 
-pub(super) fn router() -> Router<Broker> {
+pub(super) fn router() -> Router<Arc<Broker>> {
     let attempts: Arc<Mutex<Attempts>> = Arc::default();
     Router::new()
         .route("/", any(serve))
@@ -64,7 +63,7 @@ pub(super) fn router() -> Router<Broker> {
         (status = 200, content_type = "application/x-amz-json-1.0", body = Object,
             description = "The result of the action.")))]
 async fn serve(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Extension(attempts): Extension<Arc<Mutex<Attempts>>>,
     deadline: Option<Deadline>,
     request: Request,
@@ -83,9 +82,9 @@ async fn serve(
     if let Some(action) = action {
         describe_span(&target, action);
     }
-    let caller = (Caller::of(request.extensions()), action.and_then(role));
+    let caller = Caller::of(request.extensions());
     let audit = action.and_then(|action| audit_record(&request, action));
-    let call = Call::new(broker, attempts, deadline, caller, &request);
+    let call = Call::new(broker, attempts, deadline, caller, action.and_then(role), &request);
     let Body(body) = Body::from_request(request, &()).await?;
     let answered = match action {
         Some(action) => dispatch(&call, action, &body).await,

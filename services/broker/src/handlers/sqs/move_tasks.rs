@@ -37,7 +37,7 @@ fn queue_of(call: &Call, arn: Option<&str>, parameter: &str) -> Result<Arc<Queue
     if let Some(name) = &name {
         call.allow(name)?;
     }
-    let queue = match name.map(|name| call.broker.directory().queue(&name)) {
+    let queue = match name.map(|name| call.broker.node.directory().queue(&name)) {
         Some(Err(NotFound::Unsure)) => return Err(NotFound::Unsure.into()),
         found => found.and_then(Result::ok),
     };
@@ -51,7 +51,7 @@ fn queue_of(call: &Call, arn: Option<&str>, parameter: &str) -> Result<Arc<Queue
 /// A queue that others name as their dead-letter queue.
 fn source(call: &Call, request: &Request) -> Result<Arc<QueueHandle>, Fault> {
     let queue = queue_of(call, request.source_arn.as_deref(), "SourceArn")?;
-    let directory = call.broker.listed()?;
+    let directory = call.broker.node.complete_directory()?;
     if directory.dead_letter_queues().any(|name| *name == queue.name) {
         return Ok(queue);
     }
@@ -81,9 +81,9 @@ pub(super) async fn start(call: &Call, request: Request) -> Result<Value, Fault>
     };
     let rate = request.max_number_of_messages_per_second;
     let name = "MaxNumberOfMessagesPerSecond";
-    let rate = rate.map(|_| bounded(name, rate, (1, MAX_RATE), 0)).transpose()?;
+    let rate = rate.map(|_| bounded(name, rate, 1..=MAX_RATE, 0)).transpose()?;
     let order = MoveOrder { to, rate, ..MoveOrder::default() };
-    match call.broker.begin_move(&from.name, order).await {
+    match call.broker.queues.begin_move(&from.name, order).await {
         Ok(task) => {
             let task = Task { group: from.entry.group.0, id: task.id };
             Ok(json!({ "TaskHandle": task.text() }))
@@ -101,15 +101,15 @@ pub(super) async fn cancel(call: &Call, request: Request) -> Result<Value, Fault
     let handle = request.task_handle.ok_or_else(|| Fault::missing("TaskHandle"))?;
     let task = Task::parse(&handle)?;
     let nobody = || Fault::new(Code::ResourceNotFoundException, "Task does not exist.");
-    let queue = call.broker.directory().queue_in(GroupId(task.group)).ok_or_else(nobody)?;
+    let queue = call.broker.node.directory().queue_in(GroupId(task.group)).ok_or_else(nobody)?;
     call.allow(&queue.name)?;
-    let known = call.broker.moves(&queue.name).await?;
+    let known = call.broker.queues.moves(&queue.name).await?;
     let known = known.iter().find(|known| known.id == task.id).ok_or_else(nobody)?;
     if known.state != MoveState::Running {
         let message = "Only active tasks can be cancelled.";
         return Err(Fault::new(Code::UnsupportedOperation, message));
     }
-    match call.broker.cancel_move(&queue.name, task.id).await {
+    match call.broker.queues.cancel_move(&queue.name, task.id).await {
         Ok(task) => Ok(json!({ "ApproximateNumberOfMessagesMoved": task.moved })),
         Err(MessageError::NoMove { .. }) => Err(nobody()),
         Err(error) => Err(error.into()),
@@ -118,9 +118,9 @@ pub(super) async fn cancel(call: &Call, request: Request) -> Result<Value, Fault
 
 /// The latest first.
 pub(super) async fn list(call: &Call, request: Request) -> Result<Value, Fault> {
-    let max = bounded("MaxResults", request.max_results, (1, MAX_RESULTS), 1)?;
+    let max = bounded("MaxResults", request.max_results, 1..=MAX_RESULTS, 1)?;
     let queue = queue_of(call, request.source_arn.as_deref(), "SourceArn")?;
-    let tasks = call.broker.moves(&queue.name).await?;
+    let tasks = call.broker.queues.moves(&queue.name).await?;
     let tasks = tasks.iter().rev().take(max as usize);
     let results: Vec<_> = tasks.map(|task| told(call, &queue, task)).collect();
     Ok(json!({ "Results": results }))
@@ -138,7 +138,7 @@ fn told(call: &Call, queue: &QueueHandle, task: &MoveTask) -> Value {
         "SourceArn": call.home.arn(&queue.name),
         "ApproximateNumberOfMessagesMoved": task.moved,
         "ApproximateNumberOfMessagesToMove": task.moved + task.left + task.ahead(),
-        "StartedTimestamp": call.broker.skew().to_wall(task.begun_ms),
+        "StartedTimestamp": call.broker.node.skew().to_wall(task.begun_ms),
     });
     if task.state == MoveState::Running {
         let task = Task { group: queue.entry.group.0, id: task.id };

@@ -25,7 +25,7 @@ pub(super) async fn add(call: &Call, request: Request) -> Result<Value, Fault> {
     let actions = actions.ok_or_else(|| Fault::missing("Actions"))?;
     let arn = call.home.arn(&queue.name);
     let edit = |settings: &mut Settings| {
-        let policy = grant(settings.policy(), &arn, &label, (&accounts, &actions))?;
+        let policy = grant(settings.policy(), &arn, &label, &accounts, &actions)?;
         settings.set_policy(&policy);
         Ok(())
     };

@@ -53,16 +53,16 @@ pub(super) async fn create(call: &Call, request: Create) -> Result<Value, Fault>
     let attributes = request.attributes.unwrap_or_default();
     let (name, mut wanted) = Settings::new(&name, &attributes)?;
     call.allow(&name)?;
-    if let Ok(known) = call.broker.directory().queue(&name) {
+    if let Ok(known) = call.broker.node.directory().queue(&name) {
         return same(call, &known, &attributes);
     }
     wanted.set_all(&attributes, &call.home)?;
     check_dead_letter(call, &name, &wanted)?;
     wanted.notes.tag(request.tags.unwrap_or_default())?;
     let notes = wanted.notes.text();
-    match call.broker.put_queue_as(name.clone(), None, wanted.config, notes).await {
+    match call.broker.catalog.put_queue_as(name.clone(), None, wanted.config, notes).await {
         Err(AdminError::Refused(CatalogRefused::QueueChanged(_))) => {
-            same(call, &*call.broker.directory().queue(&name)?, &attributes)
+            same(call, &*call.broker.node.directory().queue(&name)?, &attributes)
         }
         result => {
             result?;
@@ -101,7 +101,7 @@ fn check_dead_letter(call: &Call, name: &Name, wanted: &Settings) -> Result<(), 
         return invalid("A queue cannot be its own dead letter queue.");
     }
     call.allow_sending(target)?;
-    let target = match call.broker.directory().queue(target) {
+    let target = match call.broker.node.directory().queue(target) {
         Ok(target) => target,
         Err(NotFound::Unsure) => return Err(NotFound::Unsure.into()),
         Err(_) => return invalid("Dead letter target does not exist."),
@@ -128,36 +128,37 @@ pub(super) fn url(call: &Call, request: ByName) -> Result<Value, Fault> {
     }
     let name: Name = name.parse().map_err(|_| nobody())?;
     call.allow(&name)?;
-    let queue = call.broker.directory().queue(&name)?;
+    let queue = call.broker.node.directory().queue(&name)?;
     Ok(json!({ "QueueUrl": call.home.url(&queue.name) }))
 }
 
 /// Queues, by name.
 pub(super) fn list(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let prefix = request.queue_name_prefix.as_deref().unwrap_or_default();
-    let directory = call.broker.listed()?;
+    let directory = call.broker.node.complete_directory()?;
     let names = directory.queues.keys().filter(|name| name.as_str().starts_with(prefix));
-    page(call, names, (&request, "QueueUrls"))
+    page(call, names, &request, "QueueUrls")
 }
 
 /// Queues whose dead letters go to this one.
 pub(super) fn sources(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let target = call.queue(request.queue_url.as_deref())?;
-    let directory = call.broker.listed()?;
+    let directory = call.broker.node.complete_directory()?;
     let names = directory.queues.iter().filter(|(_, queue)| {
         let config = &queue.entry.config;
         config.policy.max_deliveries.is_some() && config.dead_letter.as_ref() == Some(&target.name)
     });
-    page(call, names.map(|(name, _)| name), (&request, "queueUrls"))
+    page(call, names.map(|(name, _)| name), &request, "queueUrls")
 }
 
 /// Names in order, up to as many as are asked for. A token is the last name of a page.
 fn page<'a>(
     call: &Call,
     names: impl Iterator<Item = &'a Name>,
-    (request, member): (&ByUrl, &str),
+    request: &ByUrl,
+    member: &str,
 ) -> Result<Value, Fault> {
-    let max = bounded("MaxResults", request.max_results, (1, MAX_RESULTS), MAX_RESULTS)?;
+    let max = bounded("MaxResults", request.max_results, 1..=MAX_RESULTS, MAX_RESULTS)?;
     let after = match request.next_token.as_deref().filter(|token| !token.is_empty()) {
         None => None,
         Some(token) => {
@@ -186,16 +187,16 @@ fn page<'a>(
 /// Deletes a queue.
 pub(super) async fn delete(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
-    call.broker.delete_queue(queue.name.clone()).await?;
+    call.broker.catalog.delete_queue(queue.name.clone()).await?;
     Ok(json!({}))
 }
 
 /// Removes every message.
 pub(super) async fn purge(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
-    let pause_ms = call.broker.limits().sqs.purge_pause_seconds.saturating_mul(1_000);
+    let pause_ms = call.broker.limits.sqs.purge_pause_seconds.saturating_mul(1_000);
     if pause_ms > 0 {
-        let now = call.broker.now_ms();
+        let now = call.broker.node.now_ms();
         let check = |settings: &mut Settings| {
             let last = settings.notes.purged_ms.replace(now);
             if last.is_some_and(|last| now < last.saturating_add(pause_ms)) {
@@ -210,7 +211,7 @@ pub(super) async fn purge(call: &Call, request: ByUrl) -> Result<Value, Fault> {
         };
         call.change(&queue.name, check).await?;
     }
-    call.broker.purge(&queue.name).await?;
+    call.broker.queues.purge(&queue.name).await?;
     Ok(json!({}))
 }
 
@@ -219,11 +220,11 @@ pub(super) async fn get_attributes(call: &Call, request: ByUrl) -> Result<Value,
     let queue = call.queue(request.queue_url.as_deref())?;
     let asked = request.attribute_names.unwrap_or_default();
     let settings = settings(&queue);
-    let mut shown = settings.show(&asked, (&queue.name, &call.home))?;
+    let mut shown = settings.show(&asked, &queue.name, &call.home)?;
     let is_asked = |name: &&str| asked.iter().any(|asked| asked == "All" || asked == name);
     let created_ms = queue.entry.created_ms;
     let times = [created_ms, settings.notes.modified_ms.unwrap_or(created_ms)];
-    let times = times.map(|ms| call.broker.skew().to_wall(ms) / 1_000);
+    let times = times.map(|ms| call.broker.node.skew().to_wall(ms) / 1_000);
     let told = TIMES.into_iter().zip(times).filter(|(name, _)| is_asked(name));
     shown.extend(told.map(|(name, value)| (name.to_owned(), value.to_string())));
     if COUNTS.iter().any(&is_asked) {
@@ -236,7 +237,7 @@ pub(super) async fn get_attributes(call: &Call, request: ByUrl) -> Result<Value,
 
 /// In the order of [`COUNTS`].
 async fn counts(call: &Call, queue: &Arc<QueueHandle>) -> Result<[u64; 3], Fault> {
-    let stats = call.broker.queue_stats(queue).await?;
+    let stats = call.broker.queues.queue_stats(queue).await?;
     Ok(stats.depths.iter().fold([0; 3], |[ready, held, delayed], depth| {
         [ready + depth.ready, held + depth.in_flight, delayed + depth.delayed]
     }))

@@ -10,10 +10,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, bounded, settings};
-use crate::delivery::long_poll::Patience;
+use crate::delivery::long_poll::{Ask, Patience};
 use crate::delivery::settle::{Act, Outcome};
 use crate::directory::QueueHandle;
-use crate::queues::receive::{Ask, Job};
+use crate::queues::receive::Job;
 use crate::sqs::{
     Code, Fault, Handle, Remembered, System, SystemNames, Wanted, check_token, message_id,
     of_attributes, of_body, sequence_number,
@@ -49,13 +49,13 @@ struct Telling<'a> {
 pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let settings = settings(&queue);
-    let max = bounded("MaxNumberOfMessages", request.max_number_of_messages, (1, MAX_MESSAGES), 1)?;
+    let max = bounded("MaxNumberOfMessages", request.max_number_of_messages, 1..=MAX_MESSAGES, 1)?;
     let wait = u32::try_from(settings.wait_seconds()).unwrap_or(MAX_WAIT);
-    let wait = bounded("WaitTimeSeconds", request.wait_time_seconds, (0, MAX_WAIT), wait)?;
+    let wait = bounded("WaitTimeSeconds", request.wait_time_seconds, 0..=MAX_WAIT, wait)?;
     let timeout = request.visibility_timeout;
     let ack_timeout_ms = match timeout {
         None => settings.config.policy.ack_timeout_ms,
-        Some(_) => u64::from(bounded("VisibilityTimeout", timeout, (0, MAX_TIMEOUT), 0)?) * 1_000,
+        Some(_) => u64::from(bounded("VisibilityTimeout", timeout, 0..=MAX_TIMEOUT, 0)?) * 1_000,
     };
     let old = request.attribute_names.iter().flatten();
     let names =
@@ -68,14 +68,14 @@ pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Faul
     }
     let patience = Patience { wait: Duration::from_secs(wait.into()), deadline: call.deadline };
     let ask = Ask { max: max as usize, ack_timeout_ms: Some(ack_timeout_ms), patience };
-    let jobs = call.broker.receive(&queue.name, ask).await?;
+    let jobs = call.broker.queues.receive(&queue.name, ask).await?;
     if jobs.is_empty() {
         check_in_flight(call, &queue).await?;
         return Ok(json!({}));
     }
     let acks = jobs.iter().map(|job| job.ack_id).collect();
     let bytes = jobs.iter().map(|job| job.record.body.len() + 1_024).sum();
-    let telling = Telling { call, queue: &queue, wanted, names, now: call.broker.now_ms() };
+    let telling = Telling { call, queue: &queue, wanted, names, now: call.broker.node.now_ms() };
     let messages: Vec<_> = jobs.into_iter().map(|job| telling.tell(job)).collect();
     let answer = json!({ "Messages": messages });
     if let Some(attempt) = attempt {
@@ -90,7 +90,7 @@ pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Faul
 async fn check_in_flight(call: &Call, queue: &Arc<QueueHandle>) -> Result<(), Fault> {
     let config = &queue.entry.config;
     let Some(max) = config.max_in_flight.filter(|_| !config.fifo) else { return Ok(()) };
-    let stats = call.broker.queue_stats(queue).await?;
+    let stats = call.broker.queues.queue_stats(queue).await?;
     let held: u64 = stats.depths.iter().map(|depth| depth.in_flight).sum();
     let ready: u64 = stats.depths.iter().map(|depth| depth.ready).sum();
     if ready == 0 || held < max {
@@ -125,7 +125,7 @@ async fn repeated(
     let Some(Remembered { acks, answer, .. }) = known else { return Ok(None) };
     let ids: Vec<_> = acks.iter().map(|ack| Some(*ack)).collect();
     let act = Act::Extend { ack_timeout_ms: Some(ack_timeout_ms) };
-    let outcomes = call.broker.settle_jobs(&queue.name, &ids, act).await?;
+    let outcomes = call.broker.queues.settle_jobs(&queue.name, &ids, act).await?;
     Ok(outcomes.iter().all(|outcome| *outcome == Outcome::Ok).then_some(answer))
 }
 
@@ -149,9 +149,9 @@ impl Telling<'_> {
         let earlier_receives = dead_letter.map_or(0, |note| note.deliveries);
         let system = System {
             sender: self.call.home.account.clone(),
-            sent_ms: self.call.broker.skew().to_wall(stored.sent_ms),
+            sent_ms: self.call.broker.node.skew().to_wall(stored.sent_ms),
             received: receipt.taken.delivery.saturating_add(earlier_receives),
-            first_ms: self.call.broker.skew().to_wall(receipt.first_ms),
+            first_ms: self.call.broker.node.skew().to_wall(receipt.first_ms),
             sequence: is_fifo.then(|| sequence_number(id)),
             group: envelope.key.clone().or_else(|| kept(envelope, System::GROUP)),
             dedup_id: kept(envelope, System::DEDUP_ID),

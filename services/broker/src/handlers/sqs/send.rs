@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use super::call::{Call, settings};
 use super::settle::failed;
 use crate::directory::QueueHandle;
-use crate::queues::send::{Batch, NewJob};
+use crate::encoding::message::NewJob;
+use crate::queues::send::{Batch, check_deliverable};
 use crate::sqs::{Code, Entry, Fault, Prepared, check_batch, message_id, prepare, sequence_number};
 
 /// Most bytes of a batch, bodies and attributes.
@@ -46,7 +47,7 @@ pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, F
     for mut entry in entries {
         let id = entry.id.take().unwrap_or_default();
         let prepared = prepare(entry, &settings).and_then(|prepared| {
-            queue.check_deliverable(&prepared.job)?;
+            check_deliverable(&queue, &prepared.job)?;
             Ok(prepared)
         });
         match prepared {
@@ -94,7 +95,7 @@ async fn send(
         }
     }
     let batch = Batch { jobs, ..Batch::default() };
-    Ok(call.broker.send(&queue.name, batch).await?.0)
+    Ok(call.broker.queues.send(&queue.name, batch).await?.0)
 }
 
 /// `digests`: of the body, the attributes, the system attributes.

@@ -83,7 +83,7 @@ async fn delete_all(
     let ids: Vec<_> = acks.iter().map(|ack| Some(*ack)).collect();
     let is_fifo = queue.entry.config.fifo;
     let act = if is_fifo { Act::Ack } else { Act::AckLate };
-    let outcomes = call.broker.settle_jobs(&queue.name, &ids, act).await?;
+    let outcomes = call.broker.queues.settle_jobs(&queue.name, &ids, act).await?;
     let outcome = |outcome| match outcome {
         Outcome::Late if is_fifo => {
             let reason = "The receipt handle has expired.";
@@ -117,7 +117,7 @@ async fn change_one(call: &Call, queue: &QueueHandle, entry: &Entry) -> Result<(
         return Err(Fault::value("VisibilityTimeout", timeout, reason));
     }
     let timeout_ms = timeout.unsigned_abs() * 1_000;
-    if handle.is_beyond(call.broker.now_ms(), timeout_ms) {
+    if handle.is_beyond(call.broker.node.now_ms(), timeout_ms) {
         let reason = "Total VisibilityTimeout for the message is beyond the limit [43200 seconds]";
         return Err(Fault::value("VisibilityTimeout", timeout, reason));
     }
@@ -127,7 +127,7 @@ async fn change_one(call: &Call, queue: &QueueHandle, entry: &Entry) -> Result<(
         0 => Act::Nack(Release::Failed { delay_ms: Some(0), reason: None }),
         timeout_ms => Act::Extend { ack_timeout_ms: Some(timeout_ms) },
     };
-    let outcomes = call.broker.settle_jobs(&queue.name, &[Some(handle.ack)], act).await?;
+    let outcomes = call.broker.queues.settle_jobs(&queue.name, &[Some(handle.ack)], act).await?;
     match outcomes.first() {
         Some(Outcome::Ok) => Ok(()),
         Some(Outcome::Late) => Err(Fault::new(

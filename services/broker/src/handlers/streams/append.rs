@@ -1,5 +1,7 @@
 //! POST.
 
+use std::sync::Arc;
+
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
@@ -45,7 +47,7 @@ use crate::streams::json;
         (status = 409, description = "The stream is closed, or the content type or sequence number \
             does not match.")))]
 pub(super) async fn append(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(path): Path<String>,
     headers: HeaderMap,
     Body(body): Body,
@@ -57,7 +59,7 @@ pub(super) async fn append(
     let (content_type, content) = content(&headers, body, close)?;
     let epoch = producer.as_ref().map(|producer| (producer.epoch, producer.seq));
     let command = StreamCommand::Append { path: path.clone(), content_type, seq, producer, close };
-    let done = broker.change_stream(&path, &command, &content).await?;
+    let done = broker.streams.change_stream(&path, &command, &content).await?;
     let (mut status, tail, closed, newest) = match done {
         StreamDone::Appended { tail, closed } => (StatusCode::OK, tail, closed, None),
         StreamDone::Repeated { tail, closed, seq } => {

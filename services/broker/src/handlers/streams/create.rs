@@ -1,5 +1,7 @@
 //! PUT.
 
+use std::sync::Arc;
+
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use chassis::extract::{Body, Path};
@@ -44,7 +46,7 @@ const BYTES: &str = "application/octet-stream";
         (status = 409, description = "A stream with different settings exists."),
         (status = 501, description = "Forks and subscriptions are not supported.")))]
 pub(super) async fn create(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(path): Path<String>,
     parts: Parts,
     Body(body): Body,
@@ -55,7 +57,7 @@ pub(super) async fn create(
     request::no_fork(headers)?;
     let content_type = request::content_type(headers)?.unwrap_or_else(|| BYTES.to_owned());
     let lifetime = match request::lifetime(headers)? {
-        Lifetime::Until(end) => Lifetime::Until(broker.skew().to_service(end)),
+        Lifetime::Until(end) => Lifetime::Until(broker.node.skew().to_service(end)),
         relative => relative,
     };
     let config = StreamConfig { content_type: content_type.clone(), lifetime };
@@ -65,7 +67,7 @@ pub(super) async fn create(
     };
     let closed = request::closes(headers);
     let command = StreamCommand::Create { path, config, closed };
-    let done = broker.create_stream(command, &content).await?;
+    let done = broker.streams.create_stream(command, &content).await?;
     let (status, content_type, tail) = match done {
         StreamDone::Created { tail } => (StatusCode::CREATED, content_type, tail),
         StreamDone::Exists { content_type, tail } => (StatusCode::OK, content_type, tail),

@@ -1,5 +1,6 @@
 //! `live=sse`: data events, each with a control event that says where to go on.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
@@ -19,6 +20,7 @@ use super::read::body;
 use super::request::Wanted;
 use super::{SSE_ENCODING, cursor};
 use crate::broker::Broker;
+use crate::node::Node;
 use crate::streams::{Live, View, Waiting};
 
 /// A connection is closed after so long: its client goes on where it was, perhaps elsewhere.
@@ -26,7 +28,7 @@ const LIFE: Duration = Duration::from_secs(60);
 
 /// A stream of events on its way.
 struct Telling {
-    broker: Broker,
+    node: Arc<Node>,
     reader: Live,
     cursor: Option<u64>,
     until: Instant,
@@ -39,10 +41,10 @@ pub(super) async fn events(
     path: &StreamPath,
     wanted: &Wanted,
 ) -> Result<Response, Failure> {
-    let reader = broker.live_stream(path, wanted.start).await?;
+    let reader = broker.streams.live_stream(path, wanted.start).await?;
     let is_text = reader.view().config.is_text();
     let telling = Telling {
-        broker: broker.clone(),
+        node: broker.node.clone(),
         reader,
         cursor: wanted.cursor,
         until: Instant::now() + LIFE,
@@ -53,7 +55,7 @@ pub(super) async fn events(
         let (text, is_last) = telling.next().await?;
         Some((Piece::Written(text), (!is_last).then_some(telling)))
     });
-    let mut response = sse::response(events, broker.draining());
+    let mut response = sse::response(events, &broker.node.draining);
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     if !is_text {
@@ -80,7 +82,7 @@ impl Telling {
             }
         }
         let view = self.reader.view();
-        let cursor = cursor::next(self.broker.now_ms(), self.cursor);
+        let cursor = cursor::next(self.node.now_ms(), self.cursor);
         Some((told(view, cursor), view.is_end()))
     }
 }

@@ -10,6 +10,8 @@ mod live;
 mod read;
 mod request;
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::extract::State;
 use axum::middleware::from_fn_with_state;
@@ -49,10 +51,10 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 const TRUE: HeaderValue = HeaderValue::from_static("true");
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
-pub(super) fn router(broker: &Broker) -> Router<Broker> {
+pub(super) fn router(broker: &Broker) -> Router<Arc<Broker>> {
     let stream = put(create::create).post(append::append).get(read::read).head(head).delete(delete);
     let stream = stream.options(StatusCode::NO_CONTENT);
-    let policy = cors::policy(&broker.limits().streams.origins);
+    let policy = cors::policy(&broker.limits.streams.origins);
     Router::new().route(STREAM, stream).layer(from_fn_with_state(policy, cors::secured))
 }
 
@@ -73,10 +75,13 @@ fn secure(headers: &mut HeaderMap) {
         (status = 200, description = "Headers: `Content-Type`, `Stream-Next-Offset`, `Stream-TTL` \
             or `Stream-Expires-At`, `Stream-Closed`."),
         (status = 404, description = "The stream does not exist.")))]
-async fn head(State(broker): State<Broker>, Path(path): Path<String>) -> Result<Response, Failure> {
+async fn head(
+    State(broker): State<Arc<Broker>>,
+    Path(path): Path<String>,
+) -> Result<Response, Failure> {
     let path = request::path(&path)?;
     crate::trace::stream_request("head", path.as_str());
-    let (_, view) = broker.look_at_stream(&path, Start::Tail).await?;
+    let (_, view) = broker.streams.look_at_stream(&path, Start::Tail).await?;
     let mut headers = state(view.tail, view.closed);
     headers.insert(CONTENT_TYPE, text(&view.config.content_type));
     headers.insert(CACHE_CONTROL, NO_STORE);
@@ -86,7 +91,7 @@ async fn head(State(broker): State<Broker>, Path(path): Path<String>) -> Result<
             headers.insert(TTL, HeaderValue::from(seconds));
         }
         Lifetime::Until(end) => {
-            headers.insert(EXPIRES_AT, text(&broker.timestamp(end)));
+            headers.insert(EXPIRES_AT, text(&broker.node.timestamp(end)));
         }
     }
     Ok(headers.into_response())
@@ -103,13 +108,13 @@ async fn head(State(broker): State<Broker>, Path(path): Path<String>) -> Result<
         (status = 204, description = "The stream was deleted."),
         (status = 404, description = "The stream does not exist.")))]
 async fn delete(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(path): Path<String>,
 ) -> Result<StatusCode, Failure> {
     let path = request::path(&path)?;
     crate::trace::stream_request("delete", path.as_str());
     let command = StreamCommand::Delete { path: path.clone() };
-    broker.change_stream(&path, &command, &[]).await?;
+    broker.streams.change_stream(&path, &command, &[]).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

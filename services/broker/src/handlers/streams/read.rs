@@ -1,5 +1,6 @@
 //! GET: what is there, or what comes next.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -12,8 +13,8 @@ use messaging::stream::StreamPath;
 use tokio::time::Instant;
 
 use super::failure::Failure;
-use super::request::{Mode, Wanted};
-use super::{CURSOR, NO_STORE, TRUE, UP_TO_DATE, cursor, live, request, state, text};
+use super::request::{self, Mode, Wanted};
+use super::{CURSOR, NO_STORE, TRUE, UP_TO_DATE, cursor, live, state, text};
 use crate::broker::Broker;
 use crate::delivery::long_poll::Patience;
 use crate::directory::StreamsHandle;
@@ -46,7 +47,7 @@ const CACHED: HeaderValue =
         (status = 400, description = "A header, parameter or JSON body is invalid."),
         (status = 404, description = "The stream does not exist.")))]
 pub(super) async fn read(
-    State(broker): State<Broker>,
+    State(broker): State<Arc<Broker>>,
     Path(path): Path<String>,
     Query(parameters): Query<Vec<(String, String)>>,
     deadline: Option<Deadline>,
@@ -57,10 +58,10 @@ pub(super) async fn read(
     let wanted = request::wanted(&parameters)?;
     match wanted.mode {
         Mode::CatchUp => {
-            let (home, view) = broker.read_stream(&path, wanted.start).await?;
+            let (home, view) = broker.streams.read_stream(&path, wanted.start).await?;
             Ok(page(&home, &view, &wanted, &headers))
         }
-        Mode::LongPoll => long_poll(&broker, &path, &wanted, (deadline, &headers)).await,
+        Mode::LongPoll => long_poll(&broker, &path, &wanted, deadline, &headers).await,
         Mode::Events => live::events(&broker, &path, &wanted).await,
     }
 }
@@ -69,14 +70,15 @@ async fn long_poll(
     broker: &Broker,
     path: &StreamPath,
     wanted: &Wanted,
-    (deadline, headers): (Option<Deadline>, &HeaderMap),
+    deadline: Option<Deadline>,
+    headers: &HeaderMap,
 ) -> Result<Response, Failure> {
-    let mut reader = broker.live_stream(path, wanted.start).await?;
-    let wait = Duration::from_secs(broker.limits().streams.long_poll_seconds);
-    let now = broker.shared.clock.now();
+    let mut reader = broker.streams.live_stream(path, wanted.start).await?;
+    let wait = Duration::from_secs(broker.limits.streams.long_poll_seconds);
+    let now = broker.node.clock.now();
     let until = Instant::now() + Patience { wait, deadline }.left(now);
     let waited = reader.wait(until).await?;
-    let (view, cursor) = (reader.view(), cursor::next(broker.now_ms(), wanted.cursor));
+    let (view, cursor) = (reader.view(), cursor::next(broker.node.now_ms(), wanted.cursor));
     let mut response = match waited {
         Waiting::Over if !view.appends.is_empty() => page(reader.home(), view, wanted, headers),
         Waiting::Over | Waiting::TimedOut => {

@@ -7,16 +7,14 @@ pub(crate) mod task;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use messaging::frame::Record;
 use messaging::ids::{InvalidName, MessageId, Name};
-use messaging::queue::{QueueCommand, QueueReply, Stored, Why};
+use messaging::queue::{QueueCommand, Stored, Why};
 use serde::{Deserialize, Serialize};
 
-use crate::broker::Broker;
+use super::Queues;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::{At, By, Kind, Op, propose_leading};
-use crate::storage::log;
+use crate::route::{At, By, Kind, OnFullDisk, Op, propose_leading};
 use crate::storage::state_machine::QueueMachine;
 use target::Target;
 
@@ -59,37 +57,9 @@ pub(crate) struct Redriven {
     pub reason: Option<String>,
 }
 
-/// A message looked at, not taken.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Peeked {
-    /// Its identity.
-    pub id: MessageId,
-    /// How often it was delivered.
-    pub deliveries: u32,
-    /// What the queue keeps of it.
-    pub stored: Stored,
-    /// The message.
-    pub record: Record,
-}
-
 pub(crate) type Reserved = (MessageId, u32, Stored);
 
-impl Broker {
-    /// The next messages of a queue in the order they would be delivered.
-    pub(crate) async fn peek(&self, queue: &Name, max: usize) -> Result<Vec<Peeked>, MessageError> {
-        let queue = self.directory().queue(queue)?;
-        self.run(&queue, Peek { max }).await
-    }
-
-    /// Removes every message of a queue.
-    pub(crate) async fn purge(&self, queue: &Name) -> Result<u64, MessageError> {
-        let queue = self.directory().queue(queue)?;
-        match self.propose(&queue, self.payload(&QueueCommand::Purge), true).await? {
-            QueueReply::Purged(removed) => Ok(removed),
-            _ => Err(LogError::Misunderstood.into()),
-        }
-    }
-
+impl Queues {
     /// Moves dead letters back at once: as [`Self::way_back`] says.
     pub(crate) async fn redrive(
         &self,
@@ -98,39 +68,8 @@ impl Broker {
         max: usize,
     ) -> Result<Redriven, MessageError> {
         let (from, order) = self.way_back(queue, to)?;
-        let from = self.directory().queue(&from)?;
-        self.run(&from, Redrive { to: order.to, max, only: order.only }).await
-    }
-}
-
-/// A look at the next messages, by the leader.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Peek {
-    max: usize,
-}
-
-impl Op for Peek {
-    const KIND: Kind = Kind::Peek;
-    const BY: By = By::Leader;
-    const MAY_REPEAT: bool = true;
-    type On = QueueHandle;
-    type Answer = Vec<Peeked>;
-
-    async fn run(self, at: At<QueueHandle>) -> Result<Vec<Peeked>, MessageError> {
-        let (now, max) = (at.broker.now_ms(), self.max);
-        let peek = move |machine: &mut QueueMachine| {
-            machine.0.advance(now);
-            machine.0.peek(max)
-        };
-        let mut peeked = at.group.local(peek).await?;
-        peeked.truncate(log::reserve_fitting(&peeked, |(.., stored)| stored.size.total())?);
-        let stored: Vec<_> = peeked.iter().map(|(.., stored)| stored).collect();
-        let records = log::stored(&at.group, &stored, &at.broker.shared.recent).await?;
-        at.confirm().await?;
-        let peeked = peeked.into_iter().zip(records);
-        Ok(peeked
-            .map(|((id, deliveries, stored), record)| Peeked { id, deliveries, stored, record })
-            .collect())
+        let from = self.node.directory().queue(&from)?;
+        self.router.run(&from, Redrive { to: order.to, max, only: order.only }).await
     }
 }
 
@@ -151,7 +90,7 @@ impl Op for Redrive {
     type Answer = Redriven;
 
     async fn run(self, at: At<QueueHandle>) -> Result<Redriven, MessageError> {
-        let directory = at.broker.directory();
+        let directory = at.node().directory();
         let to = self.to.as_ref().map(|to| directory.queue(to)).transpose()?;
         let mover = Mover { at, directory, to };
         let mut done = Redriven::default();
@@ -200,7 +139,7 @@ impl Mover {
     }
 
     async fn reserve(&self, max: usize, only: Option<u64>) -> Result<Vec<Reserved>, LogError> {
-        let now = self.at.broker.now_ms();
+        let now = self.at.node().now_ms();
         let reserve = move |machine: &mut QueueMachine| machine.0.reserve(now, max, only);
         Ok(self.at.group.local(reserve).await??)
     }
@@ -232,13 +171,13 @@ impl Mover {
         target: &Target,
         messages: &[Reserved],
     ) -> Result<Transfer, MessageError> {
-        let At { broker, group, .. } = &self.at;
+        let At { router, group, .. } = &self.at;
         let transfer = target.store(&self.at, messages).await?;
         if transfer.count > 0 {
             let items = messages[..transfer.count].iter();
             let items = items.map(|(id, attempts, _)| (id.0, *attempts)).collect();
-            let settle = broker.payload(&QueueCommand::Settle { why: Why::Redriven, items });
-            propose_leading(group, self.at.term()?, (settle, true)).await?;
+            let settle = router.node.payload(&QueueCommand::Settle { why: Why::Redriven, items });
+            propose_leading(group, self.at.term()?, settle, OnFullDisk::Allow).await?;
         }
         Ok(transfer)
     }

@@ -15,7 +15,8 @@ use super::RedriveTo;
 use super::target::{Obstacle, Transfer};
 use crate::directory::{Directory, PartitionHandle, QueueHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::At;
+use crate::route::served_by::RequestScope;
+use crate::route::{At, OnFullDisk};
 
 /// A log entry ends with the dead letter that reaches this size.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
@@ -79,16 +80,16 @@ pub(super) async fn store(
     subscription: SubscriptionId,
     letters: &[(MessageId, Record)],
 ) -> Result<Transfer, MessageError> {
-    let (broker, mut count) = (&from.broker, 0);
+    let (router, mut count) = (&from.router, 0);
     let Some((_, first)) = letters.first() else { return Ok(Transfer { count, obstacle: None }) };
     let origin = Origin::of(first)?;
-    let directory = broker.directory();
+    let directory = router.node.directory();
     directory.check_whole()?;
     let Some(partition) = origin.partition(&directory, subscription) else {
         return Ok(Transfer { count, obstacle: Some(origin.deleted()) });
     };
     // The proposal may pass through an older broker, which does not check its own version.
-    let oldest = broker.shared.catalog.local(|machine| machine.0.min_version()).await?;
+    let oldest = router.node.catalog.local(|machine| machine.0.min_version()).await?;
     let outdated = || Obstacle::Unavailable(OUTDATED.to_owned());
     let mut obstacle = (oldest < u32::from(ExtensionCommand::VERSION)).then(outdated);
     while obstacle.is_none() && count < letters.len() {
@@ -96,7 +97,15 @@ pub(super) async fn store(
         let (len, queue_group) = (batch.len(), from.group.id().0);
         let command =
             ExtensionCommand::Redrive(Redrive { subscription, queue_group, letters: batch });
-        match broker.propose(&partition, command.payload(broker.now_ms(), &records), false).await {
+        match router
+            .propose(
+                &partition,
+                command.payload(router.node.now_ms(), &records),
+                OnFullDisk::Reject,
+                RequestScope,
+            )
+            .await
+        {
             Ok(PartitionReply::Published(accepted)) => {
                 let accepted = accepted.count as usize;
                 count += accepted;

@@ -86,9 +86,9 @@ impl Target {
         from: &At<QueueHandle>,
         messages: &[Reserved],
     ) -> Result<Transfer, MessageError> {
-        let At { broker, group, .. } = from;
+        let At { router, group, .. } = from;
         let stored: Vec<_> = messages.iter().map(|(.., stored)| stored).collect();
-        let records = log::stored(group, &stored, &broker.shared.recent).await?;
+        let records = log::stored(group, &stored, &router.node.entry_cache).await?;
         let messages = messages.iter().zip(records);
         match self {
             Self::Queue(queue) => {
@@ -97,7 +97,7 @@ impl Target {
                     to_queue(queue, source, stored, record)
                 });
                 let moved: Vec<_> = moved.collect();
-                let Fitted { count, full } = send::store_moved(broker, queue, &moved).await?;
+                let Fitted { count, full } = send::store_moved(router, queue, &moved).await?;
                 Ok(Transfer { count, obstacle: full.map(|full| Obstacle::Full(full.to_string())) })
             }
             Self::Subscription(id) => {

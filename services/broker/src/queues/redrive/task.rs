@@ -9,12 +9,12 @@ use messaging::queue::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
+use crate::queues::Queues;
 use crate::queues::redrive::{NO_SOURCE, Obstacle, RedriveTo, Routed, Transfer};
 use crate::replicas::Next;
-use crate::route::{At, By, Kind, Op, propose_leading};
+use crate::route::{At, By, Kind, OnFullDisk, Op, propose_leading};
 
 /// Most messages moved at a time.
 const BATCH: usize = 100;
@@ -29,14 +29,14 @@ pub(crate) enum Moves {
     List,
 }
 
-impl Broker {
+impl Queues {
     /// Begins to move messages out of `from`, which goes on by itself.
     pub(crate) async fn begin_move(
         &self,
         from: &Name,
         order: MoveOrder,
     ) -> Result<MoveTask, MessageError> {
-        let directory = self.directory();
+        let directory = self.node.directory();
         if let Some(to) = &order.to {
             directory.queue(to)?;
         }
@@ -45,12 +45,12 @@ impl Broker {
 
     /// Ends a task. What it has moved stays moved.
     pub(crate) async fn cancel_move(&self, from: &Name, id: u64) -> Result<MoveTask, MessageError> {
-        self.ask(&self.directory().queue(from)?, Moves::Cancel(id)).await
+        self.ask(&self.node.directory().queue(from)?, Moves::Cancel(id)).await
     }
 
     /// The last tasks of a queue, the oldest first.
     pub(crate) async fn moves(&self, from: &Name) -> Result<Vec<MoveTask>, MessageError> {
-        self.run(&self.directory().queue(from)?, Moves::List).await
+        self.router.run(&self.node.directory().queue(from)?, Moves::List).await
     }
 
     /// Where the dead letters of a queue are, and what brings them back: those of `queue` from its
@@ -61,7 +61,7 @@ impl Broker {
         queue: &Name,
         to: Option<&RedriveTo>,
     ) -> Result<(Name, MoveOrder), MessageError> {
-        let directory = self.directory();
+        let directory = self.node.directory();
         let queue = directory.queue(queue)?;
         let to = match to {
             None => None,
@@ -82,7 +82,7 @@ impl Broker {
     }
 
     async fn ask(&self, queue: &Arc<QueueHandle>, what: Moves) -> Result<MoveTask, MessageError> {
-        let tasks = self.run(queue, what).await?;
+        let tasks = self.router.run(queue, what).await?;
         tasks.into_iter().next().ok_or_else(|| LogError::Misunderstood.into())
     }
 }
@@ -104,8 +104,8 @@ impl Op for Moves {
                 return Ok(tasks);
             }
         };
-        let command = (at.broker.payload(&command), false);
-        let reply = propose_leading(&at.group, at.term()?, command).await?;
+        let command = at.node().payload(&command);
+        let reply = propose_leading(&at.group, at.term()?, command, OnFullDisk::Reject).await?;
         at.handle.port.keeper.notify_one();
         match reply {
             QueueReply::Move(task) => Ok(vec![task]),
@@ -120,7 +120,7 @@ impl Op for Moves {
 
 /// The next step of the task that runs, if one does.
 pub(crate) async fn tend(at: &At<QueueHandle>) -> Result<Next, MessageError> {
-    let now = at.broker.now_ms();
+    let now = at.node().now_ms();
     let next = at.group.local(move |machine| machine.0.next_move(now, BATCH)).await?;
     let batch = match next {
         NextMove::Idle => return Ok(Next::Due(None)),
@@ -129,7 +129,7 @@ pub(crate) async fn tend(at: &At<QueueHandle>) -> Result<Next, MessageError> {
     };
     let ids: Vec<MessageId> = batch.messages.iter().map(|(id, ..)| *id).collect();
     let outcome = step(at, batch).await;
-    let now = at.broker.now_ms();
+    let now = at.node().now_ms();
     let full = matches!(outcome, Ok(Outcome::Full));
     let settle = move |machine: &mut crate::storage::state_machine::QueueMachine| {
         // What was moved is not there any more.
@@ -151,7 +151,7 @@ enum Outcome {
 
 /// Stored there before they are removed here, and stored there once.
 async fn step(at: &At<QueueHandle>, batch: MoveBatch) -> Result<Outcome, MessageError> {
-    let directory = at.broker.directory();
+    let directory = at.node().directory();
     // What is not known yet is not gone: right after a start the task would fail for good.
     directory.check_whole()?;
     let MoveBatch { task, to, messages, held, through } = batch;
@@ -191,7 +191,7 @@ async fn step(at: &At<QueueHandle>, batch: MoveBatch) -> Result<Outcome, Message
             step.left = left.count() as u64;
         }
     }
-    let command = (at.broker.payload(&QueueCommand::AdvanceMove(step)), true);
-    propose_leading(&at.group, at.term()?, command).await?;
+    let command = at.node().payload(&QueueCommand::AdvanceMove(step));
+    propose_leading(&at.group, at.term()?, command, OnFullDisk::Allow).await?;
     Ok(outcome)
 }

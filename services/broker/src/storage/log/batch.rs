@@ -1,12 +1,15 @@
 //! Reads of a partition that are limited in bytes and charged to the memory budget.
 
 use chassis::budget::Charge;
+use messaging::frame::Record;
 use raft_node::Group;
 
 use super::{Places, Published, RedrivenMessages, Want, published, published_in};
 use crate::error::LogError;
-use crate::queues::receive::{MAX_ANSWER_BYTES, fitting, record_bytes};
 use crate::storage::state_machine::PartitionMachine;
+
+/// Bytes of messages that one answer holds; one message is always answered.
+pub(crate) const MAX_ANSWER_BYTES: u64 = 8 << 20;
 
 /// The first of the wanted messages, oldest first.
 #[derive(Debug)]
@@ -122,4 +125,21 @@ pub(crate) async fn batch(
         }
     }
     Ok(Batch { messages, is_truncated: false })
+}
+
+/// The size of a message's body and attributes.
+pub(crate) fn record_bytes(record: &Record) -> u64 {
+    let attributes =
+        record.envelope.attributes.iter().map(|(name, value)| name.len() + value.len());
+    (record.body.len() + attributes.sum::<usize>()) as u64
+}
+
+/// How many messages fit into one answer.
+pub(crate) fn fitting(sizes: impl Iterator<Item = u64>) -> usize {
+    let mut total = 0;
+    let fits = sizes.take_while(|size| {
+        total += size;
+        total <= MAX_ANSWER_BYTES
+    });
+    fits.count().max(1)
 }

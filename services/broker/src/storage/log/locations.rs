@@ -11,7 +11,7 @@ use raft_node::Group;
 
 use super::{Published, Want, published_in};
 use crate::error::LogError;
-use crate::queues::receive::MAX_ANSWER_BYTES;
+use crate::storage::log::MAX_ANSWER_BYTES;
 use crate::storage::state_machine::PartitionMachine;
 
 /// Spans looked up for one page.
@@ -41,7 +41,7 @@ impl Places {
         if let Some(keyed) = machine.0.keyed() {
             let page = keyed.from(Offset(from)).take(max);
             let page = page.take_while(|(_, kept)| fits(kept.size.total()));
-            return Self::Single(page.map(single).collect());
+            return Self::Single(page.map(|(offset, kept)| (offset.0, *kept)).collect());
         }
         let spans = machine.0.spans().from(Offset(from), PAGE_SPANS);
         // Counts messages instead of offsets, because retention and restores leave gaps.
@@ -67,7 +67,7 @@ impl Places {
         if let Some(keyed) = machine.0.keyed() {
             let within = keyed.from(Offset(range.start));
             let within = within.take_while(|(offset, _)| offset.0 < range.end);
-            return Self::Single(within.map(single).collect());
+            return Self::Single(within.map(|(offset, kept)| (offset.0, *kept)).collect());
         }
         let mut spans = machine.0.spans().from(Offset(range.start), RANGE_SPANS);
         spans.retain(|span| span.first.0 < range.end);
@@ -82,10 +82,6 @@ impl Places {
         let found = offsets.into_iter().filter_map(|at| Some((at, *keyed.get(Offset(at))?)));
         Self::Single(found.collect())
     }
-}
-
-fn single((offset, kept): (Offset, &Kept)) -> (u64, Kept) {
-    (offset.0, *kept)
 }
 
 /// Reads the messages of these places, oldest first, as long as `want` says so. Messages that have

@@ -14,12 +14,10 @@ use raft_node::{Entry, Group};
 use serde::{Deserialize, Serialize};
 
 use crate::error::LogError;
-use crate::queues::receive::MAX_ANSWER_BYTES;
 use crate::storage::entry_cache::Recent;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
-use crate::topics::fanout::Place;
 
-pub(crate) use batch::{batch, reserve_fitting};
+pub(crate) use batch::{MAX_ANSWER_BYTES, batch, fitting, record_bytes, reserve_fitting};
 pub(crate) use locations::{Places, kept, published, published_at};
 pub(crate) use redriven::RedrivenMessages;
 
@@ -37,6 +35,17 @@ pub(crate) struct Published {
     pub at_ms: Millis,
     /// What was published.
     pub record: Record,
+}
+
+/// Where a reader is in the log, for it to go on there and count on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Place {
+    /// The next message.
+    pub(crate) offset: u64,
+    /// What comes at or after this index.
+    pub(crate) index: Index,
+    /// When the message before it was published.
+    pub(crate) at_ms: Millis,
 }
 
 /// Reads the messages of these spans, oldest first, as long as `want` says so. Messages that

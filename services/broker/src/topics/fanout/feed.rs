@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use consensus::Index;
-use messaging::ids::Millis;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
 use crate::route::{At, By, Kind, Op};
-use crate::storage::log::{self, Places, Published};
+use crate::storage::log::{self, Place, Places, Published};
 use crate::storage::state_machine::PartitionMachine;
 
 /// Bytes that are read at a time, about.
@@ -18,17 +16,6 @@ const READ_BYTES: usize = 1 << 20;
 const READ_MESSAGES: usize = 1_000;
 /// Before a look at what should be there but cannot be read.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// Where a reader is in the log, for it to go on there and count on.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
-    /// The next message.
-    pub(crate) offset: u64,
-    /// What comes at or after this index.
-    pub(crate) index: Index,
-    /// When the message before it was published.
-    pub(crate) at_ms: Millis,
-}
 
 /// Waits for the messages from a place on, at any member and as far as it has applied.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -53,7 +40,7 @@ impl Op for Feed {
 
     async fn run(self, at: At<PartitionHandle>) -> Result<Fed, MessageError> {
         let Self { from, wait_ms } = self;
-        let (wait, draining) = (Duration::from_millis(wait_ms), at.broker.draining());
+        let (wait, draining) = (Duration::from_millis(wait_ms), &at.node().draining);
         let fed = chassis::long_poll::wait(next(&at, from), wait, None, draining).await;
         if fed.is_none() && draining.is_cancelled() {
             // Nobody has to ask without a pause.

@@ -25,28 +25,34 @@ use std::sync::{Arc, Mutex, PoisonError};
 use consensus::GroupId;
 use tokio::sync::watch;
 
-pub(crate) use feed::{Feed, Place};
-pub(crate) use subscriber::{Live, Part};
-
-use crate::broker::Broker;
 use crate::directory::PartitionHandle;
+use crate::route::Router;
 use tail::Tail;
+
+pub(crate) use feed::Feed;
+pub(crate) use subscriber::{Live, Part};
 
 /// Bytes that all rings keep together. Above, each keeps only what it read last.
 const MAX_BYTES: usize = 64 << 20;
 
 /// The tails of this process, while somebody listens.
-#[derive(Debug, Default)]
 pub(crate) struct Hub {
+    router: Arc<Router>,
     tails: Mutex<BTreeMap<GroupId, Arc<Tail>>>,
     bytes: AtomicUsize,
 }
 
-impl Broker {
+impl Hub {
+    pub(super) fn new(router: &Arc<Router>) -> Self {
+        Self { router: router.clone(), tails: Mutex::default(), bytes: AtomicUsize::new(0) }
+    }
+
     /// The tail of a partition, which lives until nobody is told of its changes any more.
-    fn tail(&self, partition: &Arc<PartitionHandle>) -> (Arc<Tail>, watch::Receiver<()>) {
-        let hub = &self.shared.hub;
-        let mut tails = hub.tails.lock().unwrap_or_else(PoisonError::into_inner);
+    fn tail(
+        self: &Arc<Self>,
+        partition: &Arc<PartitionHandle>,
+    ) -> (Arc<Tail>, watch::Receiver<()>) {
+        let mut tails = self.tails.lock().unwrap_or_else(PoisonError::into_inner);
         let id = partition.port.id;
         if let Some(tail) = tails.get(&id) {
             return (tail.clone(), tail.changes());
@@ -54,14 +60,12 @@ impl Broker {
         let tail = Arc::new(Tail::default());
         let changes = tail.changes();
         tails.insert(id, tail.clone());
-        let broker = self.clone();
-        let follow = tail::run(broker, partition.clone(), tail.clone());
-        self.shared.tasks.spawn(follow);
+
+        let follow = tail::run(self.clone(), partition.clone(), tail.clone());
+        self.router.node.tasks.spawn(follow);
         (tail, changes)
     }
-}
 
-impl Hub {
     /// Ends a tail, unless somebody listens and it can go on.
     fn end(&self, id: GroupId, tail: &Tail, is_over: bool) -> bool {
         let mut tails = self.tails.lock().unwrap_or_else(PoisonError::into_inner);

@@ -8,13 +8,12 @@ use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use tokio::sync::watch;
 
+use super::Hub;
 use super::ring::{Look, Run};
 use super::tail::{Seen, Tail};
-use crate::broker::Broker;
 use crate::directory::{Directory, PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
-use crate::handlers::outgoing;
-use crate::queues::receive::record_bytes;
+use crate::storage::log::record_bytes;
 use crate::topics::read::{Page, ReadMessage};
 
 /// Messages that are read at a time by one that is behind.
@@ -43,7 +42,7 @@ impl Part {
 /// Listens to some partitions of a topic, or to all. None is asked for more before what it brought
 /// was taken.
 pub(crate) struct Live {
-    broker: Broker,
+    hub: Arc<Hub>,
     news: SelectAll<BoxStream<'static, Result<News, MessageError>>>,
 }
 
@@ -57,7 +56,7 @@ impl Live {
     /// From these offsets on. `is_whole`: partitions that are not among them are added as soon as
     /// there are some.
     pub(crate) fn new(
-        broker: &Broker,
+        hub: &Arc<Hub>,
         topic: Arc<TopicHandle>,
         positions: impl IntoIterator<Item = (u32, u64)>,
         is_whole: bool,
@@ -65,12 +64,12 @@ impl Live {
         let mut news = SelectAll::new();
         for (number, offset) in positions {
             let partition = topic.partition(number)?;
-            news.push(Listener::new(broker, partition, offset).parts());
+            news.push(Listener::new(hub, partition, offset).parts());
         }
         if is_whole {
-            news.push(added(topic, broker.shared.directory.subscribe()));
+            news.push(added(topic, hub.router.node.directory.subscribe()));
         }
-        Ok(Self { broker: broker.clone(), news })
+        Ok(Self { hub: hub.clone(), news })
     }
 
     /// The next messages. After an error there are no more.
@@ -79,7 +78,7 @@ impl Live {
             match self.news.next().await {
                 Some(Ok(News::Part(part))) => return Ok(part),
                 Some(Ok(News::Added(partitions))) => {
-                    let listen = |partition| Listener::new(&self.broker, partition, 0).parts();
+                    let listen = |partition| Listener::new(&self.hub, partition, 0).parts();
                     self.news.extend(partitions.iter().map(listen));
                 }
                 Some(Err(error)) => return Err(error),
@@ -113,7 +112,7 @@ fn added(
 
 /// Listens to one partition.
 struct Listener {
-    broker: Broker,
+    hub: Arc<Hub>,
     partition: Arc<PartitionHandle>,
     tail: Arc<Tail>,
     changes: watch::Receiver<()>,
@@ -123,16 +122,9 @@ struct Listener {
 }
 
 impl Listener {
-    fn new(broker: &Broker, partition: &Arc<PartitionHandle>, offset: u64) -> Self {
-        let (tail, changes) = broker.tail(partition);
-        Self {
-            broker: broker.clone(),
-            partition: partition.clone(),
-            tail,
-            changes,
-            offset,
-            page_len: 1,
-        }
+    fn new(hub: &Arc<Hub>, partition: &Arc<PartitionHandle>, offset: u64) -> Self {
+        let (tail, changes) = hub.tail(partition);
+        Self { hub: hub.clone(), partition: partition.clone(), tail, changes, offset, page_len: 1 }
     }
 
     fn parts(self) -> BoxStream<'static, Result<News, MessageError>> {
@@ -184,7 +176,7 @@ impl Listener {
     /// What the ring, which begins at `start`, has no more.
     async fn page(&mut self, start: u64) -> Result<Option<Run>, MessageError> {
         let page = Page { from: self.offset, max: self.page_len };
-        let messages = match self.broker.run_on(&self.partition, page).await {
+        let messages = match self.hub.router.run_until_available(&self.partition, page).await {
             Err(MessageError::Log(LogError::Overloaded, _)) => {
                 tokio::time::sleep(OVERLOAD_BACKOFF).await;
                 return Ok(None);
@@ -199,8 +191,8 @@ impl Listener {
             return Ok(None);
         };
         let end = last.offset + 1;
-        let (number, skew) = (self.partition.number, self.broker.skew());
-        let write = |message| outgoing::text(ReadMessage { partition: number, message }, skew);
+        let (number, skew) = (self.partition.number, self.hub.router.node.skew());
+        let write = |message| ReadMessage { partition: number, message }.into_json(skew);
         Ok(Some(Run::new(messages, end, write)))
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use messaging::config::Start;
 use tokio::sync::watch;
 
-use super::feed::{Feed, Place};
+use super::Hub;
+use super::feed::Feed;
 use super::ring::{Look, Ring, Run};
-use crate::broker::Broker;
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
-use crate::handlers::outgoing;
+use crate::storage::log::Place;
 use crate::topics::read::{Locate, ReadMessage};
 
 /// How long a member is asked to wait at a time.
@@ -74,8 +74,7 @@ impl Tail {
         self.changes.send_replace(());
     }
 
-    fn push(&self, broker: &Broker, run: Run) {
-        let hub = &broker.shared.hub;
+    fn push(&self, hub: &Arc<Hub>, run: Run) {
         if let State::Running(ring) =
             &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner)
         {
@@ -95,8 +94,7 @@ impl Tail {
 }
 
 /// Follows a partition until nobody listens.
-pub(super) async fn run(broker: Broker, partition: Arc<PartitionHandle>, tail: Arc<Tail>) {
-    let hub = &broker.shared.hub;
+pub(super) async fn run(hub: Arc<Hub>, partition: Arc<PartitionHandle>, tail: Arc<Tail>) {
     let id = partition.port.id;
     let is_over = loop {
         tokio::select! {
@@ -105,9 +103,9 @@ pub(super) async fn run(broker: Broker, partition: Arc<PartitionHandle>, tail: A
                     break false;
                 }
             }
-            () = broker.shared.stop.cancelled() => break true,
+            () = hub.router.node.stop.cancelled() => break true,
             () = partition.port.gone.cancelled() => break true,
-            Err(error) = follow(&broker, &partition, &tail) => {
+            Err(error) = follow(&hub, &partition, &tail) => {
                 tracing::debug!(topic = %partition.topic, partition = partition.number, %error,
                     "stopped following a partition");
                 break true;
@@ -121,24 +119,25 @@ pub(super) async fn run(broker: Broker, partition: Arc<PartitionHandle>, tail: A
 
 /// Ends with an error.
 async fn follow(
-    broker: &Broker,
+    hub: &Arc<Hub>,
     partition: &Arc<PartitionHandle>,
     tail: &Tail,
 ) -> Result<(), MessageError> {
-    let start = broker.run_on(partition, Locate { from: Start::Latest }).await?;
+    let start = hub.router.run_until_available(partition, Locate { from: Start::Latest }).await?;
     let mut from = Place { offset: start, ..Place::default() };
     tail.be(State::Running(Ring::new(start)));
     let number = partition.number;
     loop {
-        let fed = broker.run_on(partition, Feed { from, wait_ms: WAIT_MS }).await?;
+        let fed =
+            hub.router.run_until_available(partition, Feed { from, wait_ms: WAIT_MS }).await?;
         if fed.messages.is_empty() && fed.next == from {
             continue;
         }
         from = fed.next;
         tail.push(
-            broker,
+            hub,
             Run::new(fed.messages, from.offset, |message| {
-                outgoing::text(ReadMessage { partition: number, message }, broker.skew())
+                ReadMessage { partition: number, message }.into_json(hub.router.node.skew())
             }),
         );
         let listeners = u32::try_from(tail.changes.receiver_count()).unwrap_or(u32::MAX);

@@ -3,8 +3,8 @@
 use messaging::catalog::CatalogRefused;
 use messaging::queue::Refused;
 
+use super::error::{Code, Fault};
 use crate::error::{AdminError, LogError, MessageError, NotFound};
-use crate::sqs::{Code, Fault};
 
 impl From<NotFound> for Fault {
     fn from(error: NotFound) -> Self {

@@ -1,0 +1,103 @@
+//! The local node: its Raft groups, its view of the catalog, its clocks and its task lifecycle.
+//!
+//! This is infrastructure that every feature needs. It holds no state of any feature.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chassis::clock::Clock;
+use chassis::clock_file::Skew;
+use consensus::NodeId;
+use messaging::frame::{self, Records};
+use raft_node::{Group, Groups};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::directory::Directory;
+use crate::encoding::timestamp::rfc3339;
+use crate::error::{LogError, NotFound};
+use crate::storage::entry_cache::Recent;
+use crate::storage::state_machine::CatalogMachine;
+use crate::time::Time;
+
+/// Maximum time to wait for this broker to apply a catalog revision.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// This process as a node of the cluster.
+pub(crate) struct Node {
+    pub(crate) name: Arc<str>,
+    /// The local replicas of all Raft groups, and the WAL that they share.
+    pub(crate) groups: Groups,
+    /// Queue entries that were recently read from the WAL.
+    pub(crate) entry_cache: Recent,
+    pub(crate) catalog: Group<CatalogMachine>,
+    /// The catalog as this node serves it. Only the reconciler writes it.
+    pub(crate) directory: watch::Sender<Arc<Directory>>,
+    /// The reason that the directory lags behind the catalog, while it does.
+    pub(crate) behind: watch::Sender<Option<String>>,
+    /// The local clock, for timeouts and metrics.
+    pub(crate) clock: Clock,
+    /// Cluster time, with which commands are stamped.
+    pub(crate) time: Time,
+    pub(crate) tasks: TaskTracker,
+    /// Cancelled when the graceful shutdown starts.
+    pub(crate) draining: CancellationToken,
+    /// Cancelled when background tasks must exit.
+    pub(crate) stop: CancellationToken,
+}
+
+impl Node {
+    pub(crate) fn id(&self) -> NodeId {
+        self.groups.node()
+    }
+
+    /// Returns the current directory.
+    pub(crate) fn directory(&self) -> Arc<Directory> {
+        self.directory.borrow().clone()
+    }
+
+    /// Returns the directory for a listing. Fails until this node has caught up with the catalog.
+    pub(crate) fn complete_directory(&self) -> Result<Arc<Directory>, NotFound> {
+        let directory = self.directory();
+        directory.check_whole()?;
+        Ok(directory)
+    }
+
+    /// Waits until the directory reflects this revision of the catalog.
+    pub(crate) async fn wait_for_revision(&self, revision: u64) -> Result<(), LogError> {
+        let mut directory = self.directory.subscribe();
+        let reached = directory.wait_for(|directory| directory.revision >= revision);
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(LogError::Stopped),
+            Err(_) => {
+                let reason = self.behind.borrow().clone();
+                let reason = reason
+                    .unwrap_or_else(|| "this broker has not caught up with the catalog".to_owned());
+                Err(LogError::NotYet { reason })
+            }
+        }
+    }
+
+    /// Returns the cluster time in milliseconds.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.time.now_ms()
+    }
+
+    /// Returns the offset between cluster time and the wall-clock time of the API.
+    pub(crate) fn skew(&self) -> Skew {
+        self.time.skew()
+    }
+
+    /// Formats a cluster time for a response.
+    pub(crate) fn timestamp(&self, cluster_ms: u64) -> String {
+        rfc3339(self.skew().to_wall(cluster_ms))
+    }
+
+    /// Encodes a command without records as a log entry, stamped with the current time.
+    pub(crate) fn payload(&self, command: &impl frame::Command) -> Bytes {
+        frame::encode(self.now_ms(), command, &Records::default())
+    }
+}

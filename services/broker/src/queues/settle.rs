@@ -1,0 +1,120 @@
+//! x
+
+use std::sync::Arc;
+
+use messaging::ack::AckId;
+use messaging::dispatch::{NotLeading, Verdict};
+use messaging::ids::{MessageId, Name};
+use messaging::queue::{self, QueueCommand, QueueReply};
+use serde::{Deserialize, Serialize};
+
+use super::Queues;
+use crate::delivery::settle::{
+    ACK_GRACE_MS, Act, Outcome, finish, good, held, only_ids, outcomes, scatter, selected, wake,
+};
+use crate::delivery::span_links;
+use crate::directory::QueueHandle;
+use crate::error::{LogError, MessageError};
+use crate::node::Node;
+use crate::route::{At, By, Kind, LinkLookup, OnFullDisk, Op, propose_leading};
+use crate::storage::state_machine::QueueMachine;
+use crate::trace::{self, Destination};
+
+impl Queues {
+    /// Settles, gives back or extends deliveries of a queue. One outcome for each id, in order;
+    /// `None` stands for a text that is no ack id.
+    pub(crate) async fn settle_jobs(
+        &self,
+        queue: &Name,
+        ids: &[Option<AckId>],
+        act: Act,
+    ) -> Result<Vec<Outcome>, MessageError> {
+        let begun = self.node.clock.now();
+        let queue = self.node.directory().queue(queue)?;
+        let here = |id: &AckId| id.group == queue.port.id.0 && id.subscription == 0;
+        let mine: Vec<(usize, AckId)> = selected(ids, here).collect();
+        let mut span = trace::settle(act.name(), Destination::named(&queue.name), ids.len());
+        let mut settled = Ok(Vec::new());
+        if !mine.is_empty() {
+            let op = SettleJobs { ids: only_ids(&mine), act: act.clone() };
+            let lookup = span.recorded().and_then(|_| op.links(&self.node, &queue));
+            let settle = span.instrument(self.router.run(&queue, op));
+            let links;
+            (links, settled) = span_links::alongside(Vec::from_iter(lookup), settle).await;
+            span_links::link(&mut span, links);
+        }
+        let outcomes = settled.map(|settled| scatter(ids.len(), [(mine, settled)]));
+        let outcomes = finish(span, outcomes)?;
+        if act.is_ack() {
+            queue.metrics.settled(good(&outcomes), self.node.clock.now() - begun);
+        }
+        Ok(outcomes)
+    }
+}
+
+/// Deliveries of a queue, settled by its leader. One outcome for each.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SettleJobs {
+    ids: Vec<AckId>,
+    act: Act,
+}
+
+impl Op for SettleJobs {
+    const KIND: Kind = Kind::SettleJobs;
+    const BY: By = By::Leader;
+    type On = QueueHandle;
+    type Answer = Vec<Outcome>;
+
+    async fn run(self, at: At<QueueHandle>) -> Result<Vec<Outcome>, MessageError> {
+        Ok(settle_in_queue(&at, self.ids, self.act).await?)
+    }
+
+    fn links(&self, node: &Arc<Node>, queue: &QueueHandle) -> Option<LinkLookup> {
+        span_links::in_queue(node, queue, &self.ids)
+    }
+}
+
+async fn settle_in_queue(
+    at: &At<QueueHandle>,
+    mine: Vec<AckId>,
+    act: Act,
+) -> Result<Vec<Outcome>, LogError> {
+    let At { router, handle: queue, group, .. } = at;
+    let term = at.term()?;
+    let (now, is_ack) = (router.node.now_ms(), act.is_ack());
+    let judge = move |machine: &mut QueueMachine| {
+        let policy = machine.0.advance(now);
+        let judge = |id: &AckId| {
+            let message = MessageId(id.message);
+            let mut verdict = machine.0.verdict(message, id.delivery, id.epoch)?;
+            if verdict == Verdict::Late && act == Act::AckLate && machine.0.was_last(id) {
+                verdict = Verdict::Held;
+            }
+            if verdict == Verdict::Held {
+                match &act {
+                    Act::Ack | Act::AckLate => machine.0.hold_for_ack(message, now + ACK_GRACE_MS),
+                    Act::Nack(how) => machine.0.release(message, how.clone()),
+                    Act::Extend { ack_timeout_ms } => {
+                        let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
+                        machine.0.extend(message, now.saturating_add(timeout));
+                    }
+                }
+            }
+            Ok(verdict)
+        };
+        let verdicts = mine.iter().map(judge).collect::<Result<Vec<_>, NotLeading>>()?;
+        Ok::<_, NotLeading>((held(&mine, &verdicts), verdicts))
+    };
+    let (items, verdicts) = group.local(judge).await??;
+    if !is_ack {
+        wake(&queue.port);
+    }
+    if !is_ack || items.is_empty() {
+        return Ok(outcomes(&verdicts, None));
+    }
+    let payload = router.node.payload(&QueueCommand::Settle { why: queue::Why::Acked, items });
+    match propose_leading(group, term, payload, OnFullDisk::Allow).await? {
+        QueueReply::Settled(replies) => Ok(outcomes(&verdicts, Some(&replies))),
+        _ => Err(LogError::Misunderstood),
+    }
+}

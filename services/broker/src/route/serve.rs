@@ -1,0 +1,80 @@
+//! The receiving side of a peer call.
+
+use std::sync::Arc;
+
+use consensus::GroupId;
+use raft_node::Leadership;
+use tokio::sync::watch;
+
+use super::wire::{self, Head};
+use super::{At, By, Handle as _, Op, Router, run_here};
+use crate::directory::Route;
+use crate::error::{LogError, MessageError};
+
+/// Number of election timeouts without a leader after which a replica counts as partitioned.
+const LEADERLESS_ELECTIONS: u32 = 3;
+
+impl Router {
+    /// Checks that a peer call is compatible, addressed to this broker and sent by a member.
+    pub(crate) fn check_header(&self, header: &Head) -> Result<(), &'static str> {
+        if header.version != wire::VERSION {
+            return Err("incompatible peer protocol version; upgrade the older broker");
+        }
+        if header.cluster != self.peers.cluster() {
+            return Err(
+                "the calling broker belongs to another cluster; compare cluster.token on both brokers",
+            );
+        }
+        if self.node.groups.is_fenced(header.from) {
+            return Err("the calling broker was removed by --force-new-cluster");
+        }
+        if header.to != self.node.id() {
+            return Err("the request is for another broker that previously used this address");
+        }
+        Ok(())
+    }
+
+    /// Executes a peer's operation on the local replica, or rejects it. It is never forwarded.
+    pub(crate) async fn serve<S, O: Op<S>>(
+        self: &Arc<Self>,
+        group: GroupId,
+        op: O,
+        state: S,
+    ) -> Result<O::Answer, MessageError> {
+        let handle = O::On::find(&self.node.directory(), group).ok_or(LogError::NotHere)?;
+        let (group, led) = match handle.port().route()? {
+            Route::Leading { group, led } => (group, Some(led)),
+            _ if O::BY == By::ThisCopy => (handle.port().group().ok_or(LogError::NotHere)?, None),
+            Route::Member { group, .. } if O::BY == By::AnyMember => (group, None),
+            Route::Member { leader, .. } => {
+                let hint = leader.filter(|leader| *leader != self.node.id());
+                return Err(LogError::NoLeader { hint }.into());
+            }
+            Route::Elsewhere => return Err(LogError::NotHere.into()),
+        };
+        let at = At::new(self, &handle, group.clone(), led, state);
+        if !O::MAY_REPEAT || op.wait_ms() == 0 {
+            return op.run(at).await;
+        }
+        tokio::select! {
+            outcome = run_here(op, at) => outcome,
+            // A partitioned replica receives no new messages, so the caller should poll another.
+            () = self.leader_lost(group.leadership()) => Err(LogError::NotHere.into()),
+        }
+    }
+
+    /// Resolves when the local replica has known no leader for [`LEADERLESS_ELECTIONS`] timeouts.
+    pub(crate) async fn leader_lost(&self, mut leadership: watch::Receiver<Leadership>) {
+        let timeout = self.election_timeout * LEADERLESS_ELECTIONS;
+        loop {
+            // A stopped group is being removed, which callers detect separately.
+            if leadership.wait_for(|now| now.leader.is_none()).await.is_err() {
+                return std::future::pending().await;
+            }
+            let elected = leadership.wait_for(|now| now.leader.is_some());
+            if tokio::time::timeout(timeout, elected).await.is_err() {
+                return;
+            }
+        }
+    }
+}

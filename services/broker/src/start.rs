@@ -1,0 +1,177 @@
+//! Startup: opens the data directory, builds the features and spawns the background tasks.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use chassis::auth::Rule;
+use chassis::config::Auth;
+use chassis::{Base, Context, Service, ServiceConfig, StartError, browser};
+use messaging::catalog::{self, Announced};
+use raft_node::MemberInfo;
+
+use crate::broker::Broker;
+use crate::cluster::{self, Member, Mover, Planner, Reconcile};
+use crate::config::Config;
+use crate::metrics::Metrics;
+use crate::node::Node;
+use crate::route::{Router, peer_probe};
+use crate::{backlog, backup, handlers, webhooks};
+
+// Implemented here and not in `config`, because it connects the settings to the layers above them.
+impl ServiceConfig for Config {
+    const SERVICE: &'static str = "broker";
+    const FORCE_NEW_CLUSTER: bool = true;
+    const RULES: &'static [Rule] = handlers::RULES;
+
+    fn subcommands() -> Vec<clap::Command> {
+        vec![backup::restore::command()]
+    }
+
+    fn base(&self) -> &Base {
+        &self.base
+    }
+
+    fn auth(&self) -> Auth {
+        self.auth.clone()
+    }
+
+    fn browser_rules(&self) -> browser::Rules {
+        let origins = self.broker.streams.origins.clone();
+        let mut rules = browser::Rules::default();
+        rules.scopes =
+            vec![browser::Scope { path: "/streams", origins, setting: "broker.streams.origins" }];
+        // Reading a stream resets its TTL.
+        rules.unsafe_reads = &["/streams", "/v1/snapshot"];
+        rules
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        self.broker.validate()?;
+        self.cluster.validate(&self.base.node)
+    }
+
+    fn check_files(&self) -> Result<(), StartError> {
+        cluster::check_data_dir(self)?;
+        webhooks::caller(self).map(drop)
+    }
+}
+
+/// Opens the data directory, starts the replicas that the catalog places here, and returns the service.
+pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
+    open(context).await.map(|(_, service)| service)
+}
+
+pub(crate) async fn open(context: Context<Config>) -> Result<(Arc<Broker>, Service), StartError> {
+    // This comes first, because requests are rejected in these formats during startup.
+    handlers::faces(&context.faces);
+    context.bounds.set(handlers::BOUNDS);
+    let webhook_caller = webhooks::caller(&context.config)?;
+    // The peer listener opens early, because the catalog's members must talk to each other to start.
+    let peer_ops = Arc::new(OnceLock::new());
+    let peer_routes = |raft| handlers::peers::router(peer_ops.clone(), raft);
+    let mut member = Member::open(&context, peer_routes).await?;
+    chassis::log::observe(member.groups.wal(), &context.metrics, &context.health);
+    let failed = member.groups.failed();
+    let misplaced = member.monitor_data_dir(&context).await;
+
+    let announced = announced(&context, member.entrance.own());
+    let broker =
+        Arc::new(Broker::new(&context, &member, announced.client_url.clone(), webhook_caller));
+    let Broker { node, router, .. } = &*broker;
+    let mut reconcile = Reconcile::new(
+        router,
+        announced,
+        Metrics::new(&context.metrics),
+        broker.limits.max_waiters,
+        broker.webhooks.clone(),
+        broker.backups.sessions.clone(),
+    );
+    if let Some(recovery) = member.recovery.take() {
+        cluster::recover_groups(router, &mut reconcile, recovery).await?;
+    }
+    if member.is_alone {
+        // A standalone broker serves all its groups from the first request on.
+        match reconcile.follow().await {
+            Ok(()) => node.directory().whole.set(),
+            Err(error) => {
+                tracing::error!(%error, "cannot apply the catalog");
+                member.catch_up(node);
+            }
+        }
+    } else {
+        member.catch_up(node);
+    }
+
+    context.tasks.spawn(reconcile.run());
+    context.tasks.spawn(Planner::new(router, &context.config.cluster).run());
+    context.tasks.spawn(Mover::new(router).run());
+    context.tasks.spawn(peer_probe::listen(router.clone()));
+    peer_ops.get_or_init(|| broker.peer_ops());
+    let (ended, removed) = (member.catalog.ended(), member.keep(&context));
+    let fenced = member.entrance.fenced(&member.groups);
+    context.tasks.spawn(member.leave(node.clone()));
+    cluster::watch_leader(router.clone(), &context.health);
+    probe_replicas(&context, node.clone());
+    register_notices(&context, router);
+    backlog::register(&context.metrics, node);
+    let (public, front) = handlers::public(broker.clone());
+    let service = Service {
+        peer: None,
+        front: Some(front),
+        public,
+        openapi: handlers::openapi(),
+        failed: Box::pin(async move {
+            tokio::select! {
+                failure = failed => failure.to_string(),
+                failure = ended => {
+                    format!("the catalog failed: {failure}; restart this broker to rebuild its \
+                        corrupt data from the other brokers, if there are any")
+                }
+                fenced = fenced => fenced.to_string(),
+                Ok(removed) = removed => removed.to_string(),
+                Ok(error) = misplaced => error.to_string(),
+            }
+        }),
+    };
+    Ok((broker, service))
+}
+
+fn announced(context: &Context<Config>, info: &MemberInfo) -> Announced {
+    Announced {
+        name: info.name.clone(),
+        client_url: info.client_urls.first().cloned().unwrap_or_default(),
+        peer_url: info.peer_url.clone(),
+        zone: context.config.base.zone.clone(),
+        version: catalog::VERSION,
+    }
+}
+
+/// Reports the replicas that are not served, and a lagging directory, in `/readyz`.
+fn probe_replicas(context: &Context<Config>, node: Arc<Node>) {
+    context.health.probe("logs", move || {
+        let unserved = node.directory().unserved().next();
+        unserved.or_else(|| node.behind.borrow().clone()).map_or(Ok(()), Err)
+    });
+}
+
+/// Reports conditions that need an operator. They do not fail the readiness check, because no other
+/// broker would serve the client any better.
+fn register_notices(context: &Context<Config>, router: &Arc<Router>) {
+    let clock_router = router.clone();
+    context.health.notice("clock", move || clock_router.wrong_clock().map_or(Ok(()), Err));
+
+    let orphans = Arc::new(AtomicUsize::new(0));
+    context.tasks.spawn(cluster::count_orphans(router.node.clone(), orphans.clone()));
+    let router = router.clone();
+    context.health.notice("copies", move || {
+        cluster::check_no_lost_groups(&router)?;
+        match orphans.load(Ordering::Relaxed) {
+            0 => Ok(()),
+            count => Err(format!(
+                "{count} replicas in this broker's log belong to no topic or queue; to reclaim \
+                 their space, drain and remove the broker, move its data directory aside, and add \
+                 it again"
+            )),
+        }
+    });
+}

@@ -1,0 +1,137 @@
+//! x
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use messaging::ack::AckId;
+use messaging::dispatch::{NotLeading, Verdict};
+use messaging::ids::{Name, SubscriptionId};
+use messaging::partition::{PartitionCommand, PartitionReply};
+use messaging::subscription::{self, Settle};
+use serde::{Deserialize, Serialize};
+
+use super::Subscriptions;
+use crate::delivery::settle::{
+    ACK_GRACE_MS, Act, Outcome, finish, good, held, only_ids, outcomes, scatter, selected, wake,
+};
+use crate::delivery::span_links;
+use crate::directory::PartitionHandle;
+use crate::error::{LogError, MessageError};
+use crate::node::Node;
+use crate::route::{At, By, Kind, LinkLookup, OnFullDisk, Op, propose_leading};
+use crate::storage::state_machine::PartitionMachine;
+use crate::trace::{self, Destination};
+
+impl Subscriptions {
+    /// The same for a subscription.
+    pub(crate) async fn settle_messages(
+        &self,
+        topic: &Name,
+        subscription: &Name,
+        ids: &[Option<AckId>],
+        act: Act,
+    ) -> Result<Vec<Outcome>, MessageError> {
+        let begun = self.node.clock.now();
+        let topic = self.node.directory().topic(topic)?;
+        let subscription = topic.subscription(subscription)?;
+        let (id, act) = (subscription.entry.id, &act);
+        let destination = Destination::subscription(&topic.name, &subscription.name);
+        let mut span = trace::settle(act.name(), destination, ids.len());
+        let (is_recorded, mut lookups) = (span.recorded().is_some(), Vec::new());
+        let settles = topic.partitions.iter().filter_map(|partition| {
+            let here = |ack: &AckId| ack.group == partition.port.id.0 && ack.subscription == id.0;
+            let mine: Vec<(usize, AckId)> = selected(ids, here).collect();
+            if mine.is_empty() {
+                return None;
+            }
+            let op = SettleMessages { subscription: id, ids: only_ids(&mine), act: act.clone() };
+            if is_recorded {
+                lookups.extend(op.links(&self.node, partition));
+            }
+            Some(
+                async move { Ok::<_, MessageError>((mine, self.router.run(partition, op).await?)) },
+            )
+        });
+        // Concurrently, so that all partitions share an fsync.
+        let settles = span.instrument(join_all(settles));
+        let (links, settled) = span_links::alongside(lookups, settles).await;
+        span_links::link(&mut span, links);
+        let parts: Result<Vec<_>, _> = settled.into_iter().collect();
+        let outcomes = finish(span, parts.map(|parts| scatter(ids.len(), parts)))?;
+        if act.is_ack() {
+            subscription.metrics.settled(good(&outcomes), self.node.clock.now() - begun);
+        }
+        Ok(outcomes)
+    }
+}
+
+/// The same in one partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SettleMessages {
+    pub(crate) subscription: SubscriptionId,
+    pub(crate) ids: Vec<AckId>,
+    pub(crate) act: Act,
+}
+
+impl Op for SettleMessages {
+    const KIND: Kind = Kind::SettleMessages;
+    const BY: By = By::Leader;
+    type On = PartitionHandle;
+    type Answer = Vec<Outcome>;
+
+    async fn run(self, at: At<PartitionHandle>) -> Result<Vec<Outcome>, MessageError> {
+        Ok(settle_in_partition(&at, self.subscription, self.ids, self.act).await?)
+    }
+
+    fn links(&self, _: &Arc<Node>, partition: &PartitionHandle) -> Option<LinkLookup> {
+        span_links::in_partition(partition, &self.ids)
+    }
+}
+
+async fn settle_in_partition(
+    at: &At<PartitionHandle>,
+    id: SubscriptionId,
+    mine: Vec<AckId>,
+    act: Act,
+) -> Result<Vec<Outcome>, LogError> {
+    let At { router, handle: partition, group, .. } = at;
+    let term = at.term()?;
+    let (now, is_ack) = (router.node.now_ms(), act.is_ack());
+    let judge = move |machine: &mut PartitionMachine| {
+        let Some(mut leading) = machine.0.subscription_mut(id) else {
+            return Ok((Vec::new(), vec![Verdict::Unknown; mine.len()], 0));
+        };
+        leading.advance(now);
+        let (policy, generation) = (leading.get().config().policy, leading.get().generation());
+        let judge = |id: &AckId| {
+            let verdict = leading.verdict(id.generation, id.message, id.delivery, id.epoch)?;
+            if verdict == Verdict::Held {
+                match &act {
+                    Act::Ack | Act::AckLate => leading.hold_for_ack(id.message, now + ACK_GRACE_MS),
+                    Act::Nack(how) => leading.release(id.message, how.clone()),
+                    Act::Extend { ack_timeout_ms } => {
+                        let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
+                        leading.extend(id.message, now.saturating_add(timeout));
+                    }
+                }
+            }
+            Ok(verdict)
+        };
+        let verdicts = mine.iter().map(judge).collect::<Result<Vec<_>, NotLeading>>()?;
+        Ok::<_, NotLeading>((held(&mine, &verdicts), verdicts, generation))
+    };
+    let (items, verdicts, generation) = group.local(judge).await??;
+    if !is_ack {
+        wake(&partition.port);
+    }
+    if !is_ack || items.is_empty() {
+        return Ok(outcomes(&verdicts, None));
+    }
+    let settle = Settle { generation, why: subscription::Why::Acked, items };
+    let payload = router.node.payload(&PartitionCommand::Settle { id, settle });
+    match propose_leading(group, term, payload, OnFullDisk::Allow).await? {
+        PartitionReply::Settled(replies) => Ok(outcomes(&verdicts, Some(&replies))),
+        PartitionReply::NoSubscription => Ok(vec![Outcome::Unknown; verdicts.len()]),
+        _ => Err(LogError::Misunderstood),
+    }
+}
