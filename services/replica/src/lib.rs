@@ -15,47 +15,32 @@
 //! `docs/design/engine.md` says why the records are in fjall.
 
 mod config;
-mod metrics;
 
 mod handlers;
 
 mod replica;
 
-mod backup;
-mod follower_spans;
 mod forward;
-mod lease;
-mod promotion;
-mod read;
-mod read_limits;
-mod slots;
-mod status;
+mod groups;
 mod survey;
 mod write;
 
 mod driver;
 
-mod apply;
-mod comparison;
 mod data_dir;
-mod digest;
-mod discarded;
-mod engine;
-mod holds;
+mod divergence;
 mod log;
-mod marks;
-mod overlay;
-mod recent;
-mod repeats;
 mod time;
 mod view;
 
-mod ndjson;
+mod encoding;
+mod failover;
+mod migration;
 mod open;
 mod peer;
-mod ready;
 mod restore;
-mod room;
+mod store;
+mod stream;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -67,18 +52,18 @@ use tokio::sync::{oneshot, watch};
 
 pub use config::{Config, Failover, Group, Member, Replication, Role, Store};
 
-use comparison::Comparison;
+use divergence::Comparison;
 use driver::Driver;
+use failover::lease::Keeper;
+use failover::promotion::Promotion;
 use forward::Forward;
-use lease::Keeper;
-use metrics::Metrics;
+use groups::Groups;
 use peer::Ways;
-use peer::follow::Follower;
-use peer::members::Members;
-use peer::serve::Server;
-use promotion::Promotion;
+use peer::rpc::Members;
+use replica::metrics::Metrics;
 use replica::{ReplicaHandle, Shared};
-use slots::Groups;
+use stream::follow::Follower;
+use stream::serve::Server;
 use survey::{Survey, SurveyTask};
 use view::{Side, View};
 
@@ -123,10 +108,10 @@ pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> 
     let comparison = Comparison::new(&replica, members, generations, ways);
     context.tasks.spawn(comparison.clone().run(context.stop.clone()));
     if replica.shared.groups.is_some() {
-        context.tasks.spawn(slots::look_after(replica.clone(), context.stop.clone()).untraced());
+        context.tasks.spawn(groups::look_after(replica.clone(), context.stop.clone()).untraced());
     }
     let server = Server::new(&replica, recent, context.draining.clone());
-    let others = handlers::groups(replica.clone(), context.tasks.clone());
+    let others = handlers::sharding(replica.clone(), context.tasks.clone());
     let (public, front) = handlers::public(replica, comparison.clone(), context.draining.clone());
     Ok(Service {
         front: Some(front),
@@ -175,7 +160,7 @@ fn assemble(
     let replica = ReplicaHandle {
         shared: Arc::new(Shared {
             config: Arc::clone(&context.config),
-            read_limits: read_limits::ReadLimits::default(),
+            read_limits: replica::read_limits::ReadLimits::default(),
             node: context.node.clone(),
             clock: context.clock.clone(),
             time,
@@ -198,7 +183,7 @@ fn assemble(
         }),
     };
     metrics.watch(replica.clone(), &context.metrics);
-    ready::checks(&context.health, &replica);
+    replica::ready::checks(&context.health, &replica);
     Ok(Assembled { driver, replica, members, keeper })
 }
 

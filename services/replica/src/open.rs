@@ -11,19 +11,19 @@ use replication::{Entry, Epoch, Head, Index, Primary, Recovered, Replica};
 use storage::{FileSystem, GroupState, RealFileSystem, Wal};
 use tokio::sync::{mpsc, watch};
 
-use crate::apply::{Apply, Digests};
 use crate::config::{Config, Role};
 use crate::data_dir::{self, Contents, DataDir};
-use crate::discarded::Discarded;
 use crate::driver::{Core, INBOX_MAX, Parts, Slots, decode, owned_slots};
-use crate::engine::generations::Generations;
-use crate::engine::{Applied, Engine, Step};
-use crate::holds::Holds;
+use crate::log::discarded::Discarded;
+use crate::log::lag_history::Marks;
+use crate::log::pins::Holds;
+use crate::log::tail_cache::Recent;
 use crate::log::{self, GROUP, Log};
-use crate::marks::Marks;
-use crate::overlay::Tail;
-use crate::recent::Recent;
-use crate::room::Room;
+use crate::store::apply::{Apply, Digests};
+use crate::store::disk_space::Room;
+use crate::store::engine::generations::Generations;
+use crate::store::engine::{Applied, Engine, Step};
+use crate::store::overlay::Tail;
 use crate::time::GroupTime;
 use crate::view::Doubt;
 
@@ -170,7 +170,7 @@ const DAMAGED: &str = "the stored state is corrupt, and the log has been compact
  data directory. Restore a backup into a new directory, or make another member the primary and \
  start this node as its replica with a new directory";
 
-type Store = crate::engine::fjall::Store;
+type Store = crate::store::engine::fjall::Store;
 
 /// `may_copy`: what this node lacks, it may get from another.
 fn open_stores(config: &Config, may_copy: bool) -> Result<(Log, Generations, Store), StartError> {

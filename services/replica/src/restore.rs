@@ -25,14 +25,14 @@ use serde::de::IgnoredAny;
 use storage::data_dir::{DataDirError, RestoreTarget};
 use storage::{RealFileSystem, Wal};
 
-use crate::engine::fjall::Store;
-use crate::engine::generations::Generations;
-use crate::engine::{Applied, Engine as _, EngineError};
+use crate::encoding::ndjson::{decode_line, is_blank};
 use crate::handlers::decode;
 use crate::log::GROUP;
-use crate::ndjson::{decode_line, is_blank};
 use crate::open::nonce;
-use crate::status::from_wire;
+use crate::replica::status::from_wire;
+use crate::store::engine::fjall::Store;
+use crate::store::engine::generations::Generations;
+use crate::store::engine::{Applied, Engine as _, EngineError};
 
 /// The command line cannot be used.
 const USAGE: u8 = 2;

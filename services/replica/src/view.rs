@@ -12,8 +12,8 @@ use replication::slots::{Slot, Table};
 use replication::{Epoch, Epochs, Hash, Head, Index, MemberId, Position, Progress};
 
 use crate::config::Role;
-use crate::engine::{Engine, EngineError};
-use crate::overlay::Overlay;
+use crate::store::engine::{Engine, EngineError};
+use crate::store::overlay::Overlay;
 
 /// One consistent picture of this node.
 #[derive(Clone)]

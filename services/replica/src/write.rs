@@ -171,7 +171,7 @@ pub(crate) enum WriteError {
     #[error(transparent)]
     Slots(#[from] slots::Refused),
     #[error(transparent)]
-    Engine(#[from] crate::engine::EngineError),
+    Engine(#[from] crate::store::engine::EngineError),
     #[error("the node is shutting down; retry on another node")]
     Stopped,
 }

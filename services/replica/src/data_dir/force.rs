@@ -16,13 +16,13 @@ use replication::{Epoch, Hash, Head, Index, Position};
 use super::{
     DataDir, DirectoryError, FENCED_BY, FORCED, PEER_URLS, PREVIOUS_MEMBERS, list, membership,
 };
-use crate::apply::BATCH_MAX;
 use crate::config::{Config, Failover, Member, Replication, Role};
-use crate::engine::{Applied, Engine as _};
 use crate::log::{self, Log};
 use crate::open::{self, Survivor};
 use crate::peer::Ways;
-use crate::peer::members::Members;
+use crate::peer::rpc::Members;
+use crate::store::apply::BATCH_MAX;
+use crate::store::engine::{Applied, Engine as _};
 use crate::survey::{Reply, query_all};
 
 /// Lower bound on the distance to the highest epoch that the survivor knows. The lost members may

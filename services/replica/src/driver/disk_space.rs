@@ -1,7 +1,7 @@
 //! Frees disk space when it runs low: shortens the log and has the engine compact its tables.
 
 use super::{Driver, Failure};
-use crate::apply::Task;
+use crate::store::apply::Task;
 
 /// Ticks between the end of one reclamation and the start of the next.
 const PAUSE_TICKS: u32 = 10;

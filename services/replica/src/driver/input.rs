@@ -11,8 +11,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::{Order, RoleChange};
-use crate::engine::{Applied, Engine};
-use crate::holds::Hold;
+use crate::log::pins::Hold;
+use crate::store::engine::{Applied, Engine};
 use crate::view::Doubt;
 use crate::write::{Write, Writer};
 

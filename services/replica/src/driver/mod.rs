@@ -7,14 +7,14 @@
 mod conflict;
 mod core;
 mod disk_space;
-mod doubt;
-mod follow;
 mod input;
-mod lead;
+mod maintenance;
+mod primary;
+mod quarantine;
+mod replica;
 mod retention;
 mod roles;
 mod slots;
-mod upkeep;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,28 +29,28 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::apply::{Apply, BATCH_MAX, Digests, Done, Task};
 use crate::config::{Config, Role};
-use crate::discarded::Discarded;
-use crate::engine::generations::Generations;
-use crate::engine::{Engine, EngineError, Step};
-use crate::holds::{Hold, Holds};
+use crate::log::discarded::Discarded;
+use crate::log::lag_history::Marks;
+use crate::log::pins::{Hold, Holds};
+use crate::log::tail_cache::Recent;
 use crate::log::{self, GROUP, Log};
-use crate::marks::Marks;
-use crate::overlay::Tail;
-use crate::recent::Recent;
-use crate::room::Room;
+use crate::store::apply::{Apply, BATCH_MAX, Digests, Done, Task};
+use crate::store::disk_space::Room;
+use crate::store::engine::generations::Generations;
+use crate::store::engine::{Engine, EngineError, Step};
+use crate::store::overlay::Tail;
 use crate::time::GroupTime;
 use crate::view::{Doubt, Side, Urgent, View};
 
 pub(crate) use self::core::Core;
 use self::disk_space::Reclamation;
-use self::follow::Following;
 pub(crate) use self::input::{Connection, Input, Installed, Joined, Placing, Session};
-use self::lead::{Leading, refusal};
+use self::maintenance::Upkeep;
+use self::primary::{Leading, refusal};
+use self::replica::Following;
 pub(crate) use self::roles::{HandOver, RoleChange};
 pub(crate) use self::slots::{Order, Slots, owned_slots, table_key};
-use self::upkeep::Upkeep;
 
 /// Inputs that may wait for the owner before callers are told to back off.
 pub(crate) const INBOX_MAX: usize = 4096;
@@ -218,7 +218,7 @@ impl Driver {
 
     /// Runs until told to stop, or until the log or the engine fails.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), Failure> {
-        let mut ticks = tokio::time::interval(upkeep::TICK);
+        let mut ticks = tokio::time::interval(maintenance::TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut burst = Vec::with_capacity(BURST_MAX);
         let mut placing = Vec::with_capacity(BURST_MAX);

@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::{Core, Driver, Failure};
-use crate::engine::Step;
 use crate::open::nonce;
+use crate::store::engine::Step;
 
 /// What others ask of this node's role.
 pub(crate) enum RoleChange {

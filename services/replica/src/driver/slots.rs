@@ -12,8 +12,8 @@ use replication::{Index, Position};
 
 use super::{Driver, refusal};
 use crate::config::Replication;
-use crate::engine::{Engine, EngineError, Step};
-use crate::overlay::Tail;
+use crate::store::engine::{Engine, EngineError, Step};
+use crate::store::overlay::Tail;
 use crate::write::{Accepted, Outcome, WriteError};
 
 /// How long writes may wait for a slot to change hands. Then it stays, and the move tries again.
@@ -238,7 +238,7 @@ mod tests {
     use replication::{Epoch, Head};
 
     use super::*;
-    use crate::engine::memory::Memory;
+    use crate::store::engine::memory::Memory;
 
     fn step(index: u64, table: &Table) -> Step {
         let position = Position { epoch: Epoch(1), index: Index(index) };

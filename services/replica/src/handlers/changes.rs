@@ -24,16 +24,16 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::described::GroupParameter;
 use super::kv::{give_up_at, parameter, text_or_base64};
+use super::openapi::GroupParameter;
 use super::problem::not_read;
-use super::{groups, input};
+use super::{input, sharding};
 use crate::driver::visible;
-use crate::holds::Hold;
 use crate::log::Log;
-use crate::read::ReadError;
+use crate::log::pins::Hold;
 use crate::replica::ReplicaHandle;
-use crate::status::position;
+use crate::replica::read::ReadError;
+use crate::replica::status::position;
 use crate::time::GroupTime;
 use crate::view::View;
 
@@ -99,7 +99,7 @@ pub(super) async fn changes(
     let last = sse::last_event_id(&parts.headers).map(WirePosition::from_str).transpose();
     let last = last.map_err(|error| input::invalid(&format!("invalid Last-Event-ID: {error}")))?;
     let prefix = parameter(parts.uri.query().unwrap_or_default(), "prefix")?;
-    let from = last.or(query.from).map(|from| groups::place(&replica, from)).transpose()?;
+    let from = last.or(query.from).map(|from| sharding::place(&replica, from)).transpose()?;
     let until = give_up_at(&replica, &parts);
     let begun = from.unwrap_or_else(|| {
         let view = replica.view();
@@ -132,7 +132,7 @@ async fn begin(
     from: Position,
     until: std::time::Instant,
 ) -> Result<(), Problem> {
-    let snapshot = |problem: Problem| problem.with("snapshot", groups::snapshot(replica));
+    let snapshot = |problem: Problem| problem.with("snapshot", sharding::snapshot(replica));
     let view = match replica.reached_for_good(from, until).await {
         Ok(view) => view,
         Err(error @ ReadError::HistoryLost { .. }) => {

@@ -12,10 +12,10 @@ use replication::Head;
 use replication::digest::{ALGORITHM, Sum};
 use serde::Deserialize;
 
-use super::described::GroupParameter;
-use super::groups;
+use super::openapi::GroupParameter;
+use super::sharding;
 use crate::replica::ReplicaHandle;
-use crate::status::position;
+use crate::replica::status::position;
 
 pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new().route(DIGEST, get(digest))
@@ -53,7 +53,7 @@ pub(super) async fn digest(
     deadline: Option<Deadline>,
 ) -> Result<Json<DigestResponse>, Problem> {
     let until = replica.until(deadline.map(|deadline| deadline.0));
-    let at = query.at.map(|at| groups::place(&replica, at)).transpose()?;
+    let at = query.at.map(|at| sharding::place(&replica, at)).transpose()?;
     let found = match at {
         Some(at) => replica.digest_at(at, until).await?,
         None => replica.newest_digest(until).await,

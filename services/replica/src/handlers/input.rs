@@ -22,8 +22,8 @@ use replication::slots::Mark;
 use replication::{AckLevel, Position};
 use serde::Deserialize;
 
-use crate::read::Freshness;
-use crate::status::from_wire;
+use crate::replica::read::Freshness;
+use crate::replica::status::from_wire;
 use crate::write::Condition;
 
 /// A key: 1 to 1,024 bytes of any value, percent-encoded in the path.

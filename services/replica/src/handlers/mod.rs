@@ -1,27 +1,22 @@
 //! HTTP in and out. The only place of this service that names axum.
 
-mod batch;
 mod changes;
-mod delete_prefix;
-mod described;
 mod digest;
-mod everywhere;
-mod groups;
+mod forward;
+mod group_param;
 mod input;
 mod kv;
-mod of_group;
-mod passing;
+mod openapi;
 mod peer;
 mod problem;
 mod replication;
-mod rules;
+mod sharding;
 mod slots;
 mod snapshot;
-mod spans;
 mod verify;
 
+pub(crate) use crate::config::authz::RULES;
 pub(crate) use input::decode;
-pub(crate) use rules::RULES;
 
 use api::problem::ProblemDetails;
 use api::replica::{AckLevel, ChangeEvent, Consistency, Item, Page, Written};
@@ -30,9 +25,9 @@ use chassis::Front;
 use tokio_util::sync::CancellationToken;
 use utoipa::OpenApi;
 
-use crate::comparison::Comparison;
-use crate::peer::serve::Server;
+use crate::divergence::Comparison;
 use crate::replica::ReplicaHandle;
+use crate::stream::serve::Server;
 
 /// The router and the fast path of the public listener.
 pub(crate) fn public(
@@ -40,7 +35,7 @@ pub(crate) fn public(
     comparison: Comparison,
     draining: CancellationToken,
 ) -> (Router, Front) {
-    let routes = kv::routes().merge(batch::routes()).merge(slots::router());
+    let routes = kv::routes().merge(kv::batch::routes()).merge(slots::router());
     let (router, front) = routes.with_state(replica.clone());
     (router.merge(of_one_group(replica, comparison, draining)), front)
 }
@@ -52,7 +47,7 @@ fn of_one_group(
     draining: CancellationToken,
 ) -> Router {
     let asked = (replica.clone(), draining);
-    let of_group = axum::middleware::from_fn_with_state(asked.clone(), of_group::of_group);
+    let of_group = axum::middleware::from_fn_with_state(asked.clone(), group_param::of_group);
     Router::new()
         .merge(replication::router())
         .merge(digest::router())
@@ -83,7 +78,7 @@ pub(crate) fn groups(replica: ReplicaHandle, tasks: tokio_util::task::TaskTracke
 /// Describes the public API.
 pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
-    described::complete(&mut document);
+    openapi::complete(&mut document);
     document
 }
 
@@ -109,8 +104,8 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         kv::get,
         kv::delete,
         kv::list,
-        delete_prefix::by_query,
-        batch::batch,
+        kv::delete_prefix::by_query,
+        kv::batch::batch,
         changes::changes,
         replication::replication,
         replication::promote,

@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::TaskTracker;
 
-use crate::comparison::Comparison;
-use crate::peer::members::{ASK, Asked, Told};
-use crate::peer::serve::Server;
+use crate::divergence::Comparison;
+use crate::peer::rpc::{ASK, Asked, Told};
 use crate::peer::{OUTBOUND_MAX, Process, STREAM};
+use crate::stream::serve::Server;
 
 pub(super) fn router(server: Server, tasks: TaskTracker, comparison: Comparison) -> Router {
     let ask = Router::new().route(ASK, post(ask)).with_state(comparison);

@@ -4,12 +4,12 @@ use api::problem::{Code, ProblemDetails};
 use chassis::problem::Problem;
 
 use super::input::encode;
-use crate::digest::DigestError;
-use crate::engine::EngineError;
-use crate::promotion::PromotionError;
-use crate::read::ReadError;
-use crate::slots::AskError;
-use crate::status::position as wire;
+use crate::failover::promotion::PromotionError;
+use crate::groups::AskError;
+use crate::replica::digest::DigestError;
+use crate::replica::read::ReadError;
+use crate::replica::status::position as wire;
+use crate::store::engine::EngineError;
 use crate::write::WriteError;
 
 impl From<WriteError> for Problem {

@@ -17,11 +17,11 @@ use http::{HeaderValue, header};
 use serde::Deserialize;
 
 use super::changes::change_event;
-use super::described::GroupParameter;
+use super::forward::{is_elsewhere, is_worth_waiting, pass_on, pause};
 use super::kv::give_up_at;
-use super::passing::{is_elsewhere, is_worth_waiting, pass_on, pause};
+use super::openapi::GroupParameter;
 use crate::replica::ReplicaHandle;
-use crate::status::{ReplicationStatusResponse, from_wire, position};
+use crate::replica::status::{ReplicationStatusResponse, from_wire, position};
 
 /// Entries on one page of discarded writes.
 const PAGE: usize = 1000;

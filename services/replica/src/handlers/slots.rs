@@ -25,9 +25,10 @@ use tokio_util::task::TaskTracker;
 
 use super::input;
 use super::kv::parameter;
+use crate::groups::{ASK, Asked, EXPORT, Groups, Question, Told, Wanted};
+use crate::migration::export;
 use crate::peer::OUTBOUND_MAX;
 use crate::replica::ReplicaHandle;
-use crate::slots::{ASK, Asked, EXPORT, Groups, Question, Told, Wanted, export};
 
 pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new().route(SLOTS, get(slots)).route(MOVE_SLOTS, post(move_slots))
@@ -228,7 +229,7 @@ async fn adopt(replica: &ReplicaHandle, groups: &Groups) -> Result<Json<MovingSl
 fn holdings(replica: &ReplicaHandle, groups: &Groups) -> Vec<Holding> {
     let own = replica.view().slots.clone().unwrap_or_default();
     let holders = groups.holders(&own);
-    let holding = |group: &crate::slots::Group| {
+    let holding = |group: &crate::groups::Group| {
         let is_holder = |holder: &Option<(String, u64)>| {
             holder.as_ref().is_some_and(|(name, _)| *name == group.name)
         };
@@ -259,7 +260,7 @@ async fn begin(
         }
     }
     match moves.iter().find(|(_, to, _)| groups.get(to).is_none()) {
-        Some((_, to, _)) => Err(crate::slots::AskError::NoGroup(to.clone()).into()),
+        Some((_, to, _)) => Err(crate::groups::AskError::NoGroup(to.clone()).into()),
         None => Ok(Json(MovingSlots { moves: begun, ..MovingSlots::default() })),
     }
 }

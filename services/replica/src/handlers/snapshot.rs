@@ -27,13 +27,13 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::described::GroupParameter;
 use super::kv::{give_up_at, in_wall_time, item};
-use crate::backup::LocalState;
+use super::openapi::GroupParameter;
 use crate::driver::table_key;
-use crate::engine::{EngineError, Snapshot};
 use crate::replica::ReplicaHandle;
-use crate::status::position;
+use crate::replica::backup::LocalState;
+use crate::replica::status::position;
+use crate::store::engine::{EngineError, Snapshot};
 
 /// Chunks that wait for the network.
 const CHUNKS_MAX: usize = 2;

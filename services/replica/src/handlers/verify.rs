@@ -8,8 +8,8 @@ use chassis::deadline::Deadline;
 use chassis::extract::{Json, Query};
 use serde::Deserialize;
 
-use super::described::GroupParameter;
-use crate::comparison::Comparison;
+use super::openapi::GroupParameter;
+use crate::divergence::Comparison;
 
 pub(super) fn router() -> Router<Comparison> {
     Router::new().route(VERIFY, get(verify))

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::install::{Install, alive_during};
 use super::{Frames, OUTBOUND_MAX, PeerError, SILENCE_MAX, Ways, connect};
 use crate::driver::Installed;
-use crate::engine::generations::Generations;
+use crate::store::engine::generations::Generations;
 
 /// Who asks, and for what.
 pub(crate) struct Wanted {

@@ -13,9 +13,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{Frames, PeerError};
 use crate::driver::Installed;
-use crate::engine::fjall::Store;
-use crate::engine::generations::Generations;
-use crate::engine::{Applied, Engine as _};
+use crate::store::engine::fjall::Store;
+use crate::store::engine::generations::Generations;
+use crate::store::engine::{Applied, Engine as _};
 
 /// Between two signs of life while a snapshot is being installed.
 const ALIVE_EVERY: Duration = Duration::from_secs(1);

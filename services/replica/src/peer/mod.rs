@@ -6,13 +6,11 @@
 
 mod connect;
 pub(crate) mod fetch;
-pub(crate) mod follow;
 mod install;
-pub(crate) mod members;
 mod pace;
 mod process;
-mod relay;
-pub(crate) mod serve;
+pub(crate) mod report;
+pub(crate) mod rpc;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -68,7 +66,7 @@ pub(crate) enum PeerError {
     #[error("cannot read the local log")]
     Log(#[from] crate::log::LogError),
     #[error("the storage engine failed")]
-    Engine(#[from] crate::engine::EngineError),
+    Engine(#[from] crate::store::engine::EngineError),
     #[error(
         "the snapshot's records do not match its digest; find the corrupt node with `quartet \
          replica verify --count`"
@@ -81,7 +79,7 @@ pub(crate) enum PeerError {
     #[error("the peer's snapshot does not belong to this node's history")]
     Foreign,
     #[error("this node cannot follow a primary yet")]
-    Forgotten(#[from] crate::promotion::PromotionError),
+    Forgotten(#[from] crate::failover::promotion::PromotionError),
     #[error("replication has stopped on this node")]
     Stopped,
 }
@@ -151,9 +149,9 @@ mod tests {
 
     use super::*;
     use crate::config::Role;
-    use crate::engine::memory::Memory;
     use crate::log;
-    use crate::overlay::Overlay;
+    use crate::store::engine::memory::Memory;
+    use crate::store::overlay::Overlay;
     use crate::view::Side;
 
     fn view(head: Head, durable: Index) -> Arc<View> {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use replication::Hash;
 
 use super::Survey;
-use super::report::{LogSummary, Profile, query};
 use crate::data_dir::list;
-use crate::peer::members::{Asked, Question, Told};
+use crate::peer::report::{LogSummary, Profile, query};
+use crate::peer::rpc::{Asked, Question, Told};
 use crate::peer::{Process, refuses};
 
 /// Time limit for finding out which process listens at a member's `peer_url`.

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use super::Peer;
-use super::report::{Mode, Reply, Report};
 use crate::data_dir::list;
+use crate::peer::report::{Mode, Reply, Report};
 
 /// This node's peer address, as bound and as configured.
 #[derive(Clone, Debug)]

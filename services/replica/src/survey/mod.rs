@@ -7,7 +7,6 @@
 
 mod admission;
 mod diagnosis;
-mod report;
 mod static_primary;
 mod task;
 
@@ -18,11 +17,11 @@ use replication::MemberId;
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::peer::members::Members;
+use crate::peer::rpc::Members;
 use crate::view::{Side, View};
 
-use report::Mode;
-pub(crate) use report::{LogSummary, Profile, Reply, Report, query_all};
+use crate::peer::report::Mode;
+pub(crate) use crate::peer::report::{LogSummary, Profile, Reply, Report, query_all};
 pub(crate) use task::{SurveyTask, publish_cluster_id};
 
 /// Handle to the results of the survey. Clones share them.

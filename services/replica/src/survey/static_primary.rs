@@ -7,8 +7,8 @@
 use replication::{Index, Position};
 
 use super::Peer;
-use super::report::{Mode, Reply, Report};
 use crate::data_dir::list;
+use crate::peer::report::{Mode, Reply, Report};
 
 /// The node that is configured as the primary.
 #[derive(Clone, Copy, Debug)]
@@ -182,9 +182,9 @@ fn possibly_outdated(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection
 mod tests {
     use replication::Epoch;
 
-    use super::super::report::LogSummary;
     use super::super::test_log as log;
     use super::*;
+    use crate::peer::report::LogSummary;
 
     fn report(node: &str, mode: Mode, log: LogSummary) -> Report {
         let mut report = Report { node: node.to_owned(), mode, ..Report::default() };

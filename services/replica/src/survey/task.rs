@@ -8,12 +8,12 @@ use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::diagnosis::{self, OwnAddress};
-use super::report::{Mode, Report, query_all};
 use super::static_primary::{Claimant, objection};
 use super::{Findings, Peer, Survey, is_in_working_group};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::driver::{Input, RoleChange};
+use crate::peer::report::{Mode, Report, query_all};
 use crate::view::{Side, View};
 
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "whoever measures reads the clock")]
 
 mod engines;
-#[path = "../../../src/engine/memtables.rs"]
+#[path = "../../../src/store/engine/memtables.rs"]
 mod memtables;
 mod workload;
 

@@ -1,0 +1,644 @@
+//! Replica settings: `deploy/config/replica.toml`, then `QUARTET_*` variables, then flags.
+
+pub(crate) mod authz;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chassis::auth::Rule;
+use chassis::config::{Auth, Coordinator};
+use chassis::{Base, ServiceConfig, StartError};
+use replication::slots::Mark;
+use serde::{Deserialize, Serialize};
+
+use crate::peer::SILENCE_MAX;
+
+/// What an etcd with its usual timing grants at least, and so do coordinators.
+const LEASE_TTL_MIN_SECONDS: u64 = 2;
+
+/// Every field has a default, so an empty file is a working store of a single node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Config {
+    /// What all services share.
+    #[serde(flatten)]
+    pub base: Base,
+    /// Continue with this node's data as the only member, after the permanent loss of a majority.
+    pub force_new_cluster: bool,
+    /// Who may do what.
+    pub auth: Auth,
+    /// The replication group of this node.
+    pub replication: Replication,
+    /// What is kept, and for how long.
+    pub store: Store,
+}
+
+/// Who replicates to whom.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Replication {
+    /// Name of the group. Nodes of different groups never mix, whatever their addresses.
+    pub group: String,
+    /// Who says which node is the primary: `static`: `role`, in the files of the nodes; `manual`: a
+    /// majority of the members, when somebody asks for it; `lease`: the same, and they ask by themselves
+    /// when the primary's lease in the coordinator is over.
+    pub failover: Failover,
+    /// Where that lease is kept: URLs of a coordinator or an etcd, such as `http://127.0.0.1:2379`.
+    /// Empty: those of `coordinator.endpoints`. User and password are those of `[coordinator]`.
+    pub coordinator: Vec<String>,
+    /// How long the lease outlives a primary that is paused or cut off. One whose process has ended is
+    /// replaced at once.
+    pub lease_ttl_seconds: u64,
+    /// What this node is. With `failover = "manual"`, `primary` only means that it offers itself when
+    /// it starts and finds no primary, as in a new group; with `lease` it means nothing.
+    pub role: Role,
+    /// Every node of the group, this one included. Empty: this node alone.
+    pub members: Vec<Member>,
+    /// Take the log from this node instead of the primary, and be no member: what this node has counts
+    /// for no acknowledgement, and the others need not know it. `members` then lists the group without it.
+    pub follow: String,
+    /// With several groups: all of them, this one included, in the same order on every node. Each has some
+    /// of the 1,024 hash slots, and so some of the keys; the first begins with all. Empty: this group has
+    /// every key. See `docs/guides/replica/sharding.md`.
+    pub groups: Vec<Group>,
+    /// Silence on the log stream is filled with heartbeats; they also carry the clock for `lag`.
+    pub heartbeat_ms: u64,
+    /// A replica that is further behind than this is not ready.
+    pub ready_max_lag_ms: u64,
+    /// How long a write or a waiting read may take if the caller sets no deadline.
+    pub wait_timeout_ms: u64,
+    /// How fast a replica that needs everything gets it from this node while others write, in MiB per second.
+    /// Without writers it is as fast as it can be.
+    pub copy_mib_per_second: u64,
+}
+
+/// Who says which node is the primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Failover {
+    /// `role`, in the files of the nodes. There is no promotion.
+    #[default]
+    Static,
+    /// A majority of the members, when somebody asks for it: `POST /v1/replication/promote`.
+    Manual,
+    /// The same, and the members ask by themselves when the primary's lease is over.
+    Lease,
+}
+
+/// What a node is in its group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Takes the writes.
+    #[default]
+    Primary,
+    /// Follows the primary and serves reads.
+    Replica,
+}
+
+/// One node of the group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Member {
+    /// Its `node` setting.
+    pub name: String,
+    /// Where users reach it: `http://host:6300`.
+    pub url: String,
+    /// Where the other members reach it: `http://host:6301`.
+    pub peer_url: String,
+}
+
+/// One of several groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Group {
+    /// Its `replication.group`.
+    pub name: String,
+    /// Its `replication.members`. Those of this node's own group may be left out.
+    #[serde(default)]
+    pub members: Vec<Member>,
+}
+
+/// Bounds of what is stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Store {
+    /// Log kept for replicas that were away and for readers of changes, in bytes. A replica that needs
+    /// more gets a snapshot.
+    pub log_retention_bytes: u64,
+    /// How long it is kept at most, in seconds.
+    pub log_retention_seconds: u64,
+    /// What replicas that are connected, and readers of changes and snapshots, may hold back of the log
+    /// beyond that, in bytes all told. Whoever is slower than this gets a snapshot.
+    pub log_pinned_bytes: u64,
+    /// Writes that no quorum has confirmed yet, in bytes of log. Beyond it the primary refuses.
+    pub max_tail_bytes: usize,
+    /// What stays in memory of the keys on disk, in bytes. More of it makes reads of many keys
+    /// faster; what the store needs besides hardly grows with their number.
+    pub cache_bytes: u64,
+    /// With less space than this, in bytes, new values are refused: the engine needs it to store
+    /// what was accepted, and to carry out deletes.
+    pub min_free_bytes: u64,
+    /// How long a repeat with the same `Idempotency-Key` is answered with the first result.
+    pub idempotency_window_seconds: u64,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            base: Base::new("replica", 6300, 6301),
+            force_new_cluster: false,
+            auth: Auth::default(),
+            replication: Replication::default(),
+            store: Store::default(),
+        }
+    }
+}
+
+impl Default for Replication {
+    fn default() -> Self {
+        Self {
+            group: "main".to_owned(),
+            failover: Failover::Static,
+            coordinator: Vec::new(),
+            lease_ttl_seconds: LEASE_TTL_MIN_SECONDS,
+            role: Role::Primary,
+            members: Vec::new(),
+            follow: String::new(),
+            groups: Vec::new(),
+            heartbeat_ms: 100,
+            ready_max_lag_ms: 10_000,
+            wait_timeout_ms: 5_000,
+            copy_mib_per_second: 64,
+        }
+    }
+}
+
+impl Default for Store {
+    fn default() -> Self {
+        Self {
+            log_retention_bytes: 256 * 1024 * 1024,
+            log_retention_seconds: 7 * 24 * 3600,
+            log_pinned_bytes: 4 * 1024 * 1024 * 1024,
+            max_tail_bytes: 64 * 1024 * 1024,
+            cache_bytes: 16 * 1024 * 1024,
+            min_free_bytes: 32 * 1024 * 1024,
+            idempotency_window_seconds: 3600,
+        }
+    }
+}
+
+impl Replication {
+    /// Where peers come from, this node's group and others.
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        let others = self.groups.iter().flat_map(|group| &group.members);
+        let urls = self.members.iter().chain(others).map(|member| &member.peer_url);
+        let host = |url: &String| Some(url.parse::<http::Uri>().ok()?.host()?.to_owned());
+        urls.filter_map(host).collect()
+    }
+
+    pub(crate) fn heartbeat(&self) -> Duration {
+        Duration::from_millis(self.heartbeat_ms)
+    }
+
+    pub(crate) fn wait_timeout(&self) -> Duration {
+        Duration::from_millis(self.wait_timeout_ms)
+    }
+
+    pub(crate) fn lease_ttl(&self) -> Duration {
+        Duration::from_secs(self.lease_ttl_seconds)
+    }
+
+    /// How long a primary may say nothing before its replicas leave it.
+    pub(crate) fn silence_max(&self) -> Duration {
+        match self.failover {
+            // When its lease is over, they are free to choose another.
+            Failover::Lease => self.lease_ttl().min(SILENCE_MAX),
+            Failover::Static | Failover::Manual => SILENCE_MAX,
+        }
+    }
+
+    /// Whether this node waits for a primary where there is none just now: another one may take over, or have
+    /// the slot. One that is named in the configuration comes back, or not.
+    pub(crate) fn awaits_primary(&self) -> bool {
+        self.elects() || self.follows() || !self.groups.is_empty()
+    }
+
+    /// Whether this node is a member of a group that chooses its primary.
+    pub(crate) fn elects(&self) -> bool {
+        self.failover != Failover::Static && !self.follows()
+    }
+
+    /// Whether this node is no member and only follows one.
+    pub(crate) fn follows(&self) -> bool {
+        !self.follow.is_empty()
+    }
+
+    /// From whom `node` may take the log.
+    pub(crate) fn sources(&self, node: &str) -> Vec<Member> {
+        let mut others = self.others(node);
+        others.retain(|member| !self.follows() || member.name == self.follow);
+        others
+    }
+
+    /// Whether this node may come to follow another one.
+    pub(crate) fn may_follow(&self) -> bool {
+        self.elects() || self.role == Role::Replica
+    }
+
+    /// The members other than `node`, in the order of the file.
+    pub(crate) fn others(&self, node: &str) -> Vec<Member> {
+        self.members.iter().filter(|member| member.name != node).cloned().collect()
+    }
+}
+
+impl Config {
+    /// Where the lease of the primary is kept.
+    pub(crate) fn lease_coordinator(&self) -> Coordinator {
+        let mut coordinator = self.base.coordinator.clone();
+        if !self.replication.coordinator.is_empty() {
+            coordinator.endpoints.clone_from(&self.replication.coordinator);
+        }
+        coordinator
+    }
+
+    /// Builds the lease client as startup does, including the files that it reads.
+    fn validate_lease_urls(&self) -> Result<(), String> {
+        if let Some(url) = self.replication.coordinator.iter().find(|url| !is_base_url(url)) {
+            return Err(format!(
+                "replication.coordinator: `{url}` is invalid; use http://host:port or https://host:port"
+            ));
+        }
+        Ok(())
+    }
+
+    /// What `failover = "lease"` takes.
+    fn validate_lease(&self) -> Result<(), String> {
+        let Replication { members, lease_ttl_seconds, heartbeat_ms, .. } = &self.replication;
+        let endpoints = self.lease_coordinator().endpoints;
+        if endpoints.is_empty() {
+            return Err("replication.failover = \"lease\" requires a coordinator; set coordinator.endpoints \
+             or replication.coordinator to its URLs, such as [\"http://127.0.0.1:2379\"]"
+                .to_owned());
+        }
+        if members.len() < 3 {
+            return Err("replication.failover = \"lease\" requires at least three [[replication.members]] so \
+             that a majority survives a failure; add members, or use \"manual\" or \"static\""
+                .to_owned());
+        }
+        if !(LEASE_TTL_MIN_SECONDS..=300).contains(lease_ttl_seconds) {
+            return Err(format!(
+                "replication.lease_ttl_seconds must be between {LEASE_TTL_MIN_SECONDS} and 300"
+            ));
+        }
+        if lease_ttl_seconds * 1000 < 4 * heartbeat_ms {
+            return Err("replication.heartbeat_ms must be at most a quarter of \
+             replication.lease_ttl_seconds; otherwise replicas treat an idle primary as failed"
+                .to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// Whether both the HTTP client and the peer connector, which parse URLs differently, accept `url`.
+fn is_base_url(url: &str) -> bool {
+    let client = |url| client::http::Client::new(client::http::Config::default(), [url]);
+    url.parse::<http::Uri>().is_ok_and(|uri| uri.scheme().is_some())
+        && url.parse().is_ok_and(|url| client(url).is_ok())
+}
+
+impl ServiceConfig for Config {
+    const SERVICE: &'static str = "replica";
+    const FORCE_NEW_CLUSTER: bool = true;
+    const RULES: &'static [Rule] = crate::handlers::RULES;
+
+    fn subcommands() -> Vec<clap::Command> {
+        vec![crate::restore::command()]
+    }
+
+    fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {
+        use chassis::config::IneffectiveSetting as Setting;
+
+        let mut settings = self.base.ineffective_without_coordinator(&["zone"]);
+        if self.replication.failover == Failover::Lease {
+            if !self.replication.follows() {
+                settings.push(Setting::new("replication.role", "with failover = \"lease\""));
+            }
+        } else {
+            settings.extend(self.base.ineffective_without_coordinator(&["coordinator"]));
+            let keys = ["replication.coordinator", "replication.lease_ttl_seconds"];
+            settings.extend(keys.map(|key| Setting::new(key, "without failover = \"lease\"")));
+        }
+        settings
+    }
+
+    fn base(&self) -> &Base {
+        &self.base
+    }
+
+    fn auth(&self) -> Auth {
+        self.auth.clone()
+    }
+
+    fn browser_rules(&self) -> chassis::browser::Rules {
+        let mut rules = chassis::browser::Rules::default();
+        rules.unsafe_reads = &["/v1/snapshot", "/v1/replication/verify"];
+        rules
+    }
+
+    /// So that whoever looks for the primary finds it without asking every node.
+    fn meta(&self) -> BTreeMap<String, String> {
+        let entry = |key: &str, value: &str| (key.to_owned(), value.to_owned());
+        let mut meta = BTreeMap::from([entry("group", &self.replication.group)]);
+        if !self.replication.groups.is_empty() {
+            let names: Vec<_> = self.replication.groups.iter().map(|it| it.name.as_str()).collect();
+            meta.extend([entry(client::etcd::ClusterIdentity::GROUPS_KEY, &names.join(","))]);
+        }
+        // What members choose changes, and this does not: any of them passes writes on.
+        if !self.replication.elects() {
+            let role = match self.replication.role {
+                Role::Primary => "primary",
+                Role::Replica => "replica",
+            };
+            meta.extend([entry("role", role)]);
+        }
+        if self.replication.failover == Failover::Lease {
+            let key = crate::failover::lease::key_name(&self.replication.group);
+            meta.extend([entry("primary_key", &key)]);
+        }
+        meta
+    }
+
+    fn check_files(&self) -> Result<(), StartError> {
+        if self.replication.failover != Failover::Lease || self.replication.follows() {
+            return Ok(());
+        }
+        chassis::coordinator(&self.lease_coordinator()).map(drop)
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        let Replication { group, role, members, heartbeat_ms, .. } = &self.replication;
+        if group.is_empty() || group.len() > 64 {
+            return Err("replication.group must be 1 to 64 bytes long".to_owned());
+        }
+        if !(10..=10_000).contains(heartbeat_ms) {
+            return Err("replication.heartbeat_ms must be between 10 and 10000".to_owned());
+        }
+        if !(1..=100_000).contains(&self.replication.copy_mib_per_second) {
+            return Err("replication.copy_mib_per_second must be between 1 and 100000".to_owned());
+        }
+        if self.replication.wait_timeout_ms == 0 {
+            return Err("replication.wait_timeout_ms must be at least 1".to_owned());
+        }
+        if self.store.max_tail_bytes < 8 * 1024 * 1024 {
+            return Err(
+                "store.max_tail_bytes must be at least 8388608 so that the largest batch fits"
+                    .to_owned(),
+            );
+        }
+        self.replication.validate_groups()?;
+        let node = &self.base.node;
+        if self.replication.follows() {
+            return self.validate_follower();
+        }
+        if *role == Role::Replica && members.is_empty() {
+            return Err(
+                "replication.role = \"replica\" requires [[replication.members]] with at least \
+                 this node and the primary, each with name, url and peer_url"
+                    .to_owned(),
+            );
+        }
+        if !members.is_empty() && !members.iter().any(|member| member.name == *node) {
+            return Err(format!(
+                "replication.members does not list this node; add a member with name = \
+                 \"{node}\", or set `node` to the name of a listed member"
+            ));
+        }
+        if self.replication.failover == Failover::Lease {
+            self.validate_lease()?;
+            self.validate_lease_urls()?;
+        }
+        validate_members("replication.members", members)
+    }
+}
+
+/// Every node asks every group now and then.
+const GROUPS_MAX: usize = 64;
+
+impl Replication {
+    fn validate_groups(&self) -> Result<(), String> {
+        let Self { group, groups, .. } = self;
+        if !groups.is_empty() && !groups.iter().any(|it| it.name == *group) {
+            return Err(format!(
+                "replication.groups does not list this node's group; add an entry with name = \
+                 \"{group}\", in the same order on every node"
+            ));
+        }
+        if groups.len() > GROUPS_MAX {
+            return Err(format!("replication.groups lists more than {GROUPS_MAX} groups"));
+        }
+        for (i, it) in groups.iter().enumerate() {
+            let name = &it.name;
+            if groups[..i].iter().any(|other| Mark::of(&other.name) == Mark::of(name)) {
+                return Err(format!(
+                    "replication.groups: `{name}` is listed twice, or its name has the same hash \
+                     as another group's; choose another name"
+                ));
+            }
+            if it.members.is_empty() && name != group {
+                return Err(format!(
+                    "replication.groups: group `{name}` needs members; list them in its `members`"
+                ));
+            }
+            validate_members(&format!("replication.groups: group `{name}`"), &it.members)?;
+        }
+        Ok(())
+    }
+}
+
+impl Config {
+    fn validate_follower(&self) -> Result<(), String> {
+        let Replication { follow, role, members, .. } = &self.replication;
+        let listed = |name: &str| members.iter().any(|member| member.name == name);
+        if *role != Role::Replica {
+            return Err("replication.follow requires replication.role = \"replica\"".to_owned());
+        }
+        if !listed(follow) {
+            return Err(format!(
+                "replication.follow names `{follow}`, which [[replication.members]] does not list"
+            ));
+        }
+        if listed(&self.base.node) {
+            return Err(format!(
+                "a node with replication.follow cannot be a member, but `{}` is in \
+                 [[replication.members]]; remove it from the list on every node, or unset \
+                 replication.follow",
+                self.base.node
+            ));
+        }
+        validate_members("replication.members", members)
+    }
+}
+
+/// Checks a member list. `setting` names it in errors.
+fn validate_members(setting: &str, members: &[Member]) -> Result<(), String> {
+    for (i, Member { name, url, peer_url }) in members.iter().enumerate() {
+        if name.is_empty() || members[..i].iter().any(|other| other.name == *name) {
+            return Err(format!(
+                "{setting}: `{name}` is not a unique name; every member needs its own non-empty name"
+            ));
+        }
+        for (field, url) in [("url", url), ("peer_url", peer_url)] {
+            if !is_base_url(url) {
+                return Err(format!(
+                    "{setting}: {field} = \"{url}\" of member `{name}` is invalid; use \
+                     http://host:port or https://host:port"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_deployed_file_says_what_the_defaults_are() {
+        let file = include_str!("../../../../deploy/config/replica.toml");
+        chassis::testing::assert_default_file::<Config>(file);
+    }
+
+    fn with(members: &[&str]) -> Config {
+        let mut config = Config::default();
+        let member = |name: &&str| Member {
+            name: (*name).to_owned(),
+            url: "http://127.0.0.1:6300".to_owned(),
+            peer_url: "http://127.0.0.1:6301".to_owned(),
+        };
+        config.replication.members = members.iter().map(member).collect();
+        config
+    }
+
+    #[test]
+    fn whoever_may_get_another_primary_waits_for_it() {
+        let awaits = |change: fn(&mut Replication)| {
+            let mut replication = Replication::default();
+            change(&mut replication);
+            replication.awaits_primary()
+        };
+        assert!(!awaits(|_| ()));
+        assert!(awaits(|it| it.failover = Failover::Manual));
+        assert!(awaits(|it| it.follow = "replica-2".to_owned()));
+        assert!(awaits(|it| it.groups = vec![Group { name: "a".to_owned(), members: Vec::new() }]));
+    }
+
+    #[test]
+    fn the_default_is_a_primary_alone() {
+        assert_eq!(Config::default().validate(), Ok(()));
+        assert_eq!(with(&["replica-1", "replica-2"]).validate(), Ok(()));
+    }
+
+    #[test]
+    fn members_that_cannot_be_right_say_what_to_write() {
+        let says = |config: Config, text: &str| {
+            let error = config.validate().unwrap_err();
+            assert!(error.contains(text), "{error}");
+        };
+        says(with(&["replica-2"]), "name = \"replica-1\"");
+        says(with(&["replica-1", "replica-1"]), "not a unique name");
+        let mut config = with(&["replica-2"]);
+        config.replication.follow = "replica-2".to_owned();
+        says(config.clone(), "role = \"replica\"");
+        config.replication.role = Role::Replica;
+        assert_eq!(config.validate(), Ok(()));
+        config.replication.follow = "replica-3".to_owned();
+        says(config, "does not list");
+        let mut config = with(&["replica-1", "replica-2"]);
+        (config.replication.follow, config.replication.role) = ("replica-2".into(), Role::Replica);
+        says(config, "remove it");
+        let mut config = with(&["replica-1"]);
+        config.replication.members[0].url = "localhost:6300".to_owned();
+        says(config, "http://host:port");
+        let mut config = Config::default();
+        config.replication.role = Role::Replica;
+        says(config, "[[replication.members]]");
+    }
+
+    #[test]
+    fn member_url_that_startup_rejects_fails_validation() {
+        for url in
+            ["http://host:99999", "http://user@host:6301", "http://host:6301?x=1", "ftp://host"]
+        {
+            let mut config = with(&["replica-1", "replica-2"]);
+            config.replication.members[1].peer_url = url.to_owned();
+            let error = config.validate().unwrap_err();
+            assert!(
+                error.contains(&format!("peer_url = \"{url}\" of member `replica-2`")),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn lease_coordinator_is_validated_like_at_startup() {
+        let mut config = with(&["replica-1", "replica-2", "replica-3"]);
+        config.replication.failover = Failover::Lease;
+        config.replication.coordinator = vec!["https://127.0.0.1:2379".to_owned()];
+        assert_eq!(config.validate(), Ok(()));
+
+        let dir = tempfile::tempdir().unwrap();
+        config.base.coordinator.ca_file = dir.path().join("missing.pem").display().to_string();
+        assert!(crate::chain(&config.check_files().unwrap_err()).contains("missing.pem"));
+    }
+
+    #[test]
+    fn several_groups_know_each_other() {
+        let with = |names: &[&str]| {
+            let member = with(&["replica-1"]).replication.members;
+            let group = |name: &&str| Group {
+                name: (*name).to_owned(),
+                members: if *name == "main" { Vec::new() } else { member.clone() },
+            };
+            let mut config = Config::default();
+            config.replication.groups = names.iter().map(group).collect();
+            config
+        };
+        assert_eq!(with(&["main", "b"]).validate(), Ok(()));
+        let says = |config: Config, text: &str| {
+            let error = config.validate().unwrap_err();
+            assert!(error.contains(text), "{error}");
+        };
+        says(with(&["a", "b"]), "name = \"main\"");
+        says(with(&["main", "b", "b"]), "twice");
+        let mut config = with(&["main", "b"]);
+        config.replication.groups[1].members.clear();
+        says(config, "needs members");
+    }
+
+    #[test]
+    fn a_lease_without_what_it_takes_says_what_to_write() {
+        let lease = || {
+            let mut config = with(&["replica-1", "replica-2", "replica-3"]);
+            config.replication.failover = Failover::Lease;
+            config.base.coordinator.endpoints = vec!["http://127.0.0.1:2379".to_owned()];
+            config
+        };
+        assert_eq!(lease().validate(), Ok(()));
+        let says = |change: fn(&mut Config), text: &str| {
+            let mut config = lease();
+            change(&mut config);
+            let error = config.validate().unwrap_err();
+            assert!(error.contains(text), "{error}");
+        };
+        says(|config| config.base.coordinator.endpoints.clear(), "replication.coordinator");
+        says(
+            |config| config.replication.coordinator = vec!["127.0.0.1:2379".into()],
+            "http://host",
+        );
+        says(|config| config.replication.members.truncate(2), "three [[replication.members]]");
+        says(|config| config.replication.lease_ttl_seconds = 1, "between 2");
+        says(|config| config.replication.heartbeat_ms = 600, "a quarter");
+    }
+}

@@ -1,0 +1,264 @@
+//! Deletion of all keys with a prefix.
+//!
+//! The primary of each group lists its keys and deletes them page by page with ordinary writes, so
+//! the size of a log entry stays bounded and the change feed reports every key. The operation as a
+//! whole is not atomic.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::time::Instant;
+
+use api::headers;
+use api::problem::Code;
+use api::replica::{AckLevel, MAX_PAGE, PrefixDeleted};
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use chassis::extract::{Json, Query};
+use chassis::problem::Problem;
+use futures_util::{StreamExt as _, stream};
+use http::request::Parts;
+use http::{HeaderName, header};
+use replication::Position;
+use replication::command::{Change, Space};
+use replication::slots::{Mark, Slot, SlotSet};
+use serde::Deserialize;
+
+use super::merged_list::{self, is_served_here};
+use super::{self, set};
+use crate::forward::Forward;
+use crate::groups::{Group, Groups};
+use crate::handlers::forward::{is_elsewhere, is_worth_waiting, pass_on, pause};
+use crate::handlers::input::{self, Head};
+use crate::handlers::openapi::WriteProblems;
+use crate::handlers::sharding;
+use crate::replica::ReplicaHandle;
+use crate::replica::read::Freshness;
+use crate::view::Range;
+use crate::write::{Write, WriteError};
+
+/// Maximum number of concurrent writes. A sharded store needs one write per hash slot of a page.
+const CONCURRENCY: usize = 64;
+
+/// The query of `DELETE /v1/kv`.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct PrefixQuery {
+    /// Delete the keys that start with this prefix. It must not be empty.
+    #[param(example = "sessions/", min_length = 1)]
+    #[expect(dead_code, reason = "the prefix may not be UTF-8, so it is read from the raw query")]
+    prefix: String,
+    /// Acknowledgement level. Default: `quorum`.
+    #[serde(default)]
+    #[param(required = false)]
+    ack: AckLevel,
+}
+
+/// Delete keys by prefix
+///
+/// Deletes every key with the prefix that was written before the request. Keys are deleted in
+/// steps of up to 1,000, so readers can see a partial result. If the request fails after the first
+/// step, the response is 504 `indeterminate`; send the request again to delete the rest.
+#[utoipa::path(
+    delete, path = "/v1/kv", tag = "kv", operation_id = "delete_prefix",
+    params(PrefixQuery),
+    responses(
+        (status = 200, body = PrefixDeleted, description = "All keys with the prefix are deleted."),
+        WriteProblems
+    )
+)]
+pub(crate) async fn by_query(
+    State(replica): State<ReplicaHandle>,
+    Query(query): Query<PrefixQuery>,
+    Head(parts): Head,
+) -> Result<Response, Problem> {
+    let prefix = super::parameter(parts.uri.query().unwrap_or_default(), "prefix")?;
+    let prefix = prefix.filter(|prefix| !prefix.is_empty());
+    let prefix = prefix.ok_or_else(|| input::invalid("`prefix` must not be empty"))?;
+    delete(&replica, &parts, &prefix, query.ack).await
+}
+
+/// Executes a request to delete `prefix`, or forwards it to the primary.
+pub(crate) async fn delete(
+    replica: &ReplicaHandle,
+    parts: &Parts,
+    prefix: &[u8],
+    ack: AckLevel,
+) -> Result<Response, Problem> {
+    let single_entry_headers = [
+        header::IF_MATCH,
+        header::IF_NONE_MATCH,
+        HeaderName::from_static(headers::IDEMPOTENCY_KEY),
+    ];
+    if let Some(name) = single_entry_headers.iter().find(|name| parts.headers.contains_key(*name)) {
+        return Err(input::invalid(&format!(
+            "a prefix delete is not one atomic write and does not support the {name} header; \
+             remove it, or list the keys and delete them with POST /v1/batch"
+        )));
+    }
+    let (prefix, until) = (Space::User.key(prefix), super::give_up_at(replica, parts));
+    let mut deletion =
+        Deletion { replica, parts, prefix, ack, until, deleted: 0, session: Vec::new() };
+    loop {
+        let result = deletion.attempt().await;
+        if !is_worth_waiting(replica, &parts.headers, &result, until) {
+            return result.map_err(|problem| deletion.partial(problem));
+        }
+        pause(replica).await;
+    }
+}
+
+struct Deletion<'a> {
+    replica: &'a ReplicaHandle,
+    parts: &'a Parts,
+    /// Includes the key space.
+    prefix: Bytes,
+    ack: AckLevel,
+    until: Instant,
+    /// Keys deleted by all attempts.
+    deleted: u64,
+    /// Session tokens of the groups of a sharded store.
+    session: Vec<Position>,
+}
+
+impl Deletion<'_> {
+    async fn attempt(&mut self) -> Result<Response, Problem> {
+        let replica = self.replica;
+        if let Some(groups) = &replica.shared.groups
+            && !Forward::is_passed_on(&self.parts.headers)
+        {
+            return self.in_all_groups(groups).await;
+        }
+        if is_elsewhere(replica) {
+            return pass_on(replica, self.parts, Bytes::new(), self.until).await;
+        }
+        let (covered, session) = self.on_primary().await?;
+        let mut response = self.response(session);
+        if let Some(covered) = covered {
+            let name = HeaderName::from_static(headers::SLOTS);
+            set(response.headers_mut(), name, covered.to_string());
+        }
+        Ok(response)
+    }
+
+    async fn in_all_groups(&mut self, groups: &Groups) -> Result<Response, Problem> {
+        let mut covered = SlotSet::default();
+        for group in groups.all() {
+            let (slots, session) = self.in_group(groups, group).await?;
+            covered = covered.and(&slots.unwrap_or_default());
+            self.session.extend(merged_list::tokens(&session)?);
+        }
+        if covered != SlotSet::ALL {
+            return Err(merged_list::unowned_slots());
+        }
+        let marks = groups.all().iter().map(|group| Mark::of(&group.name));
+        Ok(self.response(sharding::join(marks, self.session.clone())))
+    }
+
+    /// Returns the slots in which the group has deleted all keys, and the session token.
+    async fn in_group(
+        &mut self,
+        groups: &Groups,
+        group: &Group,
+    ) -> Result<(Option<SlotSet>, String), Problem> {
+        if is_served_here(self.replica, groups, group, true) {
+            return self.on_primary().await;
+        }
+        let reply =
+            merged_list::send_to_primary(self.replica, groups, group, self.parts, self.until)
+                .await?;
+        let result: PrefixDeleted = reply.json().map_err(|error| Problem::internal(&error))?;
+        self.deleted += result.deleted;
+        let covered = reply.header(headers::SLOTS).and_then(|slots| slots.parse().ok());
+        Ok((covered, reply.header(headers::SESSION).unwrap_or_default().to_owned()))
+    }
+
+    /// Deletes the keys of this node's group. The result is that of [`Self::in_group`].
+    async fn on_primary(&mut self) -> Result<(Option<SlotSet>, String), Problem> {
+        let replica = self.replica;
+        // The weaker levels must work without a quorum, which a strong read needs.
+        let freshness = match self.ack {
+            AckLevel::Async | AckLevel::Semi => Freshness::Eventual,
+            AckLevel::Quorum | AckLevel::All => Freshness::Strong { session: None },
+        };
+        let table = replica.view().slots.clone();
+        let (mut start, mut moving) = (Bound::Included(self.prefix.clone()), SlotSet::default());
+        let position = loop {
+            let range = Range::keys(self.prefix.clone(), start, MAX_PAGE);
+            let found = replica.list(range, freshness, self.until).await?;
+            let keys: Vec<_> = found.value.records.into_iter().map(|(key, _)| key).collect();
+            let next = keys.last().filter(|_| found.value.more).cloned();
+            let written = self.delete_keys(keys, &mut moving).await?;
+            match next {
+                Some(key) => start = Bound::Excluded(key),
+                None => break written.unwrap_or(found.position),
+            }
+        };
+        let covered = table.map(|table| sharding::covered(replica, &table).without(&moving));
+        Ok((covered, sharding::session(replica, &self.parts.headers, position)))
+    }
+
+    /// Returns the position of the last write. Slots that are being migrated are added to `moving`.
+    async fn delete_keys(
+        &mut self,
+        keys: Vec<Bytes>,
+        moving: &mut SlotSet,
+    ) -> Result<Option<Position>, Problem> {
+        let (replica, ack, until) = (self.replica, self.ack, self.until);
+        let mut by_slot = BTreeMap::<Option<Slot>, Vec<Change>>::new();
+        for key in keys {
+            by_slot
+                .entry(sharding::slot(replica, &key[1..]))
+                .or_default()
+                .push(Change::Delete { key });
+        }
+        let mut writes = Vec::new();
+        for (slot, changes) in by_slot {
+            let count = changes.len() as u64;
+            let ack = input::level(ack);
+            let write = Write { compares: Vec::new(), changes, request: None, ack, slot };
+            writes.push(async move { (slot, count, replica.write(write, until).await) });
+        }
+        let mut results = stream::iter(writes).buffer_unordered(CONCURRENCY);
+        let (mut last, mut failure) = (None, None::<Problem>);
+        while let Some((slot, count, result)) = results.next().await {
+            match (result, slot) {
+                (Ok(written), _) => {
+                    replica.shared.metrics.writes.count(ack, None);
+                    self.deleted += count;
+                    last = last.max(Some(written.position));
+                }
+                (Err(WriteError::SlotMoving), Some(slot)) => moving.insert(slot),
+                (Err(error), _) => {
+                    let problem = Problem::from(error);
+                    replica.shared.metrics.writes.count(ack, Some(problem.code().as_str()));
+                    // An unknown outcome must not be replaced by a certain rejection.
+                    failure =
+                        failure.filter(|it| it.code() == Code::Indeterminate).or(Some(problem));
+                }
+            }
+        }
+        failure.map_or(Ok(last), Err)
+    }
+
+    fn response(&self, session: String) -> Response {
+        let mut response =
+            Json(PrefixDeleted { deleted: self.deleted, ack: self.ack }).into_response();
+        set(response.headers_mut(), HeaderName::from_static(headers::SESSION), session);
+        response
+    }
+
+    /// Other problem codes promise that nothing was written, so a late failure is `indeterminate`.
+    fn partial(&self, problem: Problem) -> Problem {
+        if self.deleted == 0 && problem.code() != Code::Indeterminate {
+            return problem;
+        }
+        let detail = format!(
+            "the prefix delete stopped with `{}` and may have deleted only some keys; send the \
+             request again to delete the rest",
+            problem.code()
+        );
+        Problem::new(Code::Indeterminate, detail)
+    }
+}

@@ -1,0 +1,158 @@
+//! Self-descriptions that members exchange. They travel as JSON, and fields are only ever added.
+
+use std::collections::BTreeSet;
+
+use futures_util::Stream;
+use futures_util::stream::FuturesUnordered;
+use replication::{Epoch, Epochs, Hash, Index, MemberId, Position};
+use serde::{Deserialize, Serialize};
+
+use crate::config::{Replication, Role};
+use crate::driver::visible;
+use crate::peer::Process;
+use crate::peer::rpc::{Members, Told};
+use crate::view::View;
+
+/// Number of epochs in a [`LogSummary`]. Older positions are assumed to match.
+const EPOCHS_MAX: usize = 32;
+
+/// The part of a log's metadata that shows whether two logs belong together.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct LogSummary {
+    /// Hash of the first entry, which identifies the history; `None` if the log is empty.
+    pub(crate) history: Option<Hash>,
+    pub(crate) commit: Position,
+    pub(crate) last: Position,
+    pub(crate) epochs: Epochs,
+}
+
+impl LogSummary {
+    pub(crate) fn of(view: &View) -> Self {
+        Self {
+            history: view.history(),
+            commit: visible(view.commit, &view.epochs),
+            last: view.head.position,
+            epochs: view.epochs.newest(EPOCHS_MAX),
+        }
+    }
+
+    /// The history, once it is permanent. A history without a committed entry can still be dropped.
+    pub(crate) fn committed_history(&self) -> Option<Hash> {
+        self.history.filter(|_| self.commit.index != Index::ZERO)
+    }
+
+    /// Returns whether the entry at `position` of the same history is missing from this log.
+    pub(crate) fn lacks(&self, position: Position) -> bool {
+        position.index > self.last.index
+            || self.epochs.at(position.index).is_some_and(|epoch| epoch != position.epoch)
+    }
+}
+
+/// The sender of a peer request or of a [`Report`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Profile {
+    pub(crate) process: Process,
+    /// The configured members. A non-member follower does not list itself.
+    pub(crate) members: BTreeSet<String>,
+    pub(crate) log: LogSummary,
+}
+
+/// The part that a node's configuration gives it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Mode {
+    /// A member with `manual` or `lease` failover.
+    Elected,
+    StaticPrimary,
+    #[default]
+    StaticReplica,
+    Follower,
+}
+
+impl Mode {
+    pub(crate) fn of(replication: &Replication) -> Self {
+        match replication.role {
+            _ if replication.follows() => Self::Follower,
+            _ if replication.elects() => Self::Elected,
+            Role::Primary => Self::StaticPrimary,
+            Role::Replica => Self::StaticReplica,
+        }
+    }
+}
+
+/// A node's reply to a survey.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Report {
+    pub(crate) node: String,
+    pub(crate) group: String,
+    pub(crate) profile: Profile,
+    pub(crate) mode: Mode,
+    /// The highest epoch that the node knows.
+    pub(crate) epoch: Epoch,
+    /// The log may lack writes that the node has acknowledged.
+    pub(crate) is_filling: bool,
+    /// The node itself if it accepts writes, or the primary that it is connected to.
+    pub(crate) primary: Option<String>,
+    /// The node is a primary that has committed an entry of its epoch and has a connected majority.
+    pub(crate) has_quorum: bool,
+    /// Histories that `--force-new-cluster` has replaced with this node's history.
+    pub(crate) replaces: BTreeSet<String>,
+    /// The reason why this static primary does not accept writes.
+    pub(crate) objection: Option<String>,
+    /// The reason why the node does not accept the requester as a member.
+    pub(crate) rejection: Option<String>,
+    /// The requester's `peer_url` in this node's configuration.
+    pub(crate) requester_url: Option<String>,
+}
+
+/// Outcome of a survey request to one member.
+#[derive(Clone, Debug)]
+pub(crate) enum Reply {
+    Report(Box<Report>),
+    /// The member runs a release that sends no reports.
+    OlderRelease {
+        elects: bool,
+    },
+    /// A different node listens at the member's `peer_url`.
+    OtherNode {
+        node: String,
+        group: String,
+    },
+    Unreachable(String),
+}
+
+impl Reply {
+    pub(crate) fn report(&self) -> Option<&Report> {
+        match self {
+            Self::Report(report) => Some(report),
+            Self::OlderRelease { .. } | Self::OtherNode { .. } | Self::Unreachable(_) => None,
+        }
+    }
+
+    /// Returns whether the member itself responded.
+    pub(crate) const fn is_response(&self) -> bool {
+        matches!(self, Self::Report(_) | Self::OlderRelease { .. })
+    }
+}
+
+/// Requests the report of one member.
+pub(crate) async fn query(members: &Members, member: MemberId) -> Reply {
+    match members.request_report(member).await {
+        Ok(Told::Report(report)) => {
+            if report.node == members.name(member) && report.group == members.group {
+                Reply::Report(report)
+            } else {
+                Reply::OtherNode { node: report.node, group: report.group }
+            }
+        }
+        Ok(told) => Reply::OlderRelease { elects: matches!(told, Told::Standing { .. }) },
+        Err(error) => Reply::Unreachable(error.detail.to_string()),
+    }
+}
+
+/// Requests the reports of all other members concurrently, and yields them as they arrive.
+pub(crate) fn query_all(members: &Members) -> impl Stream<Item = (MemberId, Reply)> + Unpin {
+    let request = move |member| async move { (member, query(members, member).await) };
+    members.all().map(request).collect::<FuturesUnordered<_>>()
+}

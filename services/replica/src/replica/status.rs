@@ -1,0 +1,170 @@
+//! `GET /v1/replication`, worked out from a view.
+
+use api::replica::{
+    FollowerStatus, LeaseStatus, PrimaryStatus, ReplicaStatus, ReplicationStatus, Role,
+};
+use replication::Index;
+use serde::Serialize;
+
+use crate::config;
+use crate::log::lag_history::Lag;
+use crate::replica::ReplicaHandle;
+use crate::view::{Side, View};
+
+/// Replication status of one node, with the identity of its group.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+pub(crate) struct ReplicationStatusResponse {
+    #[serde(flatten)]
+    status: ReplicationStatus,
+    /// Identity of the group's history, as 32 hex digits; null until this node knows of a committed
+    /// entry. It is equal on all members and followers, and changes with a restore and with
+    /// `--force-new-cluster`.
+    cluster_id: Option<String>,
+    /// Conflicts with the configuration or data of other members, and the unreachable members if they
+    /// are a majority; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+impl ReplicaHandle {
+    /// The body of `GET /v1/replication`.
+    pub(crate) fn status_response(&self) -> ReplicationStatusResponse {
+        let (cluster_id, warnings) = (self.view().cluster_id(), self.shared.survey.warnings());
+        ReplicationStatusResponse { status: self.status(), cluster_id, warnings }
+    }
+
+    /// The names of the configured replicas, as the primary numbers them.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let Self { shared } = self;
+        let others = shared.config.replication.others(&shared.node);
+        others.into_iter().map(|member| member.name).collect()
+    }
+
+    fn lease_status(&self) -> Option<LeaseStatus> {
+        let lease = self.shared.lease.as_ref()?;
+        let known = lease.known();
+        let certain_for = lease.certain_for(self.shared.clock.now());
+        Some(LeaseStatus {
+            holder: known.holder.as_deref().map(str::to_owned),
+            certain_ms: certain_for.map(|left| left.as_millis() as u64),
+            problem: known.problem.as_deref().map(str::to_owned),
+        })
+    }
+
+    /// Role, position and lag.
+    pub(crate) fn status(&self) -> ReplicationStatus {
+        let view = self.view();
+        let now_ms = self.local_ms();
+        let applied = view.engine.applied().head;
+        let digest = self.shared.digests.at(applied.index()).map(|(_, root)| root);
+        ReplicationStatus {
+            group: self.shared.config.replication.group.clone(),
+            node: self.shared.node.clone(),
+            role: role(view.role),
+            epoch: view.epoch.0,
+            last: position(view.head.position),
+            first_index: view.first.0,
+            durable_index: view.visible.index.0,
+            commit_index: view.commit.0,
+            applied_index: applied.index().0,
+            digest: digest.unwrap_or_else(|| view.engine.root()).to_string(),
+            fault: fault(&view).or_else(|| self.shared.survey.fault()),
+            primary: self.primary(&view, now_ms),
+            replicas: self.replicas(&view, now_ms),
+            lease: self.lease_status(),
+            followers: self.followers(),
+            resyncs: view.resyncs,
+        }
+    }
+
+    fn followers(&self) -> Vec<FollowerStatus> {
+        let followers = self.shared.holds.followers().into_iter();
+        let status = |(node, index): (std::sync::Arc<str>, Index)| FollowerStatus {
+            node: node.to_string(),
+            durable_index: index.0,
+        };
+        followers.map(status).collect()
+    }
+
+    /// Each configured replica, as this primary sees it. On a replica: none.
+    pub(crate) fn replicas(&self, view: &View, now_ms: u64) -> Vec<ReplicaStatus> {
+        let Side::Primary { replicas, .. } = &view.side else { return Vec::new() };
+        let (names, head) = (self.names(), view.head.index());
+        let status = |(member, progress): &(replication::MemberId, replication::Progress)| {
+            let confirmed = progress.confirmed;
+            let durable = confirmed.map(|confirmed| confirmed.durable);
+            // A disconnected replica may have lost what it acknowledged, so its lag is never 0.
+            let lag_from = durable.filter(|durable| progress.connected || *durable < head);
+            let lag = lag_from.and_then(|durable| match durable < head {
+                true => self.shared.marks.lag(durable, now_ms),
+                // There may be more by now than in this view.
+                false => Some(Lag::default()),
+            });
+            ReplicaStatus {
+                node: names.get(member.0 as usize).cloned().unwrap_or_default(),
+                connected: progress.connected,
+                // Only what is on this epoch's history is reported at all.
+                epoch: confirmed.map(|_| view.epoch.0),
+                received_index: confirmed.map(|confirmed| confirmed.received.0),
+                durable_index: durable.map(|index| index.0),
+                applied_index: progress.applied.map(|index| index.0),
+                lag_entries: lag_from.map(|durable| head.0.saturating_sub(durable.0)),
+                lag_bytes: lag.map(|lag| lag.bytes),
+                lag_ms: lag.map(|lag| lag.ms),
+            }
+        };
+        replicas.iter().map(status).collect()
+    }
+
+    fn primary(&self, view: &View, now_ms: u64) -> Option<PrimaryStatus> {
+        let Side::Replica { primary, connected, primary_last, .. } = &view.side else {
+            return None;
+        };
+        let lag = |last: Index| last.0.saturating_sub(view.visible.index.0);
+        Some(PrimaryStatus {
+            node: primary.as_deref().map(str::to_owned),
+            connected: *connected,
+            lag_ms: view.lag_ms(now_ms),
+            // Of a primary that is gone, what it has by now is not known.
+            lag_entries: primary_last.filter(|_| *connected).map(lag),
+            follow: Some(self.shared.config.replication.follow.clone())
+                .filter(|node| !node.is_empty()),
+        })
+    }
+}
+
+fn fault(view: &View) -> Option<String> {
+    if let Some(fault) = &view.fault {
+        return Some(fault.to_string());
+    }
+    if let Some(doubt) = &view.doubt {
+        return Some(doubt.to_string());
+    }
+    match view.side {
+        Side::Primary { fenced_by: Some(by), .. } => {
+            Some(format!("fenced: a newer primary has taken over in epoch {by}"))
+        }
+        Side::Primary { .. } | Side::Replica { .. } => None,
+    }
+}
+
+/// On the wire.
+pub(crate) const fn role(role: config::Role) -> Role {
+    match role {
+        config::Role::Primary => Role::Primary,
+        config::Role::Replica => Role::Replica,
+    }
+}
+
+/// On the wire.
+pub(crate) const fn position(position: replication::Position) -> api::replica::Position {
+    api::replica::Position { epoch: position.epoch.0, index: position.index.0 }
+}
+
+/// From the wire.
+pub(crate) const fn from_wire(position: api::replica::Position) -> replication::Position {
+    replication::Position {
+        epoch: replication::Epoch(position.epoch),
+        index: Index(position.index),
+    }
+}

@@ -1,0 +1,308 @@
+//! Space reclamation on a full disk.
+//!
+//! By itself fjall frees nothing there. Tombstones wait in the memtable for writes that are rejected,
+//! the journal is removed only when it reaches 64 MB, and a background compaction that runs out of
+//! space poisons the database. So the writer reopens the database without its worker thread and does
+//! the work itself, the steps that need the least space first:
+//!
+//! 1. Flush the memtable and empty the journal.
+//! 2. Drop the tables of the last level that hold no live key.
+//! 3. Compact all tables, if the live records fit into the free space.
+//!
+//! Each step is atomic, and reopening removes the files that it has replaced.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use fjall::{AbstractTree as _, PersistMode};
+
+use super::{Opened, Store};
+use crate::store::engine::{EngineError, journal};
+
+/// Smaller amounts are not worth reopening the database. Also the margin of size estimates.
+const MIN_BYTES: u64 = 2 * 1024 * 1024;
+/// fjall throttles the writer from 20 runs in level 0, and blocks it from 30.
+const L0_RUNS_MAX: usize = 16;
+/// Index and filter bytes of one record.
+const RECORD_OVERHEAD: u64 = 8;
+/// Readers get `POLLS` times `POLL` to finish.
+const POLLS: u32 = 50;
+const POLL: Duration = Duration::from_millis(2);
+
+/// The thread that flushes and compacts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Compaction {
+    /// fjall's worker.
+    Background,
+    /// The writer.
+    Manual,
+}
+
+impl Store {
+    pub(super) fn reclaim_space(&self) -> Result<(), EngineError> {
+        let (is_busy, transient) = {
+            let opened = self.writer()?;
+            // Also reports a worker that has failed.
+            opened.database.persist(PersistMode::Buffer)?;
+            (opened.is_worker_busy(), opened.transient_bytes())
+        };
+        let journal = journal::allocated_bytes(&self.dir).map_err(self.failed("measure"))?;
+        let has_files = journal >= MIN_BYTES || transient >= MIN_BYTES;
+        let may_compact = self.free_bytes()? >= self.compact_at_free_bytes.load(Relaxed);
+        if !(has_files || may_compact) || is_busy || !self.is_unpinned() {
+            return Ok(());
+        }
+        if journal >= MIN_BYTES && self.writer()?.memtable_bytes() < self.free_bytes()? {
+            self.writer()?.flush()?;
+        }
+        let is_manual = self.writer()?.compaction == Compaction::Manual;
+        if (has_files || !is_manual) && !self.restart(Compaction::Manual)? {
+            return Ok(());
+        }
+        if may_compact { self.compact() } else { Ok(()) }
+    }
+
+    fn compact(&self) -> Result<(), EngineError> {
+        let has_dropped = self.writer()?.drop_dead_tables()?;
+        if has_dropped && !self.restart(Compaction::Manual)? {
+            return Ok(());
+        }
+        let free = self.free_bytes()?;
+        let mut next_attempt = free + 4 * MIN_BYTES;
+        if self.writer()?.compaction_fits(free)? {
+            self.writer()?.flush()?;
+            // fjall advances the watermark below which it drops old versions when it opens.
+            if !self.restart(Compaction::Manual)? {
+                return Ok(());
+            }
+            let compacted = self.writer()?.keyspace.major_compact().map_err(EngineError::from);
+            match compacted {
+                Ok(()) => next_attempt = u64::MAX,
+                Err(error) if error.is_disk_full() => (),
+                Err(error) => return Err(error),
+            }
+            self.restart(Compaction::Manual)?;
+            let free = self.free_bytes()?;
+            tracing::info!(free, "compacted the storage engine to free disk space");
+        }
+        self.compact_at_free_bytes.store(next_attempt, Relaxed);
+        Ok(())
+    }
+
+    /// Closes and opens the database while new readers wait. Returns false, and does nothing, if a
+    /// reader still uses it.
+    pub(super) fn restart(&self, compaction: Compaction) -> Result<bool, EngineError> {
+        self.writer()?.database.persist(PersistMode::SyncAll)?;
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let Some(opened) = &state.opened else { return Err(EngineError::Reopening) };
+        if !poll(|| Arc::strong_count(opened) == 1) {
+            return Ok(false);
+        }
+        let is_flushed = opened.keyspace.tree.get_highest_memtable_seqno().is_none();
+        state.opened = None;
+        if is_flushed {
+            journal::clear(&self.dir).map_err(self.failed("empty the engine journal in"))?;
+        }
+        let (opened, _) = Opened::new(&self.dir, &self.group, self.cache_bytes, compaction)?;
+        state.opened = Some(Arc::new(opened));
+        Ok(true)
+    }
+
+    /// Whether there is a moment without readers. Unlike [`restart`](Self::restart), it blocks none.
+    pub(super) fn is_unpinned(&self) -> bool {
+        poll(|| self.writer().is_ok_and(|opened| Arc::strong_count(&opened) == 2))
+    }
+
+    fn free_bytes(&self) -> Result<u64, EngineError> {
+        storage::free_bytes(&self.dir).map_err(self.failed("measure the free space of"))
+    }
+
+    fn failed(&self, action: &'static str) -> impl FnOnce(io::Error) -> EngineError {
+        let path = self.dir.clone();
+        move |source| EngineError::Io { action, path, source }
+    }
+}
+
+impl Opened {
+    pub(super) fn memtable_bytes(&self) -> u64 {
+        self.keyspace.tree.active_memtable().size()
+    }
+
+    pub(super) fn transient_bytes(&self) -> u64 {
+        let Ok(files) = self.keyspace.path().join("tables").read_dir() else { return 0 };
+        let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
+        // The library's own figure leaves out each table's index and filter.
+        let tables = self.keyspace.tree.current_version();
+        let current = tables.iter_tables().filter_map(|it| Some(it.path.metadata().ok()?.len()));
+        sizes.sum::<u64>().saturating_sub(current.sum())
+    }
+
+    /// Closing the database would wait for the worker, and readers with it.
+    fn is_worker_busy(&self) -> bool {
+        self.compaction == Compaction::Background
+            && (self.database.active_compactions() > 0 || self.keyspace.sealed_memtable_count() > 0)
+    }
+
+    /// Writes the memtables to a table on this thread.
+    pub(super) fn flush(&self) -> Result<(), EngineError> {
+        self.database.persist(PersistMode::SyncAll)?;
+        let tree = &self.keyspace.tree;
+        // A watermark of 0 keeps every version that an open snapshot may read.
+        if tree.l0_run_count() >= L0_RUNS_MAX {
+            let strategy = Arc::clone(&self.keyspace.config.compaction_strategy);
+            tree.compact(strategy, 0).map_err(fjall::Error::from)?;
+        }
+        Ok(tree.flush_active_memtable(0).map_err(fjall::Error::from)?)
+    }
+
+    /// Drops the tables of the last level in whose key range no key is live. Returns whether there
+    /// were any. Requires [`Compaction::Manual`], so that the set of tables cannot change meanwhile.
+    fn drop_dead_tables(&self) -> Result<bool, EngineError> {
+        // The deletes must not be lost once their records are gone.
+        self.database.persist(PersistMode::SyncAll)?;
+        let version = self.keyspace.tree.current_version();
+        let Some(last_level) = version.iter_levels().last() else { return Ok(false) };
+        let mut has_dropped = false;
+        for table in last_level.iter().flat_map(|run| run.iter()) {
+            let keys = &table.metadata.key_range;
+            let range = keys.min().clone()..=keys.max().clone();
+            // `drop_range` drops every table within the range. Another one may hold tombstones that
+            // hide older records elsewhere.
+            let within = version.iter_tables().filter(|other| {
+                let keys = &other.metadata.key_range;
+                range.contains(keys.min()) && range.contains(keys.max())
+            });
+            if within.count() == 1 && self.keyspace.range(range.clone()).next().is_none() {
+                self.keyspace.tree.drop_range(range).map_err(fjall::Error::from)?;
+                has_dropped = true;
+            }
+        }
+        Ok(has_dropped)
+    }
+
+    /// Whether a flush and a copy of all live records fit into `free` bytes.
+    fn compaction_fits(&self, free: u64) -> Result<bool, EngineError> {
+        let Some(mut left) = free.checked_sub(self.memtable_bytes() + MIN_BYTES) else {
+            return Ok(false);
+        };
+        if self.keyspace.disk_space() + self.memtable_bytes() <= left {
+            return Ok(true);
+        }
+        for guard in self.keyspace.iter() {
+            let (key, value) = guard.into_inner()?;
+            let bytes = (key.len() + value.len()) as u64 + RECORD_OVERHEAD;
+            let Some(rest) = left.checked_sub(bytes) else { return Ok(false) };
+            left = rest;
+        }
+        Ok(true)
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "readers do not signal when they finish")]
+fn poll(is_met: impl Fn() -> bool) -> bool {
+    (0..POLLS).any(|_| {
+        let is_met = is_met();
+        if !is_met {
+            std::thread::sleep(POLL);
+        }
+        is_met
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use bytes::Bytes;
+    use replication::Epoch;
+    use replication::command::{Change, Command, Space};
+
+    use super::*;
+    use crate::replica::digest::is_whole;
+    use crate::store::engine::{Engine as _, Step};
+
+    const VALUE_BYTES: u64 = 100_000;
+
+    fn apply(store: &Store, changes: Vec<Change>) {
+        let entry = store.applied().head.extend(Epoch(1), Bytes::new());
+        let mutations = Command::Write { changes }.mutations(entry.position);
+        store.apply(&[Arc::new(Step { head: entry.head(), mutations, check: None })]).unwrap();
+    }
+
+    fn put(store: &Store, keys: Range<u8>) {
+        let mut value = vec![0_u8; VALUE_BYTES as usize];
+        rand::fill(&mut value[..]);
+        let put = |key| Change::Put {
+            key: Space::User.key(&[key]),
+            value: value.clone().into(),
+            content_type: None,
+            expires_at_ms: None,
+        };
+        apply(store, keys.map(put).collect());
+    }
+
+    fn delete(store: &Store, keys: Range<u8>) {
+        apply(store, keys.map(|key| Change::Delete { key: Space::User.key(&[key]) }).collect());
+    }
+
+    fn keys(store: &Store) -> Vec<u8> {
+        (0..=u8::MAX)
+            .filter(|key| store.get(&Space::User.key(&[*key])).unwrap().is_some())
+            .collect()
+    }
+
+    #[test]
+    fn reclaim_frees_journal_and_deleted_records_and_later_writes_survive_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        put(&store, 0..40);
+        delete(&store, 0..30);
+        store.reclaim().unwrap();
+        assert_eq!(journal::allocated_bytes(dir.path()).unwrap(), 0);
+        assert!(store.table_bytes() + store.transient_bytes() < 11 * VALUE_BYTES);
+        delete(&store, 30..31);
+        store.resume_compaction().unwrap();
+        assert_eq!(store.writer().unwrap().compaction, Compaction::Background);
+        put(&store, 0..1);
+        let applied = store.applied();
+        drop(store);
+
+        let store = Store::open(dir.path(), "g").unwrap();
+        assert_eq!(store.applied(), applied);
+        assert_eq!(keys(&store), [0, 31, 32, 33, 34, 35, 36, 37, 38, 39]);
+        assert!(is_whole(&store).unwrap());
+    }
+
+    #[test]
+    fn reclaim_with_open_snapshot_waits_for_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        put(&store, 0..30);
+        let snapshot = store.snapshot().unwrap();
+        delete(&store, 0..30);
+        store.reclaim().unwrap();
+        assert_eq!(snapshot.records(std::ops::Bound::Unbounded).count(), 30);
+        drop(snapshot);
+        store.reclaim().unwrap();
+        assert!(store.table_bytes() < VALUE_BYTES);
+        assert_eq!(journal::allocated_bytes(dir.path()).unwrap(), 0);
+    }
+
+    #[test]
+    fn dead_tables_are_dropped_and_partly_live_ones_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        assert!(store.restart(Compaction::Manual).unwrap());
+        put(&store, 0..12);
+        let opened = store.writer().unwrap();
+        opened.flush().unwrap();
+        opened.keyspace.tree.major_compact(3 * VALUE_BYTES, 0).unwrap();
+        delete(&store, 0..10);
+        assert!(opened.drop_dead_tables().unwrap());
+        assert!(opened.keyspace.disk_space() < 7 * VALUE_BYTES);
+        assert_eq!(keys(&store), [10, 11]);
+        assert!(is_whole(&store).unwrap());
+    }
+}

@@ -1,0 +1,155 @@
+//! What a power cut leaves of the engine's own journal.
+//!
+//! Batches go there without an fsync of their own, so a page of the newest ones may be missing although
+//! what follows it is there. fjall drops a batch without an end, but refuses a journal in which one has an
+//! end and is not what was written. So that is cut off here, with all behind it: the log has it.
+//!
+//! A batch is a start (tag, number of items, sequence number), its items, and an end (tag, hash of the
+//! items, trailer). All numbers are little endian.
+
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+const START: u8 = 1;
+const START_BYTES: usize = 1 + 4 + 8;
+const ITEM: u8 = 2;
+/// Tag, kind, compression, keyspace, and the lengths of key, value and stored value.
+const ITEM_BYTES: usize = 1 + 1 + 1 + 8 + 2 + 4 + 4;
+const END: u8 = 3;
+const END_BYTES: usize = 1 + 8 + 4;
+const CLEAR: u8 = 4;
+const CLEAR_BYTES: usize = 1 + 8;
+
+/// Cuts the journal that was written last behind its last whole batch. The others were synced.
+pub(super) fn cut(dir: &Path) -> io::Result<()> {
+    let Some(path) = newest(dir)? else { return Ok(()) };
+    let whole = whole(&fs::read(&path)?);
+    let file = OpenOptions::new().write(true).open(&path)?;
+    file.set_len(whole as u64)?;
+    file.sync_all()
+}
+
+/// Empties the active journal of a closed database, all of whose batches are in tables. The file
+/// stays, because fjall recovers its sequence number only if it finds one.
+pub(super) fn clear(dir: &Path) -> io::Result<()> {
+    let Some(path) = newest(dir)? else { return Ok(()) };
+    let file = OpenOptions::new().write(true).open(&path)?;
+    file.set_len(0)?;
+    file.sync_all()
+}
+
+/// Disk space that the active journal occupies. The file is sparse.
+pub(super) fn allocated_bytes(dir: &Path) -> io::Result<u64> {
+    let Some(path) = newest(dir)? else { return Ok(0) };
+    Ok(fs::metadata(path)?.blocks() * 512)
+}
+
+fn newest(dir: &Path) -> io::Result<Option<PathBuf>> {
+    let mut journals = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        let number = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jnl"));
+        let number = number.and_then(|number| number.parse::<u64>().ok());
+        journals.extend(number.map(|number| (number, path)));
+    }
+    Ok(journals.into_iter().max().map(|(_, path)| path))
+}
+
+/// So many bytes are whole batches.
+fn whole(journal: &[u8]) -> usize {
+    let mut rest = journal;
+    while let Some(next) = after_batch(rest) {
+        rest = next;
+    }
+    journal.len() - rest.len()
+}
+
+/// What follows the batch at the beginning, if that is what was written.
+fn after_batch(journal: &[u8]) -> Option<&[u8]> {
+    let (start, items) = journal.split_at_checked(START_BYTES)?;
+    let mut rest = items;
+    for _ in 0..u32::from_le_bytes(*start[1..].first_chunk()?) {
+        rest = after_item(rest)?;
+    }
+    let hash = xxh3_64(&items[..items.len() - rest.len()]);
+    let (end, next) = rest.split_at_checked(END_BYTES)?;
+    let is_whole = start[0] == START && end[0] == END && end[1..].starts_with(&hash.to_le_bytes());
+    is_whole.then_some(next)
+}
+
+fn after_item(items: &[u8]) -> Option<&[u8]> {
+    match *items.first()? {
+        ITEM => {
+            let lengths = items.get(11..ITEM_BYTES)?;
+            let key = u16::from_le_bytes(*lengths.first_chunk()?);
+            let stored = u32::from_le_bytes(*lengths.last_chunk()?);
+            items.get(ITEM_BYTES + usize::from(key) + stored as usize..)
+        }
+        CLEAR => items.get(CLEAR_BYTES..),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use replication::command::{Change, Command, Space};
+    use replication::{Epoch, Head};
+
+    use super::*;
+    use crate::store::engine::fjall::Store;
+    use crate::store::engine::{Engine as _, Step};
+
+    const BATCHES: u64 = 20;
+
+    /// Batches of one value each. Returns the journal.
+    fn written(dir: &Path) -> PathBuf {
+        let store = Store::open(dir, "g").unwrap();
+        let mut head = Head::genesis("g");
+        for i in 0..BATCHES {
+            let (key, value) = (Space::User.key(&[i as u8]), Bytes::from(vec![b'v'; 700]));
+            let change = Change::Put { key, value, content_type: None, expires_at_ms: Some(i) };
+            let command = Command::Write { changes: vec![change] };
+            let entry = head.extend(Epoch(1), command.encode());
+            head = entry.head();
+            let mutations = command.mutations(entry.position);
+            store.apply(&[Arc::new(Step { head, mutations, check: None })]).unwrap();
+        }
+        newest(dir).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_journal_without_damage_stays_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        written(dir.path());
+        cut(dir.path()).unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        assert_eq!(store.applied().head.index().0, BATCHES);
+    }
+
+    #[test]
+    fn what_is_before_a_hole_stays_and_nothing_behind_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = written(dir.path());
+        let journal = fs::read(&path).unwrap();
+        let written = journal.iter().rposition(|byte| *byte != 0).unwrap();
+        let mut last = 0;
+        for hole in (0..written).step_by(501) {
+            let mut damaged = journal.clone();
+            damaged[hole..hole + 100].fill(0);
+            fs::write(&path, damaged).unwrap();
+            let store = Store::open(dir.path(), "g").unwrap();
+            let applied = store.applied().head.index().0;
+            assert!((last..BATCHES).contains(&applied), "{applied} after {last}, hole at {hole}");
+            assert!(crate::replica::digest::is_whole(&store).unwrap(), "hole at {hole}");
+            last = applied;
+        }
+        assert!(last >= BATCHES - 2);
+    }
+}

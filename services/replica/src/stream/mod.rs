@@ -1,0 +1,5 @@
+//! TODO
+
+pub(crate) mod follow;
+pub(crate) mod relay;
+pub(crate) mod serve;
