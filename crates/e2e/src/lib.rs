@@ -8,14 +8,10 @@
 //! Order in `e2e`: `node` (one process), `load` (writers that remember what was acknowledged), then
 //! a file per property. In `faults`: see its `main.rs`. What both need is here.
 
-mod binary;
 mod damage;
 mod disk;
 mod hanging_disk;
-mod ports;
 
-pub use binary::binary;
 pub use damage::{flip, segments, snapshots};
 pub use disk::Disk;
 pub use hanging_disk::HangingDisk;
-pub use ports::free_ports;

@@ -12,12 +12,12 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
+use testkit::{eventually, eventually_within};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep, timeout};
 
-use crate::load::until;
 use crate::node::Node;
 
 const ENDPOINTS: usize = 5;
@@ -31,6 +31,8 @@ const QUEUE: Duration = Duration::from_millis(100);
 const EVERY: Duration = Duration::from_micros(6_667);
 /// How long most of them are away.
 const AWAY: Duration = Duration::from_secs(10);
+/// Longest acceptable time from the return of the endpoints to full goodput.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Extra requests for every hundred, and in each second: the gateway's defaults.
 const BUDGET: (u64, u64) = (10, 3);
 
@@ -117,7 +119,7 @@ async fn callers_are_served_again_soon_after_the_capacity_is_back() {
     let callers = Arc::new(Callers::default());
     let began = Instant::now();
     tasks.spawn(callers.clone().run(gateway.client().clone(), gateway.url("/broker/x")));
-    until("everybody is served", || async { callers.goodput().await >= 99 }).await;
+    eventually("everybody is served", || async { callers.goodput().await >= 99 }).await;
 
     let away = |is_away| {
         endpoints[..FAILING].iter().for_each(|endpoint| endpoint.is_away.store(is_away, Relaxed));
@@ -128,7 +130,10 @@ async fn callers_are_served_again_soon_after_the_capacity_is_back() {
     let served = callers.served.load(Relaxed) - before;
     away(false);
     let back = Instant::now();
-    until("everybody is served again", || async { callers.goodput().await >= 99 }).await;
+    eventually_within(RECOVERY_TIMEOUT, "everybody is served again", || async {
+        callers.goodput().await >= 99
+    })
+    .await;
     let recovery = back.elapsed();
 
     // The load is still running. In this order, every request in `seen` is also in `sent`.

@@ -3,9 +3,9 @@
 use std::fs;
 
 use serde_json::Value;
+use testkit::eventually;
 use tokio::task::JoinSet;
 
-use crate::load::until;
 use crate::node::{Node, PATIENCE, leader_name, ok, trio};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -18,7 +18,7 @@ async fn every_member_takes_writes_and_reads_what_others_wrote() {
             assert_eq!(value.as_deref(), Some(number.to_string().as_str()), "{}", reader.name());
         }
     }
-    until("one of three leads", || async {
+    eventually("one of three leads", || async {
         let cluster: Value = ok(nodes[0].get("/v1/cluster")).await.json().await.unwrap();
         let members = cluster["members"].as_array().unwrap();
         let leaders = members.iter().filter(|member| member["role"] == "leader").count();
@@ -36,7 +36,7 @@ async fn the_cluster_survives_any_member_and_the_member_comes_back() {
         nodes[leader].kill().await;
         let other = (leader + 1) % 3;
         // While nobody leads, a refusal says that nothing was done.
-        until("a successor takes writes", || {
+        eventually("a successor takes writes", || {
             let put = nodes[other].put(&format!("/v1/kv/after-{round}")).body("kept");
             async { put.send().await.is_ok_and(|answer| answer.status().is_success()) }
         })
@@ -64,7 +64,7 @@ async fn a_minority_refuses_instead_of_guessing() {
     let mut waits = JoinSet::new();
     waits.spawn(waiting.send());
     let line = async || ok(nodes[0].get("/v1/locks/l")).await.text().await.unwrap();
-    until("it waits", || async { line().await.contains(r#""lease":"9""#) }).await;
+    eventually("it waits", || async { line().await.contains(r#""lease":"9""#) }).await;
     nodes[1].kill().await;
     nodes[2].kill().await;
     let put = nodes[0].put("/v1/kv/color").body("red").send().await.unwrap();

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use testkit::eventually;
 
-use crate::load::until;
 use crate::node::{Node, ok};
 
 const WRITES: u32 = 50;
@@ -40,7 +40,7 @@ async fn a_damaged_log_of_the_replica_is_reported() {
 async fn damage_in_the_last_acknowledged_write_is_not_taken_for_a_torn_one() {
     let mut coordinator = with_keys("coordinator").await;
     let file = newest_file(&coordinator.data_dir());
-    until("the last batch is followed by an empty one", || {
+    eventually("the last batch is followed by an empty one", || {
         let bytes = fs::read(&file).unwrap();
         let trailer = written(&bytes) - TRAILER;
         let number = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap());
@@ -73,7 +73,7 @@ async fn flipped_padding_is_logged_and_everything_served() {
     fs::write(&file, bytes).unwrap();
     coordinator.restart().await;
     let name = file.file_name().unwrap().to_str().unwrap();
-    until("the damage is logged", || async {
+    eventually("the damage is logged", || async {
         let log = coordinator.log();
         log.contains("log is corrupt") && log.contains(name)
     })

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use testkit::eventually;
 
-use crate::load::{Load, until};
+use crate::load::Load;
 use crate::node::{Node, ok, pair};
 
 const ROUNDS: usize = 3;
@@ -122,7 +123,7 @@ async fn a_killed_replica_catches_up() {
 
     let primary = &primary;
     let replica = &replica;
-    until("both have the same state", || async move {
+    eventually("both have the same state", || async move {
         let (one, two) = (status(primary).await, status(replica).await);
         one["applied_index"] == two["applied_index"] && one["digest"] == two["digest"]
     })

@@ -10,8 +10,8 @@ use std::ops::Range;
 use e2e::Disk;
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
+use testkit::eventually;
 
-use crate::load::until;
 use crate::node::{Node, ok, prepared_pair};
 
 /// Room for the first segments of a log, and for their reserve.
@@ -46,7 +46,7 @@ async fn a_full_broker_still_delivers_acks_and_deletes() {
     assert_eq!(queue["stats"]["messages"], left, "acked means acked, stored means stored");
     // The log looks for room first: until it knows that there is none, it says so.
     let broker = &broker;
-    until("the queue is deleted", || async move {
+    eventually("the queue is deleted", || async move {
         let delete = broker.client().delete(broker.url("/v1/queues/full"));
         delete.send().await.expect("an answer").status().is_success()
     })
@@ -124,7 +124,7 @@ async fn full_replica_accepts_puts_after_half_of_its_keys_are_deleted() {
 
 /// Retries a write until it succeeds.
 async fn accepted(request: impl Fn() -> RequestBuilder) {
-    until("a write is accepted again", || {
+    eventually("a write is accepted again", || {
         let sent = request().send();
         async move { sent.await.expect("a response").status().is_success() }
     })
@@ -164,7 +164,7 @@ async fn a_full_primary_still_reads_and_deletes_and_goes_on_when_there_is_space(
 
     disk.clear();
     let url = primary.url("/v1/kv/kept/9999");
-    until("a write is taken again, without a restart", || {
+    eventually("a write is taken again, without a restart", || {
         let put = primary.client().put(&url).body("9999");
         async move { put.send().await.expect("an answer").status().is_success() }
     })
@@ -220,7 +220,7 @@ async fn what_a_full_broker_cannot_start_it_starts_when_there_is_space() {
     for _ in 0..40 {
         let url = broker.url("/v1/queues/q0/messages");
         // Refused as overloaded while the next segment is being reserved.
-        until("a message is taken", || {
+        eventually("a message is taken", || {
             let send = broker.client().post(&url).body(vec![7; BODY_BYTES]);
             async move { send.send().await.expect("an answer").status().is_success() }
         })
@@ -236,7 +236,7 @@ async fn what_a_full_broker_cannot_start_it_starts_when_there_is_space() {
     disk.fill();
     broker.spawn();
     let url = broker.url("/readyz?verbose");
-    until("it says that it waits for space", || {
+    eventually("it says that it waits for space", || {
         let ask = broker.client().get(&url);
         async move {
             let Ok(answer) = ask.send().await else { return false };
@@ -296,7 +296,7 @@ impl Kept {
 /// A new value is refused, with what to do.
 async fn refused(node: &Node) {
     let url = node.url("/v1/kv/refused");
-    until("a write is refused", || {
+    eventually("a write is refused", || {
         let put = node.client().put(&url).body(vec![7; BODY_BYTES]);
         async move {
             let answer = put.send().await.expect("an answer");
@@ -318,7 +318,7 @@ async fn readiness(node: &Node) -> String {
 
 /// Both have carried out the same entries, to the same effect.
 async fn same_state(primary: &Node, replica: &Node) {
-    until("both have the same state", || async move {
+    eventually("both have the same state", || async move {
         let (one, two) = (status(primary).await, status(replica).await);
         one["applied_index"] == two["applied_index"] && one["digest"] == two["digest"]
     })

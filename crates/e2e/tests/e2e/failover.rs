@@ -1,19 +1,17 @@
 //! Replicas that change their primary by themselves: with our coordinator, and with an etcd in its
 //! place. Needs the binary `etcd` for the latter, and says so when it is skipped.
 
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use reqwest::header::DATE;
 use serde_json::Value;
-use tempfile::TempDir;
-use tokio::process::{Child, Command};
+use testkit::{Server, Signal, eventually};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::load::{Load, until};
-use crate::node::{Node, free_ports, ok, replicas};
+use crate::load::Load;
+use crate::node::{Node, ok, replicas};
 
 /// How often the primary is killed.
 const KILLS: usize = 5;
@@ -28,8 +26,8 @@ async fn a_killed_primary_is_replaced_and_comes_back_as_a_replica() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_primary_is_replaced_with_an_etcd_as_well() {
-    if let Some(etcd) = Etcd::start().await {
-        killed_again_and_again(&etcd.url).await;
+    if let Some(etcd) = Server::etcd().await {
+        killed_again_and_again(&etcd.url()).await;
     }
 }
 
@@ -41,8 +39,8 @@ async fn a_primary_that_was_paused_acknowledges_nothing_that_its_successor_does_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_primary_is_no_danger_with_an_etcd_either() {
-    if let Some(etcd) = Etcd::start().await {
-        paused(&etcd.url).await;
+    if let Some(etcd) = Server::etcd().await {
+        paused(&etcd.url()).await;
     }
 }
 
@@ -50,22 +48,19 @@ async fn group(coordinator: &str) -> [Node; 3] {
     replicas(&format!("failover = \"lease\"\ncoordinator = [{coordinator:?}]")).await
 }
 
-/// The node that is the primary and has the lease.
+/// Waits until a node is the primary and holds the lease, and returns its index.
 async fn primary(nodes: &[Node]) -> usize {
-    let found = AtomicU64::new(0);
-    until("somebody leads and has the lease", || async {
+    eventually("a primary holds the lease", async || {
         for (number, node) in nodes.iter().enumerate() {
-            let Ok(answer) = node.get("/v1/replication").send().await else { continue };
-            let status: Value = answer.json().await.unwrap_or_default();
+            let Ok(response) = node.get("/v1/replication").send().await else { continue };
+            let status: Value = response.json().await.unwrap_or_default();
             if status["role"] == "primary" && status["lease"]["certain_ms"].is_number() {
-                found.store(number as u64, Ordering::Relaxed);
-                return true;
+                return Some(number);
             }
         }
-        false
+        None
     })
-    .await;
-    found.into_inner() as usize
+    .await
 }
 
 async fn killed_again_and_again(coordinator: &str) {
@@ -82,7 +77,7 @@ async fn killed_again_and_again(coordinator: &str) {
         let killed = Instant::now();
         let other = &nodes[(old + 1) % 3];
         // It waits for the next primary by itself, up to its own limit.
-        until("a write is accepted", || {
+        eventually("a write is accepted", || {
             let put = other.put(&format!("/v1/kv/round/{round}")).body("x");
             async { put.send().await.is_ok_and(|answer| answer.status().is_success()) }
         })
@@ -138,13 +133,13 @@ async fn paused(coordinator: &str) {
     }
     let answers = async |more: u64| {
         let goal = answered.load(Ordering::Relaxed) + more;
-        until("more answers", || async { goal <= answered.load(Ordering::Relaxed) }).await;
+        eventually("more answers", || async { goal <= answered.load(Ordering::Relaxed) }).await;
     };
     answers(500).await;
-    nodes[old].signal("-STOP").await;
+    nodes[old].signal(Signal::STOP);
     let stopped = Instant::now();
     let others: Vec<&Node> = nodes.iter().filter(|node| node.name() != nodes[old].name()).collect();
-    until("a write is accepted", || {
+    eventually("a write is accepted", || {
         let put = others[0].put("/v1/kv/after").body("x");
         async { put.send().await.is_ok_and(|answer| answer.status().is_success()) }
     })
@@ -152,9 +147,9 @@ async fn paused(coordinator: &str) {
     println!("primary paused: the next write was accepted after {:?}", stopped.elapsed());
     // What it had answered before has long been read. From here on every answer counts.
     resumed.store(true, Ordering::Relaxed);
-    nodes[old].signal("-CONT").await;
+    nodes[old].signal(Signal::CONT);
     answers(500).await;
-    until("it follows", || async {
+    eventually("it follows", || async {
         let status = ok(nodes[old].get("/v1/replication")).await;
         status.json::<Value>().await.is_ok_and(|status| status["role"] == "replica")
     })
@@ -164,40 +159,5 @@ async fn paused(coordinator: &str) {
     println!("{} writes were acknowledged by it or through it afterwards", late.len());
     for key in late {
         ok(others[0].get(&format!("/v1/kv/{key}?consistency=strong"))).await;
-    }
-}
-
-/// Ends with its owner.
-struct Etcd {
-    url: String,
-    _child: Child,
-    _dir: TempDir,
-}
-
-impl Etcd {
-    /// `None` if there is no etcd here.
-    async fn start() -> Option<Self> {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let [url, peer] = free_ports().map(|port| format!("http://127.0.0.1:{port}"));
-        let child = Command::new("etcd")
-            .args(["--name", "one", "--data-dir"])
-            .arg(dir.path())
-            .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("one={peer}")])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .kill_on_drop(true)
-            .spawn();
-        let Ok(child) = child else {
-            println!("skipped: there is no `etcd` on PATH");
-            return None;
-        };
-        until("etcd is healthy", || async {
-            let health = reqwest::get(format!("{url}/health")).await;
-            health.is_ok_and(|health| health.status() == 200)
-        })
-        .await;
-        Some(Self { url, _child: child, _dir: dir })
     }
 }

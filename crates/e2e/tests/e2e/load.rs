@@ -1,15 +1,13 @@
 //! Writers that go on through faults, and remember what was acknowledged.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use reqwest::RequestBuilder;
+use testkit::eventually;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-
-use crate::node::PATIENCE;
+use tokio::time::sleep;
 
 const WRITERS: u64 = 8;
 
@@ -61,10 +59,8 @@ impl Load {
             if goal <= seen {
                 return;
             }
-            let acknowledged = Arc::clone(&self.acknowledged);
-            until("another write is acknowledged", || {
-                let reached = seen < acknowledged.load(Ordering::Relaxed);
-                async move { reached }
+            eventually("another write is acknowledged", async || {
+                self.acknowledged.load(Ordering::Relaxed) > seen
             })
             .await;
         }
@@ -77,18 +73,4 @@ impl Load {
         all.sort_unstable();
         all
     }
-}
-
-/// Polls until something holds.
-pub(crate) async fn until<F, Fut>(what: &str, mut holds: F)
-where
-    F: FnMut() -> Fut,
-    Fut: Future<Output = bool>,
-{
-    let poll = async {
-        while !holds().await {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    assert!(timeout(PATIENCE, poll).await.is_ok(), "never came true: {what}");
 }

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::ExitStatus;
 
-use e2e::binary;
 use reqwest::Response;
 use serde_json::{Value, json};
+use testkit::{binary, eventually};
 use tokio::process::Command;
 
-use crate::load::{Load, until};
+use crate::load::Load;
 use crate::node::{Node, joiner, leader_name, ok, trio, trio_with};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,7 +32,7 @@ async fn a_lone_node_grows_to_three_and_shrinks_to_one_while_writes_go_on() {
     let answer: Value = answer.json().await.unwrap();
     assert_eq!(answer["members"].as_array().unwrap().len(), 3, "{answer}");
     third.ready().await;
-    until("the third votes", || async { role(&third, "third").await != "learner" }).await;
+    eventually("the third votes", || async { role(&third, "third").await != "learner" }).await;
     load.progress(20).await;
     let acknowledged = load.finish().await;
     agree(&[&first, &second, &third]).await;
@@ -64,7 +64,7 @@ async fn a_dead_node_is_replaced_while_writes_go_on() {
     let load = write(&one);
     load.progress(20).await;
     dead.kill().await;
-    until("the others know", || async {
+    eventually("the others know", || async {
         let cluster = cluster(&one).await;
         let leader = if cluster["leader"] == json!(one.name()) { &one } else { &two };
         member(&cluster_of(leader).await, dead.name())["reachable"] == json!(false)
@@ -101,7 +101,7 @@ async fn a_removed_leader_hands_over() {
         nodes.into_iter().partition(|node| node.name() == name);
     let path = format!("/v1/cluster/members/{name}");
     ok(left[0].client().delete(left[0].url(&path))).await;
-    until("its successor takes writes", || async {
+    eventually("its successor takes writes", || async {
         let put = left[0].put("/v1/kv/after").body("kept").send().await;
         put.is_ok_and(|answer| answer.status().is_success())
     })
@@ -126,8 +126,10 @@ async fn leadership_goes_where_it_is_sent() {
     let one = member(&cluster(&nodes[0]).await, "coordinator-1")["id"].clone();
     let body = json!({ "targetID": one });
     ok(nodes[1].post("/v3/maintenance/transfer-leadership").json(&body)).await;
-    until("it leads", || async { cluster(&nodes[1]).await["leader"] == json!("coordinator-1") })
-        .await;
+    eventually("it leads", || async {
+        cluster(&nodes[1]).await["leader"] == json!("coordinator-1")
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -144,7 +146,7 @@ async fn a_newcomer_says_what_it_waits_for() {
     stranger.set_settings(right);
     stranger.spawn();
     waits_for(&stranger, "has not been added to the cluster yet; send this request").await;
-    until("the log says so too", || async {
+    eventually("the log says so too", || async {
         stranger.log().contains("has not been added to the cluster yet")
     })
     .await;
@@ -238,7 +240,7 @@ async fn a_backup_becomes_a_new_cluster_of_several() {
     }
     // A restored cluster is one like any other: a member dies and comes back.
     nodes[0].kill().await;
-    until("the others go on", || {
+    eventually("the others go on", || {
         let put = nodes[1].put("/v1/kv/key").body("new");
         async { put.send().await.is_ok_and(|answer| answer.status().is_success()) }
     })
@@ -342,7 +344,7 @@ async fn role(node: &Node, wanted: &str) -> String {
 
 /// Waits until all are at one revision, and checks that they hold the same there.
 async fn agree(nodes: &[&Node]) {
-    until("all members hold the same", || async {
+    eventually("all members hold the same", || async {
         let mut hashes = Vec::new();
         for node in nodes {
             let hash = node.post("/v3/maintenance/hash").body("{}").send().await.unwrap();
@@ -374,7 +376,7 @@ async fn ended(node: &mut Node, why: &str) {
 
 /// It lives, is not ready, and says why.
 async fn waits_for(node: &Node, why: &str) {
-    until(why, || async {
+    eventually(why, || async {
         let Ok(answer) = node.get("/readyz?verbose").send().await else { return false };
         answer.status() == 503 && answer.text().await.is_ok_and(|text| text.contains(why))
     })

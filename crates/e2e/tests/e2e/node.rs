@@ -2,35 +2,30 @@
 
 use std::fmt::Write;
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-pub(crate) use e2e::{binary, free_ports};
 use reqwest::{Client, RequestBuilder, Response};
 use tempfile::TempDir;
-use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep, timeout};
+use testkit::{Process, Signal, binary, eventually, free_ports};
 
-use crate::load::until;
-
-/// Far more than any of this takes, so that a slow machine fails nothing.
+/// Timeout of a request or a shutdown. Generous, so that a slow machine fails no test.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(10);
-/// Lines of a process's log that a failed test shows.
-const LINES_SHOWN: usize = 40;
 
 /// A process that ends with its owner.
 pub(crate) struct Node {
     service: &'static str,
     name: String,
+    /// The latest process, which may have exited.
+    process: Option<Process>,
     directory: TempDir,
     port: u16,
     peer_port: u16,
     settings: String,
     /// Where its binary is, if it is of another version.
     binaries: Option<PathBuf>,
-    child: Option<Child>,
     client: Client,
 }
 
@@ -58,7 +53,7 @@ impl Node {
             peer_port,
             settings: settings.to_owned(),
             binaries: None,
-            child: None,
+            process: None,
             client: Client::builder().no_proxy().build().expect("a client"),
         }
     }
@@ -97,7 +92,7 @@ impl Node {
     pub(crate) fn spawn(&mut self) {
         let path = self.config_file();
         fs::write(&path, self.config_text()).expect("the configuration file");
-        self.child = Some(self.command(&path));
+        self.process = Some(self.launch(&path));
     }
 
     fn config_text(&self) -> String {
@@ -112,20 +107,16 @@ impl Node {
         text
     }
 
-    fn command(&self, config: &Path) -> Child {
-        let log = fs::File::options().create(true).append(true).open(self.log_file());
+    fn launch(&self, config: &Path) -> Process {
         let name = format!("quartet-{}", self.service);
         let binary = self.binaries.as_ref().map_or_else(|| binary(&name), |dir| dir.join(&name));
-        Command::new(binary)
-            .arg("--config")
-            .arg(config)
-            .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT")
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log.expect("the log file"))
-            .kill_on_drop(true)
-            .spawn()
-            .expect("the service starts")
+        let mut command = Command::new(binary);
+        command.arg("--config").arg(config).env_remove("OTEL_EXPORTER_OTLP_ENDPOINT");
+        Process::spawn(&self.name, &mut command, self.log_file()).expect("the service starts")
+    }
+
+    fn process(&mut self) -> &mut Process {
+        self.process.as_mut().expect("the node has been started")
     }
 
     /// A second process with the same data directory and other ports. Returns how it ended.
@@ -137,76 +128,50 @@ impl Node {
             .replace(&format!(":{}\"", self.port), &format!(":{port}\""))
             .replace(&format!(":{}\"", self.peer_port), &format!(":{peer}\""));
         fs::write(&path, text).expect("the configuration file");
-        let mut child = self.command(&path);
-        timeout(PATIENCE, child.wait()).await.expect("it ends by itself").expect("its status")
+        self.launch(&path).wait(PATIENCE).await.expect("the second process exits")
     }
 
-    /// Waits until `/readyz` answers 200.
+    /// Waits until `/readyz` returns 200.
     pub(crate) async fn ready(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let answer = self.get("/readyz").timeout(Duration::from_secs(2)).send().await;
-            if answer.is_ok_and(|answer| answer.status() == 200) {
-                return;
-            }
-            let ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
-            assert!(ended.is_none(), "{} ended: {ended:?}\n{}", self.service, self.log());
-            assert!(Instant::now() < deadline, "{} is not ready\n{}", self.service, self.log());
-            sleep(POLL).await;
-        }
+        let address = (Ipv4Addr::LOCALHOST, self.port).into();
+        self.process().wait_ready(address, "/readyz").await;
     }
 
-    /// SIGKILL: no goodbye, no flush.
+    /// Simulates a crash with SIGKILL.
     pub(crate) async fn kill(&mut self) {
-        self.child.take().expect("it runs").kill().await.expect("it is killed");
+        self.process().kill().await.expect("SIGKILL is delivered");
     }
 
-    /// SIGTERM, and how it ended.
+    /// Sends SIGTERM and waits for the exit.
     pub(crate) async fn terminate(&mut self) -> ExitStatus {
-        self.signal("-TERM").await;
-        let mut child = self.child.take().expect("it runs");
-        match timeout(PATIENCE, child.wait()).await {
-            Ok(status) => status.expect("its status"),
-            Err(_) => panic!("{} does not end after SIGTERM\n{}", self.service, self.log()),
-        }
+        self.signal(Signal::TERM);
+        self.exit().await
     }
 
-    /// Sends a signal, such as `-STOP`.
-    pub(crate) async fn signal(&self, signal: &str) {
-        let child = self.child.as_ref().expect("it runs");
-        let pid = child.id().expect("it has not ended").to_string();
-        let sent = Command::new("kill").args([signal, &pid]).status().await;
-        assert!(sent.expect("kill runs").success());
+    pub(crate) fn signal(&self, signal: Signal) {
+        let process = self.process.as_ref().expect("the node has been started");
+        process.signal(signal).expect("the signal is delivered");
     }
 
-    /// Waits for the process to end by itself.
+    /// Waits for the process to exit.
     pub(crate) async fn exit(&mut self) -> ExitStatus {
-        let mut child = self.child.take().expect("it runs");
-        match timeout(PATIENCE, child.wait()).await {
-            Ok(status) => status.expect("its status"),
-            Err(_) => panic!("{} does not end\n{}", self.name, self.log()),
-        }
+        let status = self.process().wait(PATIENCE).await;
+        status.unwrap_or_else(|| panic!("{} did not exit", self.name))
     }
 
-    /// Waits for the process to end by itself, or to be as far as it will come: then what
-    /// `/readyz?verbose` says.
+    /// Waits until the process exits or finishes starting. In the second case, returns the status
+    /// and body of `/readyz?verbose` as the error.
     pub(crate) async fn ended_or_started(&mut self) -> Result<ExitStatus, (u16, String)> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let child = self.child.as_mut().expect("it was started");
-            if let Some(status) = child.try_wait().expect("its status") {
-                return Ok(status);
+        eventually("the node has exited or started", async || {
+            if let Some(status) = self.process().exit_status() {
+                return Some(Ok(status));
             }
-            if let Ok(answer) = self.get("/readyz?verbose").send().await {
-                let status = answer.status().as_u16();
-                let said = answer.text().await.unwrap_or_default();
-                if !said.contains("is starting") {
-                    return Err((status, said));
-                }
-            }
-            assert!(Instant::now() < deadline, "neither up nor down\n{}", self.log());
-            sleep(POLL).await;
-        }
+            let response = self.get("/readyz?verbose").send().await.ok()?;
+            let status = response.status().as_u16();
+            let body = response.text().await.ok()?;
+            (!body.contains("is starting")).then_some(Err((status, body)))
+        })
+        .await
     }
 
     pub(crate) fn url(&self, path: &str) -> String {
@@ -268,20 +233,7 @@ impl Node {
 
     /// What the process, or its predecessors on this directory, wrote to standard error.
     pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.log_file()).unwrap_or_default()
-    }
-}
-
-/// A test that fails shows what its processes said last.
-impl Drop for Node {
-    #[expect(clippy::print_stderr, reason = "the harness shows it below the panic")]
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = self.log();
-            let lines: Vec<_> = log.lines().collect();
-            let last = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n");
-            eprintln!("--- {} said last:\n{last}", self.name);
-        }
+        self.process.as_ref().map(Process::log).unwrap_or_default()
     }
 }
 
@@ -417,17 +369,13 @@ pub(crate) fn joiner(name: &str, members: &[&Node]) -> Node {
     node
 }
 
-/// Who leads, as soon as somebody does.
+/// Waits until the node knows a leader, and returns its name.
 pub(crate) async fn leader_name(node: &Node) -> String {
-    let name = std::cell::RefCell::new(String::new());
-    until("somebody leads", || async {
-        let cluster: serde_json::Value =
-            ok(node.get("/v1/cluster")).await.json().await.unwrap_or_default();
-        *name.borrow_mut() = cluster["leader"].as_str().unwrap_or_default().to_owned();
-        !name.borrow().is_empty()
+    eventually("there is a leader", async || {
+        let cluster: serde_json::Value = ok(node.get("/v1/cluster")).await.json().await.ok()?;
+        cluster["leader"].as_str().filter(|name| !name.is_empty()).map(str::to_owned)
     })
-    .await;
-    name.into_inner()
+    .await
 }
 
 /// The answer, or a panic that says what was answered instead.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use e2e::{flip, segments, snapshots};
 use serde_json::{Value, json};
 use sim::{Rng, seeds};
+use testkit::eventually;
 use tokio::time::{sleep, timeout};
 
-use crate::load::until;
 use crate::node::{Node, leader_name, ok, trio, trio_of};
 
 /// A copy is made anew on the same broker a minute after the damaged one is gone.
@@ -47,12 +47,12 @@ async fn a_damaged_coordinator_is_rebuilt_from_the_others() {
             })
         };
         let name = nodes[damaged].name().to_owned();
-        until("it votes again", || is_voter(&nodes[damaged], &name)).await;
+        eventually("it votes again", || is_voter(&nodes[damaged], &name)).await;
         nodes[(damaged + 1) % 3].kill().await;
         for node in [damaged, (damaged + 2) % 3] {
             for number in 0..MESSAGES {
                 let path = format!("/v1/kv/key-{number}");
-                until("it answers", || async {
+                eventually("it answers", || async {
                     let answer = nodes[node].get(&path).send().await.unwrap();
                     answer.status() == 200 && answer.text().await.unwrap() == number.to_string()
                 })
@@ -75,7 +75,7 @@ async fn a_damaged_broker_is_rebuilt_from_the_others() {
         brokers[damaged].kill().await;
         damage(&brokers[damaged], &mut rng);
         brokers[damaged].restart_degraded().await;
-        until("it says that it is damaged", || async {
+        eventually("it says that it is damaged", || async {
             let said = brokers[damaged].get("/readyz?verbose").send().await.unwrap();
             said.status() == 503 && said.text().await.unwrap().contains("is corrupt")
         })
@@ -107,7 +107,7 @@ async fn a_damaged_broker_is_rebuilt_from_the_others() {
 
 /// Messages in a queue and a topic, and large ones in another queue, which are returned.
 async fn fill(brokers: &[Node; 3]) -> Vec<String> {
-    until("all brokers know each other", || async {
+    eventually("all brokers know each other", || async {
         let cluster: Value = ok(brokers[0].get("/v1/cluster")).await.json().await.unwrap();
         cluster["brokers"].as_array().unwrap().iter().filter(|one| one["up"] == true).count() == 3
     })

@@ -7,10 +7,10 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tempfile::TempDir;
+use testkit::{binary, eventually};
 use tokio::process::Command;
 
-use crate::load::until;
-use crate::node::{Node, binary, ok, replicas_over, trio_over};
+use crate::node::{Node, ok, replicas_over, trio_over};
 
 /// What shows nothing that anybody wrote.
 const OPEN: [(&str, &str); 3] =
@@ -307,14 +307,15 @@ async fn a_whole_cluster_works_with_tokens() {
         let call = gateway.post("/v1/rpc").bearer_auth(&user).header("prefer", prefer).body(body);
         call.header("content-type", "application/json").send().await.expect("an answer")
     };
-    until("the gateway has found the replica", || async { call("").await.status() == 200 }).await;
-    until("the gateway has found the broker", || async {
+    eventually("the gateway has found the replica", || async { call("").await.status() == 200 })
+        .await;
+    eventually("the gateway has found the broker", || async {
         call("respond-async").await.status() == 202
     })
     .await;
     let location = call("respond-async").await.headers()["location"].clone();
     let location = location.to_str().expect("a path").to_owned();
-    until("the call is carried out", || async {
+    eventually("the call is carried out", || async {
         let answer = gateway.get(&location).bearer_auth(&user).send().await.expect("an answer");
         answer.status() == 200 && answer.text().await.is_ok_and(|text| text.contains("\"ok\""))
     })
@@ -341,7 +342,7 @@ async fn what_administrators_do_is_in_the_log() {
         let act = node.post(path).bearer_auth(&admin).header("content-type", "application/json");
         let status = act.body(body).send().await.expect("an answer").status().as_u16();
         node.get("/v1/cluster").bearer_auth(&admin).send().await.expect("an answer");
-        until("it is written down", || async { node.log().contains("admin request") }).await;
+        eventually("it is written down", || async { node.log().contains("admin request") }).await;
         let log = node.log();
         let lines: Vec<_> = log.lines().filter(|line| line.contains("admin request")).collect();
         assert_eq!(lines.len(), 1, "looks are not: {lines:?}");

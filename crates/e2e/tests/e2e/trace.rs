@@ -2,8 +2,8 @@
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use serde_json::{Value, json};
+use testkit::eventually;
 
-use crate::load::until;
 use crate::node::{Node, ok};
 use crate::otlp_sink::{Seen, Sink, hex};
 
@@ -16,7 +16,7 @@ async fn a_publish_through_the_gateway_is_one_tree_that_its_delivery_links_to() 
     let endpoints = format!("[coordinator]\nendpoints = [{:?}]\n{telemetry}", coordinator.url(""));
     let mut broker = Node::start_with("broker", &endpoints).await;
     let mut gateway = Node::start_with("gateway", &endpoints).await;
-    until("the gateway finds the broker", || async {
+    eventually("the gateway finds the broker", || async {
         let answer = gateway.get("/broker/v1/topics").send().await;
         answer.is_ok_and(|answer| answer.status() == 200)
     })

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
+use testkit::eventually;
 
-use crate::load::{Load, until};
+use crate::load::Load;
 use crate::node::{Node, ok, prepared_replicas, prepared_trio, started};
 
 /// Acknowledged writes before and after each node's change.
@@ -117,7 +118,7 @@ async fn replicas_of_two_versions_follow_each_other() {
         let path = format!("/v1/kv/upgrade/{number}?consistency=strong");
         assert_eq!(ok(nodes[0].get(&path)).await.text().await.unwrap(), number.to_string());
     }
-    until("all have the same state", || async {
+    eventually("all have the same state", || async {
         let verified = ok(nodes[0].get("/v1/replication/verify")).await;
         verified.json::<Value>().await.unwrap()["equal"] == true
     })
@@ -141,7 +142,7 @@ async fn a_gateway_serves_brokers_of_either_version() {
         let later = gateway.post("/v1/rpc").header("prefer", "respond-async");
         let answer = ok(later.json(&json!({ "id": "1", "method": "echo", "data": 8 }))).await;
         let place = answer.headers()["location"].to_str().unwrap().to_owned();
-        until("the answer is there", || async {
+        eventually("the answer is there", || async {
             ok(gateway.get(&place)).await.text().await.unwrap().contains("\"data\":8")
         })
         .await;

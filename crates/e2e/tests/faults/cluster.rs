@@ -1,7 +1,6 @@
 //! Three members that found a store together.
 
 use std::fs;
-use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -256,18 +255,4 @@ fn set_clock(file: &std::path::Path, off_by_seconds: i64) {
     let new = file.with_extension("new");
     fs::write(&new, format!("{off_by_seconds:+}\n")).expect("the clock's file");
     fs::rename(new, file).expect("the clock's file");
-}
-
-/// Polls until something holds.
-pub(crate) async fn until<F, Fut>(what: &str, mut holds: F)
-where
-    F: FnMut() -> Fut,
-    Fut: Future<Output = bool>,
-{
-    let poll = async {
-        while !holds().await {
-            sleep(POLL).await;
-        }
-    };
-    assert!(timeout(PATIENCE, poll).await.is_ok(), "never came true: {what}");
 }

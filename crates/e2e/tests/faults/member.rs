@@ -3,16 +3,14 @@
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::process::{ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use e2e::{binary, free_ports};
 use reqwest::Client;
 use tempfile::TempDir;
-use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep, timeout};
+use testkit::{Process, Signal, binary, free_ports};
 
 /// Far more than any of this takes, so that a slow machine fails nothing.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -49,10 +47,10 @@ pub(crate) struct Member {
     program: String,
     name: String,
     place: Place,
+    process: Option<Process>,
     directory: TempDir,
     settings: String,
     environment: Vec<(&'static str, String)>,
-    child: Option<Child>,
     /// How many processes it has had.
     lives: Arc<AtomicU64>,
     client: Client,
@@ -69,7 +67,7 @@ impl Member {
             directory: tempfile::tempdir().expect("a temporary directory"),
             settings,
             environment: Vec::new(),
-            child: None,
+            process: None,
             lives: Arc::default(),
             client: client.build().expect("a client"),
         }
@@ -98,7 +96,6 @@ impl Member {
     /// Starts the process with another configuration, for this start only.
     pub(crate) fn spawn_with(&mut self, launch: &Launch) {
         let Place { address, port, peer_port, namespace, .. } = &self.place;
-        let log = fs::File::options().create(true).append(true).open(self.log_file());
         let service = self.program();
         let mut command = match namespace {
             Some(namespace) => {
@@ -117,46 +114,31 @@ impl Member {
             command.args(["--node", node]);
         }
         self.lives.fetch_add(1, Ordering::SeqCst);
-        let child = command
+        command
             .args(["--listen", &format!("{address}:{port}")])
             .args(["--peer-listen", &format!("{address}:{peer_port}")])
             .args(["--insecure", "--data-dir"])
             .arg(self.data_dir())
             .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT")
-            .envs(self.environment.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log.expect("the log file"))
-            .kill_on_drop(true)
-            .spawn();
-        self.child = Some(child.expect("the service starts"));
+            .envs(self.environment.iter().map(|(name, value)| (name, value)));
+        let process = Process::spawn(&self.name, &mut command, self.log_file());
+        self.process = Some(process.expect("the service starts"));
     }
 
-    /// Waits until `/readyz` answers 200.
+    /// Waits until `/readyz` returns 200.
     pub(crate) async fn ready(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let ask = self.client.get(self.url("/readyz")).timeout(Duration::from_secs(2));
-            if ask.send().await.is_ok_and(|answer| answer.status() == 200) {
-                return;
-            }
-            let ended = self.exit_status();
-            assert!(ended.is_none(), "{} ended: {ended:?}\n{}", self.name, self.log());
-            assert!(Instant::now() < deadline, "{} is not ready\n{}", self.name, self.log());
-            sleep(POLL).await;
-        }
+        let address = (self.place.address, self.place.port).into();
+        self.process.as_mut().expect("the member is running").wait_ready(address, "/readyz").await;
     }
 
     /// The exit status of the process, if it has exited by itself.
     pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.as_mut().and_then(|child| child.try_wait().ok().flatten())
+        self.process.as_mut().and_then(Process::exit_status)
     }
 
     /// Kills the process unless it has already exited.
     pub(crate) async fn ensure_stopped(&mut self) {
-        if self.exit_status().is_some() {
-            self.child = None;
-        } else if self.child.is_some() {
+        if self.process.is_some() {
             self.kill().await;
         }
     }
@@ -170,28 +152,27 @@ impl Member {
         duplicate
     }
 
-    /// SIGKILL: no goodbye, no flush.
+    /// Simulates a crash with SIGKILL.
     pub(crate) async fn kill(&mut self) {
-        self.child.take().expect("it runs").kill().await.expect("it is killed");
+        let mut process = self.process.take().expect("the member is running");
+        process.kill().await.expect("SIGKILL is delivered");
     }
 
-    /// SIGTERM, and how it ended.
+    /// Sends SIGTERM and waits for the exit.
     pub(crate) async fn terminate(&mut self) -> ExitStatus {
-        self.signal("TERM").await;
-        let mut child = self.child.take().expect("it runs");
-        match timeout(PATIENCE, child.wait()).await {
-            Ok(status) => status.expect("its status"),
-            Err(_) => panic!("{} does not end after SIGTERM\n{}", self.name, self.log()),
-        }
+        self.signal(Signal::TERM);
+        let mut process = self.process.take().expect("the member is running");
+        let status = process.wait(PATIENCE).await;
+        status.unwrap_or_else(|| panic!("{} did not exit after SIGTERM", self.name))
     }
 
     /// After its removal: it ends by itself as soon as it knows, or by force, and its data is gone.
     pub(crate) async fn leave(&mut self) {
-        if let Some(mut child) = self.child.take()
-            && timeout(GOODBYE, child.wait()).await.is_err()
+        if let Some(mut process) = self.process.take()
+            && process.wait(GOODBYE).await.is_none()
         {
             println!("{} was removed and does not know", self.name);
-            child.kill().await.expect("it is killed");
+            process.kill().await.expect("SIGKILL is delivered");
         }
         // The directory itself may be a disk.
         for entry in fs::read_dir(self.data_dir()).expect("its directory").flatten() {
@@ -229,15 +210,13 @@ impl Member {
         &self.place
     }
 
-    /// Sends a signal such as `STOP`.
-    pub(crate) async fn signal(&self, signal: &str) {
-        let pid = self.pid().expect("it runs").to_string();
-        let sent = Command::new("kill").args([&format!("-{signal}"), &pid]).status().await;
-        assert!(sent.expect("kill runs").success(), "{signal} to {}", self.name);
+    pub(crate) fn signal(&self, signal: Signal) {
+        let process = self.process.as_ref().expect("the member is running");
+        process.signal(signal).expect("the signal is delivered");
     }
 
     pub(crate) fn pid(&self) -> Option<u32> {
-        self.child.as_ref().and_then(Child::id)
+        self.process.as_ref().map(Process::pid)
     }
 
     pub(crate) fn url(&self, path: &str) -> String {

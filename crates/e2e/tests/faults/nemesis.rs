@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use sim::Rng;
+use testkit::Signal;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
@@ -108,7 +109,7 @@ impl Fault {
             Self::Terminate(number) => {
                 cluster.members[*number].terminate().await;
             }
-            Self::Pause(number) => cluster.members[*number].signal("STOP").await,
+            Self::Pause(number) => cluster.members[*number].signal(Signal::STOP),
             Self::Cut(links) => links.iter().for_each(|link| cluster.network.cut(*link)),
             Self::Slow(jitter) => {
                 let slow = |link| cluster.network.slow(link, Duration::ZERO, *jitter);
@@ -135,7 +136,7 @@ impl Fault {
         match self {
             Self::Kill(which) => which.iter().for_each(|number| cluster.spawn(*number)),
             Self::Terminate(number) => cluster.spawn(*number),
-            Self::Pause(number) => cluster.members[*number].signal("CONT").await,
+            Self::Pause(number) => cluster.members[*number].signal(Signal::CONT),
             Self::Cut(_) | Self::Slow(_) => cluster.network.heal(),
             Self::FillDisk(number) => cluster.disk(*number).clear(),
             // What else fails may be in the way.

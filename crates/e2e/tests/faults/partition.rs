@@ -5,8 +5,9 @@
 
 use reqwest::Method;
 use serde_json::Value;
+use testkit::eventually;
 
-use crate::cluster::{Cluster, Door, until};
+use crate::cluster::{Cluster, Door};
 use crate::network::{Kind, MEMBERS, around};
 use crate::replica;
 
@@ -32,12 +33,12 @@ async fn whoever_is_cut_off_refuses_or_answers_what_it_has_as_it_is_asked() {
     coordinators.network.heal();
     replicas.network.heal();
     for door in [&coordinator, &replica] {
-        until("it has what it missed", || async {
+        eventually("it has what it missed", || async {
             read(door, "").await.as_deref() == Some("after")
         })
         .await;
     }
-    until("all replicas are equal, record by record", || async {
+    eventually("all replicas are equal, record by record", || async {
         let verified = replica.request(Method::GET, "/v1/replication/verify").send().await;
         let Ok(verified) = verified else { return false };
         verified.json::<Value>().await.is_ok_and(|verified| verified["equal"] == true)
@@ -50,14 +51,15 @@ async fn cut_off(cluster: &Cluster, away: usize, what_it_has: &str) -> Door {
     let doors = cluster.doors();
     let (away, other) = (&doors[away], &doors[(away + 1) % MEMBERS]);
     write(other, "before").await;
-    until("it has the first value", || async { read(away, what_it_has).await.is_some() }).await;
+    eventually("it has the first value", || async { read(away, what_it_has).await.is_some() })
+        .await;
     around(away.number).into_iter().for_each(|link| cluster.network.cut(link));
     write(other, "after").await;
     away.clone()
 }
 
 async fn write(door: &Door, value: &'static str) {
-    until("a majority takes it", || async {
+    eventually("a majority takes it", || async {
         let put = door.request(Method::PUT, "/v1/kv/color").body(value);
         put.send().await.is_ok_and(|answer| answer.status().is_success())
     })

@@ -2,8 +2,8 @@
 
 use reqwest::Method;
 use sim::seeds;
+use testkit::{Signal, eventually};
 
-use crate::cluster::until;
 use crate::run::Run;
 
 /// A request waits in the old leader's socket while others elect a new one and take a write. It is
@@ -21,7 +21,7 @@ async fn a_leader_that_slept_does_not_answer_from_its_dream() {
             let put =
                 |door: usize, value: String| doors[door].request(Method::PUT, KEY).body(value);
             let taken = async |door: usize, value: &str| {
-                until("a write is taken", || async {
+                eventually("a write is taken", || async {
                     let answer = put(door, value.to_owned()).send().await;
                     answer.is_ok_and(|answer| answer.status().is_success())
                 })
@@ -29,7 +29,7 @@ async fn a_leader_that_slept_does_not_answer_from_its_dream() {
             };
             taken(old, &format!("{round}-before")).await;
 
-            run.cluster.members[old].signal("STOP").await;
+            run.cluster.members[old].signal(Signal::STOP);
             let new = run.cluster.successor_among(&awake, old).await;
             let after = format!("{round}-after");
             taken(new, &after).await;
@@ -40,7 +40,7 @@ async fn a_leader_that_slept_does_not_answer_from_its_dream() {
             let mut answers = tokio::task::JoinSet::new();
             asked.for_each(|ask| drop(answers.spawn(ask)));
             run.progress(25).await;
-            run.cluster.members[old].signal("CONT").await;
+            run.cluster.members[old].signal(Signal::CONT);
             while let Some(answer) = answers.join_next().await {
                 let answer = answer.expect("a client does not panic").expect("an answer");
                 // 503: it does not know yet who leads.

@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use reqwest::Method;
 use sim::Rng;
 use sim::watch::Event;
+use testkit::eventually;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::checker::judge;
-use crate::cluster::{Cluster, Door, until};
+use crate::cluster::{Cluster, Door};
 use crate::load::{Intensity, Load, leases, watchers};
 use crate::member::PATIENCE;
 use crate::network::Kind;
@@ -115,7 +116,7 @@ impl Run {
 async fn end(door: &Door) -> u64 {
     let mut attempt = 0;
     let revision = &AtomicU64::new(0);
-    until("a last write is taken", || {
+    eventually("a last write is taken", || {
         attempt += 1;
         let put = door.request(Method::PUT, &format!("/v1/kv/{END}")).body(attempt.to_string());
         async move {

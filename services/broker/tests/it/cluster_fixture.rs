@@ -1,8 +1,7 @@
 //! Several brokers that make one cluster, each a real server with a directory of its own.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use broker::{Config, InitialState};
@@ -11,8 +10,8 @@ use chassis::testing::Running;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testkit::{Link, Relay, eventually, free_address};
 
-use crate::peer_gate::Door;
 use crate::server::read;
 
 pub(crate) struct Trio {
@@ -24,8 +23,8 @@ pub(crate) struct Node {
     pub(crate) name: String,
     listen: SocketAddr,
     peer_listen: SocketAddr,
-    /// Where the others reach it, if not where it listens.
-    door: Option<(SocketAddr, Door)>,
+    /// The relay through which the other brokers reach this one, if any.
+    relay: Option<Relay>,
     /// Its wall time may be set wrong.
     pub(crate) clock: Clock,
     pub(crate) dir: TempDir,
@@ -42,7 +41,7 @@ impl Node {
             name: format!("b{number}"),
             listen: free_address(),
             peer_listen: free_address(),
-            door: None,
+            relay: None,
             clock: Clock::shifted(),
             dir: tempfile::tempdir().unwrap(),
             peers: BTreeMap::new(),
@@ -53,19 +52,15 @@ impl Node {
     }
 
     fn peer_url(&self) -> String {
-        let address = self.door.as_ref().map_or(self.peer_listen, |(address, _)| *address);
-        format!("http://{address}")
+        match &self.relay {
+            Some(relay) => relay.url.clone(),
+            None => format!("http://{}", self.peer_listen),
+        }
     }
 
-    /// From now on the other brokers reach it through a door.
-    async fn build_door(&mut self) {
-        let address = free_address();
-        self.door = Some((address, Door::open(address, self.peer_listen).await));
-    }
-
-    /// It hangs, as the other brokers see it.
-    pub(crate) fn shut(&self) {
-        self.door.as_ref().unwrap().1.shut();
+    /// Makes the broker look frozen to its peers. Their connections stay open.
+    pub(crate) fn pause_peer_traffic(&self) {
+        self.relay.as_ref().unwrap().set(Link::Paused);
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -145,11 +140,11 @@ impl Trio {
         peers
     }
 
-    /// Four brokers, so that each partition has one that has no copy of it; with doors.
+    /// Four brokers, so that each partition has no replica on one of them. Each is behind a relay.
     pub(crate) async fn start_four() -> Self {
         let mut nodes: Vec<_> = (1..=4).map(Node::new).collect();
         for node in &mut nodes {
-            node.build_door().await;
+            node.relay = Some(Relay::start(Some(&node.peer_listen.to_string())).await);
         }
         Self::start_of(nodes).await
     }
@@ -246,39 +241,27 @@ impl Trio {
         }
     }
 
-    /// Asks until the answer is as wanted, for at most a minute.
-    pub(crate) async fn until(&self, node: usize, path: &str, wanted: impl Fn(&Value) -> bool) {
-        let mut last = Value::Null;
-        let asking = async {
-            loop {
-                if let Ok(response) = self.request(node, Method::GET, path).send().await {
-                    let is_success = response.status().is_success();
-                    last = response.json().await.unwrap();
-                    if is_success && wanted(&last) {
-                        return;
-                    }
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        let asked = tokio::time::timeout(Duration::from_secs(60), asking).await;
-        assert!(asked.is_ok(), "{path} did not come to be as wanted: {last}");
+    /// Polls `GET path` until it succeeds with a body that `matches`.
+    pub(crate) async fn until(&self, node: usize, path: &str, matches: impl Fn(&Value) -> bool) {
+        eventually(&format!("GET {path} matches"), async || {
+            let response = self.request(node, Method::GET, path).send().await;
+            let response = response.map_err(|error| error.to_string())?;
+            let is_success = response.status().is_success();
+            let body: Value = response.json().await.unwrap();
+            if is_success && matches(&body) { Ok(()) } else { Err(body.to_string()) }
+        })
+        .await;
     }
 
-    /// Asks until a broker that is ready says this, for at most a minute.
-    pub(crate) async fn until_ready(&self, node: usize, said: &str) {
-        let mut last = String::new();
-        let asking = async {
-            while !last.contains(said) {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-                let ready = self.request(node, Method::GET, "/readyz?verbose").send().await;
-                let ready = ready.unwrap();
-                assert_eq!(ready.status(), 200);
-                last = ready.text().await.unwrap();
-            }
-        };
-        let asked = tokio::time::timeout(Duration::from_secs(60), asking).await;
-        assert!(asked.is_ok(), "it never said {said}: {last}");
+    /// Polls `/readyz?verbose` until it contains `text`. The broker must stay ready meanwhile.
+    pub(crate) async fn until_ready(&self, node: usize, text: &str) {
+        eventually(&format!("/readyz reports {text}"), async || {
+            let response = self.request(node, Method::GET, "/readyz?verbose").send().await.unwrap();
+            assert_eq!(response.status(), 200);
+            let body = response.text().await.unwrap();
+            if body.contains(text) { Ok(()) } else { Err(body) }
+        })
+        .await;
     }
 
     /// The index of the broker that leads this queue.
@@ -303,17 +286,4 @@ impl Trio {
 pub(crate) fn all_up(cluster: &Value, count: usize) -> bool {
     let brokers = cluster["brokers"].as_array().unwrap();
     brokers.len() == count && brokers.iter().all(|broker| broker["up"] == true)
-}
-
-fn free_address() -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let turn = NEXT.fetch_add(1, Ordering::Relaxed) + std::process::id() * 37;
-        let port = 10_000 + u16::try_from(turn % 10_000).unwrap();
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let is_mine = ![11_379, 12_379, 13_379, 14_379].contains(&port);
-        if is_mine && TcpListener::bind(address).is_ok() {
-            return address;
-        }
-    }
 }

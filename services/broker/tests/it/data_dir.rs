@@ -11,9 +11,7 @@ use crate::server::Broker;
 
 fn copy(dir: &Path) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
-    let mut command = std::process::Command::new("cp");
-    command.args(["-aT", "--sparse=always"]).args([dir, copy.path()]);
-    assert!(command.status().unwrap().success());
+    testkit::copy_dir(dir, copy.path());
     copy
 }
 

@@ -22,7 +22,6 @@ mod metrics;
 mod openapi;
 mod patch;
 mod pauses;
-mod peer_gate;
 mod queues;
 mod request_reply;
 mod restart;

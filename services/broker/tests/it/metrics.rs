@@ -1,9 +1,8 @@
 //! Backlog gauges, and the series of deleted objects.
 
-use std::time::Duration;
-
 use reqwest::{Method, RequestBuilder};
 use serde_json::json;
+use testkit::eventually;
 
 use crate::cluster_fixture::Trio;
 use crate::server::Broker;
@@ -37,15 +36,6 @@ impl Scrape {
     fn mentions(&self, object: &str) -> bool {
         self.0.contains(&format!("\"{object}\""))
     }
-}
-
-async fn until(what: &str, condition: impl AsyncFn() -> bool) {
-    let poll = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), poll).await.expect(what);
 }
 
 async fn delete(request: RequestBuilder) {
@@ -94,7 +84,7 @@ async fn subscription_gauges_follow_lag_and_dead_letters() {
     assert!(age >= stats["oldest_unacked_seconds"].as_f64().unwrap(), "{age} {stats}");
 
     broker.settle(&format!("{SUBSCRIPTION}/nack"), &pulled, json!({})).await;
-    until("the dead letter is counted", async || {
+    eventually("the dead letter is counted", async || {
         Scrape::of(&broker).await.count("dead_lettered_messages_total", "mail") == Some(1)
     })
     .await;
@@ -144,7 +134,7 @@ async fn cluster_reports_backlog_once_and_removes_series_on_every_broker() {
 
     let survivor = (leader + 1) % 3;
     delete(trio.request(survivor, Method::DELETE, "/v1/queues/jobs")).await;
-    until("no broker has series of the queue", async || {
+    eventually("no broker has series of the queue", async || {
         !scrapes(&trio).await.iter().any(|scrape| scrape.mentions("jobs"))
     })
     .await;
@@ -152,7 +142,7 @@ async fn cluster_reports_backlog_once_and_removes_series_on_every_broker() {
 }
 
 async fn until_reported_once(trio: &Trio) {
-    until("each message is reported once", async || {
+    eventually("each message is reported once", async || {
         let scrapes = scrapes(trio).await;
         let depths = scrapes.iter().filter_map(|it| it.count("queue_messages", "jobs"));
         let lags = scrapes.iter().filter_map(|it| it.count("subscription_lag_messages", "mail"));

@@ -1,10 +1,16 @@
 //! A broker under test and what to ask it.
 
+use std::time::Duration;
+
 use broker::Config;
 use chassis::testing::Running;
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testkit::eventually_within;
+
+/// Timeout of the `until` methods.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Broker {
     running: Running<Config>,
@@ -78,32 +84,21 @@ impl Broker {
         read(self.request(Method::GET, path).send().await.unwrap()).await
     }
 
-    /// Asks until the answer is as wanted, for at most twenty seconds.
-    pub(crate) async fn until(&self, path: &str, wanted: impl Fn(&Value) -> bool) {
-        let mut last = Value::Null;
-        let asking = async {
-            loop {
-                last = self.get(path).await;
-                if wanted(&last) {
-                    return;
-                }
-                tokio::task::yield_now().await;
-            }
-        };
-        let twenty = std::time::Duration::from_secs(20);
-        let is_there = tokio::time::timeout(twenty, asking).await.is_ok();
-        assert!(is_there, "it does not come to be within twenty seconds: {last}");
+    /// Polls `GET path` until the body `matches`.
+    pub(crate) async fn until(&self, path: &str, matches: impl Fn(&Value) -> bool) {
+        eventually_within(WAIT_TIMEOUT, &format!("GET {path} matches"), async || {
+            let body = self.get(path).await;
+            if matches(&body) { Ok(()) } else { Err(body) }
+        })
+        .await;
     }
 
-    /// Asks until it is answered with this status, for at most twenty seconds.
+    /// Sends a request until the response has this status.
     pub(crate) async fn until_status(&self, method: Method, path: &str, status: u16) {
-        let asking = async {
-            while self.request(method.clone(), path).send().await.unwrap().status() != status {
-                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-            }
-        };
-        let twenty = std::time::Duration::from_secs(20);
-        tokio::time::timeout(twenty, asking).await.expect("it comes to be within twenty seconds");
+        eventually_within(WAIT_TIMEOUT, &format!("{method} {path} returns {status}"), async || {
+            self.request(method.clone(), path).send().await.unwrap().status() == status
+        })
+        .await;
     }
 
     /// Publishes or sends one raw body.

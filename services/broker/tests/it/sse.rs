@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client::http::EventParser;
 use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
@@ -12,7 +13,7 @@ use crate::server::Broker;
 /// A stream that is read message by message.
 pub(crate) struct Stream {
     response: Response,
-    text: Vec<u8>,
+    parser: EventParser,
     pub(crate) last: Option<String>,
 }
 
@@ -20,22 +21,18 @@ impl Stream {
     pub(crate) async fn open(request: RequestBuilder) -> Self {
         let response = request.header("accept", "text/event-stream").send().await.unwrap();
         assert_eq!(response.status(), 200);
-        Self { response, text: Vec::new(), last: None }
+        Self { response, parser: EventParser::default(), last: None }
     }
 
     /// The next message; none at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<Value> {
         loop {
-            while let Some(end) = self.text.windows(2).position(|two| two == b"\n\n") {
-                let event = String::from_utf8(self.text.drain(..end + 2).collect()).unwrap();
-                let field = |name| event.lines().find_map(|line| line.strip_prefix(name));
-                if let Some(data) = field("data: ") {
-                    self.last = field("id: ").map(str::to_owned);
-                    return Some(serde_json::from_str(data).unwrap());
-                }
+            if let Some(event) = self.parser.take().unwrap() {
+                self.last = Some(event.id).filter(|id| !id.is_empty());
+                return Some(serde_json::from_str(&event.data).unwrap());
             }
             match self.response.chunk().await {
-                Ok(Some(chunk)) => self.text.extend_from_slice(&chunk),
+                Ok(Some(chunk)) => self.parser.push(&chunk),
                 Ok(None) | Err(_) => return None,
             }
         }
@@ -219,7 +216,7 @@ async fn a_broker_without_a_copy_goes_on_when_the_one_it_hears_from_is_killed() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_broker_without_a_copy_goes_on_when_the_one_it_hears_from_hangs() {
-    lose_the_leader(async |trio, leader| trio.nodes[leader].shut()).await;
+    lose_the_leader(async |trio, leader| trio.nodes[leader].pause_peer_traffic()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -1,5 +1,6 @@
 //! Following every topic that matches.
 
+use client::http::EventParser;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -15,10 +16,11 @@ async fn events(broker: &Broker, query: &str, last: Option<&str>) -> (Vec<Value>
     let answer = request.send().await.unwrap();
     assert_eq!(answer.status(), 200);
     assert_eq!(answer.headers()["content-type"], "text/event-stream");
-    let text = answer.text().await.unwrap();
-    let field = |name: &'static str| text.lines().filter_map(move |it| it.strip_prefix(name));
-    let events = field("data: ").map(|data| serde_json::from_str(data).unwrap()).collect();
-    (events, field("id: ").next_back().map(str::to_owned))
+    let mut parser = EventParser::default();
+    parser.push(&answer.bytes().await.unwrap());
+    let events: Vec<_> = std::iter::from_fn(|| parser.take().unwrap()).collect();
+    let last_id = events.last().map(|event| event.id.clone()).filter(|id| !id.is_empty());
+    (events.iter().map(|event| serde_json::from_str(&event.data).unwrap()).collect(), last_id)
 }
 
 /// What was heard, in an order of its own: topics are read side by side.

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
+use testkit::{Process, free_port};
 
-use crate::etcd_flags::{self, Process};
+use crate::process;
 use crate::server::Server;
 
 async fn everything(url: &str, revision: u64) -> Value {
@@ -63,7 +64,7 @@ async fn a_backup_under_load_is_the_store_at_one_revision() {
     restore(dir.path(), &["--data-dir", "bumped", "--bump-revision", "1000000"]);
 
     let expected = everything(&server.url(""), revision).await;
-    let (exact, url) = start(dir.path(), "exact");
+    let (exact, url) = start(dir.path(), "exact").await;
     assert_eq!(everything(&url, revision).await, expected);
     let cluster = json_of(&url, "/v1/cluster").await;
     assert_eq!(cluster["revision"], revision);
@@ -75,7 +76,7 @@ async fn a_backup_under_load_is_the_store_at_one_revision() {
     assert_eq!(leases["keys"], json!(["leased"]));
     drop(exact);
 
-    let (_bumped, url) = start(dir.path(), "bumped");
+    let (_bumped, url) = start(dir.path(), "bumped").await;
     let now = revision + 1_000_000;
     assert_eq!(everything(&url, now).await, expected);
     // Whoever saw the old cluster go on after the backup must not take this one for its future.
@@ -95,18 +96,18 @@ async fn a_backup_under_load_is_the_store_at_one_revision() {
 
 #[track_caller]
 fn restore(dir: &std::path::Path, arguments: &[&str]) {
-    let mut command = etcd_flags::command(dir);
+    let mut command = process::command(dir);
     let output = command.args(["restore", "--from", "backup"]).args(arguments).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{said}");
 }
 
-fn start(dir: &std::path::Path, data_dir: &str) -> (Process, String) {
-    let (port, peer) = (etcd_flags::free_port(), etcd_flags::free_port());
-    let mut command = etcd_flags::command(dir);
+async fn start(dir: &std::path::Path, data_dir: &str) -> (Process, String) {
+    let (port, peer) = (free_port(), free_port());
+    let mut command = process::command(dir);
     command.args(["--data-dir", data_dir, "--listen", &format!("127.0.0.1:{port}")]);
     command.args(["--peer-listen", &format!("127.0.0.1:{peer}")]);
-    (Process::start(command).0, format!("http://127.0.0.1:{port}"))
+    (process::start(command).await, format!("http://127.0.0.1:{port}"))
 }
 
 async fn json_of(url: &str, path: &str) -> Value {
@@ -122,7 +123,7 @@ async fn what_is_there_is_not_overwritten_and_what_is_damaged_not_restored() {
     let dir = tempfile::tempdir().unwrap();
     let refused = |file: &[u8], data_dir: &str, text: &str| {
         std::fs::write(dir.path().join("backup"), file).unwrap();
-        let mut command = etcd_flags::command(dir.path());
+        let mut command = process::command(dir.path());
         command.args(["restore", "--from", "backup", "--data-dir", data_dir]);
         let output = command.output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();

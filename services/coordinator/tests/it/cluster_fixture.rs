@@ -10,8 +10,7 @@ use futures_util::future::join_all;
 use reqwest::{Client, RequestBuilder};
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::etcd_flags::free_port;
+use testkit::{eventually, free_port};
 
 pub(crate) struct Node {
     pub(crate) config: Config,
@@ -63,7 +62,7 @@ impl Node {
     /// Writes a key and waits until this node has applied it.
     pub(crate) async fn put(&self, key: &str) {
         let put = || Client::new().put(self.url(&format!("/v1/kv/{key}"))).body("v");
-        until(async || send(put()).await.0 < 300).await;
+        eventually("the write succeeds", async || send(put()).await.0 < 300).await;
     }
 
     /// Grants a lease and returns its ID.
@@ -83,7 +82,7 @@ pub(crate) fn peers(nodes: &[Node]) -> BTreeMap<String, String> {
 pub(crate) async fn start_all(nodes: &mut [Node]) {
     join_all(nodes.iter_mut().map(Node::start)).await;
     for node in nodes {
-        until(async || send(node.get("/readyz")).await.0 == 200).await;
+        eventually("the node is ready", async || send(node.get("/readyz")).await.0 == 200).await;
     }
 }
 
@@ -102,13 +101,4 @@ pub(crate) async fn three_nodes() -> [Node; 3] {
 pub(crate) async fn send(request: RequestBuilder) -> (u16, String) {
     let response = request.timeout(Duration::from_secs(30)).send().await.unwrap();
     (response.status().as_u16(), response.text().await.unwrap())
-}
-
-pub(crate) async fn until(mut holds: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(25)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), waiting).await.expect("the condition holds");
 }

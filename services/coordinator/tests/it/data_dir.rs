@@ -8,8 +8,7 @@ use chassis::testing::{Running, start_where_configured, try_start};
 use coordinator::Config;
 use futures_util::future::join_all;
 use tempfile::TempDir;
-
-use crate::etcd_flags::free_port;
+use testkit::{copy_dir, eventually, free_address};
 
 const RECORDS: [&str; 2] = ["manifest.json", "membership.json"];
 
@@ -23,8 +22,8 @@ impl Node {
         let mut config = Config::default();
         name.clone_into(&mut config.base.node);
         config.base.data_dir = root.path().join(name);
-        config.base.listen = ([127, 0, 0, 1], free_port()).into();
-        config.base.peer_listen = ([127, 0, 0, 1], free_port()).into();
+        config.base.listen = free_address();
+        config.base.peer_listen = free_address();
         config.cluster.snapshot_entries = 5;
         Self { config, running: None }
     }
@@ -47,15 +46,13 @@ impl Node {
     fn copy(&self, name: &str) -> Config {
         let mut config = self.config.clone();
         config.base.data_dir.set_file_name(name);
-        let mut copy = std::process::Command::new("cp");
-        copy.args(["-a", "--sparse=always"]).args([self.dir(), &config.base.data_dir]);
-        assert!(copy.status().unwrap().success());
+        copy_dir(self.dir(), &config.base.data_dir);
         config
     }
 
     async fn put(&self, key: &str) {
         let url = format!("http://{}/v1/kv/{key}", self.config.base.listen);
-        until(async || {
+        eventually("the write succeeds", async || {
             let response = reqwest::Client::new().put(&url).body("stored").send().await;
             response.is_ok_and(|response| response.status().is_success())
         })
@@ -67,20 +64,13 @@ impl Node {
     }
 }
 
-async fn until(is_done: impl AsyncFn() -> bool) {
-    let polling = async {
-        while !is_done().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), polling).await.unwrap();
-}
-
 /// Waits until the node's response to `path` contains `text`.
 async fn responds(config: &Config, path: &str, text: &str) {
-    until(async || match reqwest::get(format!("http://{}{path}", config.base.listen)).await {
-        Ok(response) => response.text().await.is_ok_and(|body| body.contains(text)),
-        Err(_) => false,
+    eventually("the response has the expected text", async || {
+        match reqwest::get(format!("http://{}{path}", config.base.listen)).await {
+            Ok(response) => response.text().await.is_ok_and(|body| body.contains(text)),
+            Err(_) => false,
+        }
     })
     .await;
 }
@@ -119,7 +109,7 @@ async fn missing_part_is_refused_with_and_without_records() {
     node.start().await;
     // The log is compacted after the first snapshot.
     let snapshot = node.dir().join("snapshots/0000000000000001.snapshot");
-    until(async || {
+    eventually("a snapshot exists", async || {
         node.put("key").await;
         snapshot.exists()
     })
@@ -231,7 +221,7 @@ async fn copied_foreign_or_wiped_directory_stops_only_that_node() {
     // The cluster counts as running once it has a leader.
     first.put("second").await;
     let peer = format!("http://{}/peer/v1/history", first.config.base.peer_listen);
-    until(async || {
+    eventually("the node has a leader", async || {
         let query = reqwest::Client::new().post(&peer).body(r#"{"node":1,"is_rolled_back":false}"#);
         query.send().await.unwrap().text().await.unwrap().contains(r#""has_leader":true"#)
     })
@@ -262,7 +252,7 @@ async fn replacement_under_same_name_starts_while_peers_still_list_its_predecess
     };
     third.config.cluster.members.initial_state = raft_node::InitialState::Existing;
     for round in 0..3 {
-        until(async || {
+        eventually("the node has a leader", async || {
             let query = client.post(&history).body(r#"{"node":1,"is_rolled_back":false}"#);
             let report = query.send().await.unwrap().text().await.unwrap();
             report.contains(r#""has_leader":true"#)
@@ -272,8 +262,14 @@ async fn replacement_under_same_name_starts_while_peers_still_list_its_predecess
         .await;
         third.stop().await;
         first.put("second").await;
-        until(async || succeeds(client.delete(format!("{members}/n3"))).await).await;
-        until(async || succeeds(client.post(&members).json(&member)).await).await;
+        eventually("n3 is removed", async || {
+            succeeds(client.delete(format!("{members}/n3"))).await
+        })
+        .await;
+        eventually("n3 is added again", async || {
+            succeeds(client.post(&members).json(&member)).await
+        })
+        .await;
         third.config.base.data_dir.set_file_name(format!("replacement-{round}"));
         third.start().await;
         third.has("second").await;

@@ -2,53 +2,10 @@
 //!
 //! Needs the binary `etcd` (Debian: `etcd-server`) and says so when it is skipped.
 
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use sim::Rng;
 
-use crate::etcd_flags::free_port;
 use crate::server::Server;
-
-struct Etcd {
-    child: Child,
-    url: String,
-    _dir: tempfile::TempDir,
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _gone = self.child.kill();
-        let _reaped = self.child.wait();
-    }
-}
-
-/// `None` if there is no etcd here.
-async fn start_etcd() -> Option<Etcd> {
-    let dir = tempfile::tempdir().unwrap();
-    let (url, peer) =
-        (format!("http://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
-    let child = Command::new("etcd")
-        .args(["--name", "m1", "--data-dir"])
-        .arg(dir.path())
-        .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--initial-cluster", &format!("m1={peer}")])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .ok()?;
-    let etcd = Etcd { child, url, _dir: dir };
-    for _ in 0..200 {
-        let health = reqwest::get(format!("{}/health", etcd.url)).await;
-        if health.is_ok_and(|health| health.status() == 200) {
-            return Some(etcd);
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("etcd did not become healthy");
-}
 
 /// One random call: path and body.
 fn call(rng: &mut Rng, newest: u64) -> (&'static str, Value) {
@@ -161,7 +118,7 @@ fn strip(value: &mut Value) {
 #[tokio::test]
 async fn random_calls_are_answered_as_by_etcd() {
     for seed in sim::seeds(1) {
-        let Some(etcd) = start_etcd().await else {
+        let Some(etcd) = testkit::Server::etcd().await else {
             println!("skipped: there is no `etcd` on PATH (Debian: apt-get install etcd-server)");
             return;
         };
@@ -218,7 +175,7 @@ fn of_3_4(path: &str, status: u16, ours: &mut Value) -> u16 {
 #[tokio::test]
 async fn users_roles_and_alarms_are_kept_as_by_etcd() {
     for seed in sim::seeds(1) {
-        let Some(etcd) = start_etcd().await else {
+        let Some(etcd) = testkit::Server::etcd().await else {
             println!("skipped: there is no `etcd` on PATH (Debian: apt-get install etcd-server)");
             return;
         };
@@ -233,7 +190,7 @@ async fn users_roles_and_alarms_are_kept_as_by_etcd() {
                 },
                 false => administration(&mut rng),
             };
-            let request = http.post(format!("{}{path}", etcd.url)).body(body.to_string());
+            let request = http.post(format!("{}{path}", etcd.url())).body(body.to_string());
             let theirs = request.send().await.unwrap();
             let their_status = theirs.status().as_u16();
             let mut theirs: Value = serde_json::from_str(&theirs.text().await.unwrap()).unwrap();
@@ -252,13 +209,13 @@ async fn users_roles_and_alarms_are_kept_as_by_etcd() {
 #[tokio::test]
 async fn a_user_may_do_here_what_it_may_do_at_etcd() {
     for seed in sim::seeds(1) {
-        let Some(etcd) = start_etcd().await else {
+        let Some(etcd) = testkit::Server::etcd().await else {
             println!("skipped: there is no `etcd` on PATH (Debian: apt-get install etcd-server)");
             return;
         };
         let (server, mut rng) = (Server::start().await, Rng::new(seed));
         let mut sides = Vec::new();
-        for url in [etcd.url.clone(), server.url("")] {
+        for url in [etcd.url().clone(), server.url("")] {
             sides.push((url.clone(), token_of_a_user(&url).await));
         }
         for step in 0..300 {
@@ -314,13 +271,13 @@ async fn token_of_a_user(url: &str) -> String {
     token
 }
 
-async fn ask_both(etcd: &Etcd, server: &Server, seed: u64) {
+async fn ask_both(etcd: &testkit::Server, server: &Server, seed: u64) {
     let mut rng = Rng::new(seed);
     let http = reqwest::Client::new();
     let mut newest = 1;
     for step in 0..600 {
         let (path, body) = call(&mut rng, newest);
-        let request = http.post(format!("{}{path}", etcd.url)).body(body.to_string());
+        let request = http.post(format!("{}{path}", etcd.url())).body(body.to_string());
         let theirs = request.send().await.unwrap();
         let their_status = theirs.status().as_u16();
         let mut theirs: Value = serde_json::from_str(&theirs.text().await.unwrap()).unwrap();
@@ -377,13 +334,13 @@ fn line_calls() -> Vec<(&'static str, Value)> {
 
 #[tokio::test]
 async fn locks_and_elections_are_answered_as_by_etcd() {
-    let Some(etcd) = start_etcd().await else {
+    let Some(etcd) = testkit::Server::etcd().await else {
         println!("skipped: there is no `etcd` on PATH (Debian: apt-get install etcd-server)");
         return;
     };
     let (server, http) = (Server::start().await, reqwest::Client::new());
     for (step, (path, body)) in line_calls().into_iter().enumerate() {
-        let request = http.post(format!("{}{path}", etcd.url)).body(body.to_string());
+        let request = http.post(format!("{}{path}", etcd.url())).body(body.to_string());
         let theirs = request.send().await.unwrap();
         // What is the caller's mistake is no 5xx from us.
         let their_status = match theirs.status().as_u16() {

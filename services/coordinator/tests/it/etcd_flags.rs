@@ -1,70 +1,8 @@
-//! The real program, started as a user starts it.
+//! Startup with the flags and environment variables of etcd, and `check-config`.
 
-use std::io::{BufRead as _, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
-use std::time::Duration;
+use testkit::free_port;
 
-pub(crate) struct Process {
-    child: Child,
-    lines: mpsc::Receiver<String>,
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _gone = self.child.kill();
-        let _reaped = self.child.wait();
-    }
-}
-
-pub(crate) fn command(dir: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quartet-coordinator"));
-    command.current_dir(dir).stdin(Stdio::null());
-    for (name, _) in std::env::vars_os() {
-        let name = name.to_string_lossy().into_owned();
-        if name.starts_with("ETCD_") || name.starts_with("QUARTET_") {
-            command.env_remove(name);
-        }
-    }
-    command
-}
-
-impl Process {
-    /// Starts it and waits for the line that etcd has, too. Also returns what was said before.
-    pub(crate) fn start(mut command: Command) -> (Self, Vec<String>) {
-        let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        let (sender, lines) = mpsc::channel();
-        std::thread::spawn(move || {
-            for line in stderr.lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        let process = Self { child, lines };
-        let mut said = Vec::new();
-        loop {
-            let line = process.lines.recv_timeout(Duration::from_secs(30));
-            let line = line.unwrap_or_else(|_| panic!("it did not start: {said:#?}"));
-            let ready = line.contains("ready to serve client requests");
-            said.push(line);
-            if ready {
-                return (process, said);
-            }
-        }
-    }
-}
-
-/// Below the ports that the system gives out for outgoing connections: one of those may be taken
-/// again before it is listened at.
-pub(crate) fn free_port() -> u16 {
-    let bind = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port)).ok();
-    let draw = || Some(10_000 + bind(0)?.local_addr().ok()?.port() % 10_000);
-    let free = (0..100).filter_map(|_| draw()).find(|port| bind(*port).is_some());
-    free.expect("a port is free")
-}
+use crate::process::{command, start};
 
 async fn get(url: String) -> serde_json::Value {
     let text = reqwest::get(url).await.unwrap().text().await.unwrap();
@@ -93,8 +31,8 @@ async fn it_starts_where_an_etcd_is_started() {
         .args(["--initial-cluster-state=new", "--initial-cluster-token", "t1"])
         .args(["--heartbeat-interval=50", "--election-timeout", "500"])
         .args(["--quota-backend-bytes=8388608", "--pre-vote", "--logger=zap"]);
-    let (_process, said) = Process::start(command);
-    let said = said.join("\n");
+    let process = start(command).await;
+    let said = process.log();
     assert!(said.contains("--max-wals=3 is accepted but has no effect"), "{said}");
     assert!(said.contains("10.9.9.9") && !said.contains("--name"), "{said}");
     let members = post(format!("{url}/v3/cluster/member/list"), serde_json::json!({})).await;
@@ -116,7 +54,7 @@ async fn variables_of_an_etcd_count_and_flags_win() {
         .env("ETCD_LISTEN_PEER_URLS", format!("http://127.0.0.1:{peer}"))
         .env("ETCD_AUTH_TOKEN_TTL", "60")
         .args(["--name", "from-flag"]);
-    let (_process, _) = Process::start(command);
+    let _process = start(command).await;
     let version = get(format!("http://127.0.0.1:{client}/version")).await;
     assert_eq!(version["node"], "from-flag");
     assert!(dir.path().join("from-flag.etcd").is_dir(), "etcd's default directory");
@@ -131,7 +69,7 @@ async fn a_request_that_a_flag_allows_meets_no_other_limit() {
         .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))
         .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
         .args(["--max-request-bytes", "8388608"]);
-    let (_process, _) = Process::start(command);
+    let _process = start(command).await;
     let put = async |bytes: usize| {
         let body = serde_json::json!({ "key": "YQ==", "value": "AAAA".repeat(bytes / 3) });
         post(format!("http://127.0.0.1:{client}/v3/kv/put"), body).await

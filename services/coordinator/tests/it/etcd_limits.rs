@@ -2,8 +2,9 @@
 
 use coordinator::Config;
 use serde_json::{Value, json};
+use testkit::free_port;
 
-use crate::etcd_flags::{Process, command, free_port};
+use crate::process::{command, start};
 use crate::server::{Answer, Server};
 
 const ORIGIN: &str = "https://console.example";
@@ -140,8 +141,8 @@ async fn the_flags_of_an_etcd_have_their_effect() {
         .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
         .args(["--max-txn-ops=2", "--cors", "https://a.example,https://console.example"])
         .args(["--host-whitelist", "127.0.0.1"]);
-    let (_process, said) = Process::start(command);
-    assert!(!said.join("\n").contains("no effect"), "{said:?}");
+    let process = start(command).await;
+    assert!(!process.log().contains("no effect"));
     let post = |path: &str, host: &str| {
         let url = format!("http://127.0.0.1:{client}{path}");
         reqwest::Client::new().post(url).header("origin", ORIGIN).header("host", host)

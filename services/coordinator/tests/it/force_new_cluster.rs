@@ -1,17 +1,15 @@
 //! `--force-new-cluster` and changed peer addresses, with real processes.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::net::Ipv4Addr;
-use std::process::Child;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
 
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testkit::{Process, TIMEOUT, eventually, free_port};
 
-use crate::etcd_flags::{command, free_port};
+use crate::process::{command, spawn};
 
 const FORCE: &str = "--force-new-cluster";
 
@@ -21,14 +19,8 @@ struct Node {
     host: Ipv4Addr,
     port: u16,
     peer_port: u16,
+    process: Option<Process>,
     dir: TempDir,
-    child: Option<Child>,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
-    }
 }
 
 impl Node {
@@ -36,7 +28,7 @@ impl Node {
         static NEXT_HOST: AtomicU8 = AtomicU8::new(1);
         let host = Ipv4Addr::new(127, 0, 1, NEXT_HOST.fetch_add(1, Ordering::Relaxed));
         let (name, dir) = (format!("n{number}"), tempfile::tempdir().unwrap());
-        Self { name, host, port: free_port(), peer_port: free_port(), dir, child: None }
+        Self { name, host, port: free_port(), peer_port: free_port(), process: None, dir }
     }
 
     fn peer_url(&self) -> String {
@@ -49,31 +41,22 @@ impl Node {
             .args(["--node", &self.name, "--listen", &format!("{}:{}", self.host, self.port)])
             .args(["--peer-listen", &format!("{}:{}", self.host, self.peer_port)])
             .args(["--set", &format!("cluster.initial_peers={peers}")])
-            .args(flags)
-            .stderr(File::create(self.dir.path().join("log")).unwrap());
-        self.child = Some(command.spawn().unwrap());
+            .args(flags);
+        self.process = Some(spawn(&self.name, command));
     }
 
     fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.process = None;
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("log")).unwrap()
+        self.process.as_ref().unwrap().log()
     }
 
     /// Waits until the process fails, and checks that its log has `reason`.
     async fn assert_fails_with(&mut self, reason: &str) {
-        let mut status = None;
-        until(async || {
-            status = self.child.as_mut().unwrap().try_wait().unwrap();
-            status.is_some()
-        })
-        .await;
-        assert_eq!(status.unwrap().code(), Some(1), "{}", self.log());
+        let status = self.process.as_mut().unwrap().wait(TIMEOUT).await;
+        assert_eq!(status.expect("the process exits").code(), Some(1));
         assert!(self.log().contains(reason), "{}", self.log());
     }
 
@@ -86,13 +69,11 @@ impl Node {
 
     /// Retries a request until it succeeds, and returns the response body.
     async fn call(&self, method: Method, path: &str, body: &str) -> String {
-        let mut reply = None;
-        until(async || {
-            reply = self.try_call(method.clone(), path, body).await.filter(|(is_ok, _)| *is_ok);
-            reply.is_some()
+        eventually(&format!("{method} {path} succeeds"), async || {
+            let (is_ok, body) = self.try_call(method.clone(), path, body).await?;
+            is_ok.then_some(body)
         })
-        .await;
-        reply.unwrap().1
+        .await
     }
 
     async fn json(&self, method: Method, path: &str, body: &str) -> Value {
@@ -105,15 +86,6 @@ impl Node {
         let members = list["members"].as_array().unwrap().iter();
         members.map(|m| (m["name"].as_str().unwrap_or(""), m["peerURLs"][0].clone())).collect()
     }
-}
-
-async fn until(mut holds: impl AsyncFnMut() -> bool) {
-    let poll = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), poll).await.unwrap();
 }
 
 fn peers_of(nodes: &[Node]) -> Value {
@@ -209,7 +181,7 @@ async fn members_at_new_addresses_name_mismatch_and_update_membership() {
         nodes[0].start(&peers, &[]);
         if size > 1 {
             let expected = format!("stored as {old} but configured as {}", nodes[0].peer_url());
-            until(async || {
+            eventually("/readyz reports the changed address", async || {
                 let ready = nodes[0].try_call(Method::GET, "/readyz?verbose", "").await;
                 ready.is_some_and(|(_, text)| text.contains(&expected))
             })
@@ -220,7 +192,10 @@ async fn members_at_new_addresses_name_mismatch_and_update_membership() {
         }
         for node in &nodes {
             assert_eq!(node.call(Method::GET, "/v1/kv/a", "").await, "1");
-            until(async || node.members().await == peers).await;
+            eventually("the member list has the new addresses", async || {
+                node.members().await == peers
+            })
+            .await;
         }
     }
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use chassis::clock::Clock;
 use serde_json::json;
+use testkit::eventually;
 
-use crate::cluster_fixture::{send, three_nodes, until};
+use crate::cluster_fixture::{send, three_nodes};
 use crate::server::Server;
 
 /// The time that the only lease has left according to the log, from which a restart continues.
@@ -21,7 +22,10 @@ async fn lease_expires_across_repeated_restarts() {
     let path = format!("/v1/leases/{}", lease["id"].as_str().unwrap());
     for remaining_seconds in [3, 1] {
         server.clock.advance(Duration::from_secs(2));
-        until(async || logged_remaining_ms(&server).await == remaining_seconds * 1000).await;
+        eventually("the remaining TTL is logged", async || {
+            logged_remaining_ms(&server).await == remaining_seconds * 1000
+        })
+        .await;
         server.restart().await;
         assert_eq!(server.get(&path).await.json()["remaining_seconds"], remaining_seconds);
     }
@@ -37,7 +41,7 @@ async fn lease_expires_and_watch_survives_repeated_leader_changes() {
     let requested = Clock::system().now();
     let path = format!("/v1/leases/{}", nodes[0].grant(2).await);
     let mut leaders = ["a", "b", "c"].into_iter().cycle();
-    until(async || {
+    eventually("the lease expires", async || {
         send(nodes[0].post("/v1/cluster/transfer", &json!({ "to": leaders.next() }))).await;
         // The length of a term.
         tokio::time::sleep(Duration::from_millis(300)).await;

@@ -27,6 +27,7 @@ mod maintenance;
 mod members;
 mod model;
 mod patch;
+mod process;
 mod quorum_loss;
 mod ready;
 mod restore;

@@ -5,8 +5,9 @@ use std::time::Duration;
 use client::coordinator::{Coordinator, WatchItem};
 use reqwest::RequestBuilder;
 use serde_json::json;
+use testkit::eventually;
 
-use crate::cluster_fixture::{Node, send, three_nodes, until};
+use crate::cluster_fixture::{Node, send, three_nodes};
 use crate::stream::Lines;
 
 const ETCD_ERROR: &str = r#""message":"etcdserver: no leader""#;
@@ -44,7 +45,10 @@ async fn streams_and_waits_end_with_no_leader_unless_etcd_client_did_not_ask() {
     ];
     let tasks = tokio_util::task::TaskTracker::new();
     let waits = waits.map(|(request, expected)| (tasks.spawn(send(request)), expected));
-    until(async || send(a.get("/metrics")).await.1.contains("places_waiting 2")).await;
+    eventually("two clients are waiting", async || {
+        send(a.get("/metrics")).await.1.contains("places_waiting 2")
+    })
+    .await;
 
     b.abort().await;
     c.abort().await;
@@ -71,7 +75,7 @@ async fn streams_and_waits_end_with_no_leader_unless_etcd_client_did_not_ask() {
     b.start().await;
     a.put("k").await;
     assert_eq!(plain.message().await["events"][0]["kv"]["key"], "aw==");
-    until(async || send(has_leader(range())).await.0 == 200).await;
+    eventually("there is a leader", async || send(has_leader(range())).await.0 == 200).await;
     while !matches!(typed.next().await.unwrap(), WatchItem::Put(_)) {}
     a.abort().await;
 }
@@ -84,7 +88,7 @@ async fn restarted_survivor_serves_its_keys_and_only_stale_backups() {
     let hint = || std::fs::read(&hint_file).unwrap_or_default();
     let before = hint();
     a.put("second").await;
-    until(async || hint() != before).await;
+    eventually("the hint changes", async || hint() != before).await;
     for node in [&mut b, &mut c, &mut a] {
         node.abort().await;
     }

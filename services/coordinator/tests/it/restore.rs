@@ -5,9 +5,10 @@ use std::path::Path;
 
 use raft_node::InitialState;
 use serde_json::{Value, json};
+use testkit::eventually;
 
-use crate::cluster_fixture::{Node, peers, send, start_all, until};
-use crate::etcd_flags;
+use crate::cluster_fixture::{Node, peers, send, start_all};
+use crate::process;
 use crate::server::Server;
 use crate::stream::Lines;
 
@@ -21,7 +22,7 @@ async fn save_backup(dir: &Path) -> Server {
 
 /// Returns whether `restore` succeeded, and what it printed.
 fn restore(dir: &Path, data_dir: &Path, arguments: &[&str]) -> (bool, String) {
-    let mut command = etcd_flags::command(dir);
+    let mut command = process::command(dir);
     command.args(["restore", "--from", "backup", "--data-dir"]).arg(data_dir).args(arguments);
     let output = command.output().unwrap();
     (output.status.success(), String::from_utf8(output.stderr).unwrap())
@@ -84,7 +85,10 @@ async fn node_restored_into_empty_volume_accepts_new_member() {
     assert!(is_ok && !text.contains("warning"), "{text}");
     start_all(&mut nodes[..1]).await;
     let add = json!({ "name": "b", "peer_url": nodes[1].peer_url() });
-    until(async || send(nodes[0].post("/v1/cluster/members", &add)).await.0 == 201).await;
+    eventually("the member is added", async || {
+        send(nodes[0].post("/v1/cluster/members", &add)).await.0 == 201
+    })
+    .await;
     nodes[1].config.cluster.members.initial_peers = peers(&nodes);
     nodes[1].config.cluster.members.initial_state = InitialState::Existing;
     start_all(&mut nodes[1..]).await;

@@ -1,11 +1,14 @@
 //! A really started coordinator on a free port, with a directory and a clock of its own.
 
+use std::time::Duration;
+
 use chassis::clock::Clock;
 use chassis::testing::{Running, try_start};
 use coordinator::Config;
 use reqwest::{Client, Method, RequestBuilder};
 use serde_json::Value;
 use tempfile::TempDir;
+use testkit::eventually_within;
 
 /// Where every test's clock starts.
 const START_MS: u64 = 1_700_000_000_000;
@@ -114,15 +117,9 @@ impl Server {
         self.call("POST", path, body.to_string()).await
     }
 
-    /// Repeats a question until the answer suits, for at most ten seconds.
-    pub(crate) async fn until(&self, path: &str, suits: impl Fn(&Answer) -> bool) -> Answer {
-        for _ in 0..400 {
-            let answer = self.get(path).await;
-            if suits(&answer) {
-                return answer;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(25)).await;
-        }
-        panic!("GET {path} never answered what was waited for")
+    /// Polls `GET path` for at most 10 seconds, and returns the first response that `matches`.
+    pub(crate) async fn until(&self, path: &str, matches: impl Fn(&Answer) -> bool) -> Answer {
+        let check = async || Some(self.get(path).await).filter(&matches);
+        eventually_within(Duration::from_secs(10), &format!("GET {path} matches"), check).await
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client::http::EventParser;
 use reqwest::{RequestBuilder, Response};
 use serde_json::Value;
 
@@ -43,17 +44,16 @@ impl Lines {
         value["result"].take()
     }
 
-    /// One server-sent event: id, name, data. Comments are skipped.
+    /// Reads one server-sent event.
     pub(crate) async fn event(&mut self) -> Event {
-        let mut event = Event::default();
+        // A new parser does not remember earlier ids, so tests see which events carry one.
+        let mut parser = EventParser::default();
         loop {
-            let line = self.next().await;
-            match line.split_once(": ") {
-                _ if line.is_empty() && !event.name.is_empty() => return event,
-                Some(("id", id)) => event.id = Some(id.parse().unwrap()),
-                Some(("event", name)) => event.name = name.to_owned(),
-                Some(("data", data)) => event.data = serde_json::from_str(data).unwrap(),
-                _ => {}
+            parser.push((self.next().await + "\n").as_bytes());
+            if let Some(event) = parser.take().unwrap() {
+                let id = (!event.id.is_empty()).then(|| event.id.parse().unwrap());
+                let data = serde_json::from_str(&event.data).unwrap();
+                return Event { id, name: event.event, data };
             }
         }
     }
@@ -69,7 +69,7 @@ impl Lines {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Event {
     pub(crate) id: Option<u64>,
     pub(crate) name: String,

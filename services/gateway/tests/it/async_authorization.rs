@@ -6,9 +6,10 @@ use chassis::testing::{Running, token_entry};
 use gateway::Config;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testkit::eventually;
 
 use crate::async_calls::Queues;
-use crate::support::{Backend, Reply, eventually, gateway_with, http};
+use crate::support::{Backend, Reply, gateway_with, http};
 
 /// A gateway with a service token, and a replica that returns the credentials of each request.
 struct Fixture {

@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex};
 use client::webhook::sign;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use testkit::eventually;
 
 use crate::span_details::Traced;
 use crate::support::backend::Seen;
-use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http, problem};
+use crate::support::{Backend, Reply, gateway, gateway_with, http, problem};
 
 /// As much of a broker as calls need: queues that hand out each message once.
 #[derive(Default)]

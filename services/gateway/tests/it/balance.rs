@@ -6,12 +6,12 @@ use std::time::Duration;
 use api::gateway::{BreakerState, EndpointHealth};
 use gateway::Endpoints;
 use serde_json::json;
+use testkit::{FakeEtcd, eventually};
 use tokio::sync::Notify;
 
 use crate::routes::{get, put, shop};
 use crate::support::backend::{response, spawn};
-use crate::support::etcd::Etcd;
-use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http, upstream};
+use crate::support::{Backend, Reply, gateway, gateway_with, http, upstream};
 
 /// Answers each request after 20 ms.
 async fn steady() -> Backend {
@@ -108,7 +108,7 @@ async fn when_most_are_unwell_all_of_them_share_the_load() {
 
 #[tokio::test]
 async fn instances_whose_registration_fails_are_used_when_most_do() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let register = |number: u16, status: &str| {
         let value = json!({"address": "127.0.0.1", "port": 1 + number, "status": status});
         etcd.put(&format!("quartet/services/broker/broker-{number}"), &value.to_string());
@@ -190,7 +190,7 @@ async fn a_route_says_when_its_breakers_open() {
 
 #[tokio::test]
 async fn breakers_of_a_service_belong_to_no_route() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let gateway = crate::discovery::gateway(&etcd).await;
     let route = json!({
         "match": {"path_prefix": "/x"}, "service": "x", "policy": {"breaker": {"min_volume": 5}},

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use api::gateway::EndpointHealth;
 use futures_util::StreamExt;
+use testkit::eventually;
 use tokio::sync::Notify;
 
 use crate::support::backend::response;
 use crate::support::raw::{Raw, status};
-use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http, problem, upstream};
+use crate::support::{Backend, Reply, gateway, gateway_with, http, problem, upstream};
 
 #[tokio::test]
 async fn b2_each_piece_of_a_stream_arrives_when_it_was_sent() {

@@ -3,10 +3,10 @@
 use api::gateway::EndpointHealth;
 use chassis::testing::Running;
 use gateway::Config;
+use testkit::{FakeEtcd, eventually};
 
 use crate::discovery;
-use crate::support::etcd::Etcd;
-use crate::support::{self, Backend, eventually, http, upstream};
+use crate::support::{self, Backend, http, upstream};
 
 async fn node(cluster: &'static str) -> Backend {
     let backend = Backend::always(cluster).await;
@@ -51,7 +51,7 @@ async fn static_endpoints_of_two_clusters_serve_only_the_first() {
 
 #[tokio::test]
 async fn manually_registered_node_of_another_cluster_gets_no_traffic() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let (incumbent, strays) = (node("one").await, [node("two").await, node("two").await]);
     etcd.register("broker", "z", &incumbent.url);
     let gateway = discovery::gateway(&etcd).await;
@@ -65,7 +65,7 @@ async fn manually_registered_node_of_another_cluster_gets_no_traffic() {
 
 #[tokio::test]
 async fn recorded_cluster_without_endpoints_is_not_replaced_until_record_changes() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let record = |id| format!(r#"{{"clusters":[{{"identity":{{"cluster_id":"{id}"}}}}]}}"#);
     let stray = node("two").await;
     etcd.put("quartet/clusters/broker", &record("one"));
@@ -79,7 +79,7 @@ async fn recorded_cluster_without_endpoints_is_not_replaced_until_record_changes
 
 #[tokio::test]
 async fn lost_coordinator_is_reported_as_stale_while_gateway_keeps_serving() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let backend = node("one").await;
     etcd.register("broker", "a", &backend.url);
     let gateway = discovery::gateway(&etcd).await;

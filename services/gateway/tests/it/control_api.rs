@@ -3,10 +3,10 @@
 use api::gateway::{MethodList, RouteList, RpcResponse, RpcStatus};
 use chassis::testing::Running;
 use gateway::Config;
+use testkit::{FakeEtcd, eventually};
 
 use crate::discovery;
-use crate::support::etcd::Etcd;
-use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http, problem};
+use crate::support::{Backend, Reply, gateway, gateway_with, http, problem};
 
 async fn send(
     gateway: &Running<Config>,
@@ -217,7 +217,7 @@ async fn a_service_that_knows_no_problems_is_not_said_to_be_broken() {
 
 #[tokio::test]
 async fn a_registered_method_is_durable_shared_and_removable() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let backend = Backend::start(|_| json(200, r#"{"price": 1.50}"#)).await;
     etcd.register("pricing", "pricing-1", &backend.url);
     let (one, two) = (discovery::gateway(&etcd).await, discovery::gateway(&etcd).await);
@@ -255,7 +255,7 @@ async fn a_registered_method_is_durable_shared_and_removable() {
 
 #[tokio::test]
 async fn methods_and_routes_that_cannot_be_are_refused() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
     let long = "n".repeat(129);
     for (path, body, status) in [
@@ -296,7 +296,7 @@ async fn without_a_coordinator_nothing_can_be_registered() {
 
 #[tokio::test]
 async fn routes_take_effect_at_once_and_end_at_once() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let (shop, own) = (Backend::always("shop").await, Backend::always("own").await);
     etcd.register("shop", "shop-1", &shop.url);
     let gateway = discovery::gateway(&etcd).await;
@@ -329,7 +329,7 @@ async fn routes_take_effect_at_once_and_end_at_once() {
 
 #[tokio::test]
 async fn a_route_to_the_gateway_itself_does_not_go_round_forever() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
     let route = format!(r#"{{"match":{{"path_prefix":"/loop"}},"endpoints":["{}"]}}"#, gateway.url);
     assert_eq!(send(&gateway, "PUT", "/v1/routes/loop", &route).await.status(), 201);
@@ -399,7 +399,7 @@ async fn a_batch_is_answered_in_its_order() {
 
 #[tokio::test]
 async fn data_that_does_not_fit_its_schema_reaches_nobody() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let pricing = Backend::always("1").await;
     etcd.register("pricing", "one", &pricing.url);
     let gateway = discovery::gateway(&etcd).await;

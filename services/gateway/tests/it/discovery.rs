@@ -5,11 +5,11 @@ use std::path::Path;
 
 use chassis::testing::Running;
 use gateway::Config;
+use testkit::{FakeEtcd, eventually};
 
-use crate::support::etcd::Etcd;
-use crate::support::{Backend, PATIENCE, Reply, eventually, http, problem, upstream};
+use crate::support::{Backend, PATIENCE, Reply, http, problem, upstream};
 
-pub(crate) async fn gateway(etcd: &Etcd) -> Running<Config> {
+pub(crate) async fn gateway(etcd: &FakeEtcd) -> Running<Config> {
     let mut config = Config::default();
     config.base.coordinator.endpoints = vec![etcd.url.clone()];
     config.base.data_dir = std::path::PathBuf::new();
@@ -29,7 +29,7 @@ async fn get(gateway: &Running<Config>, path: &str) -> (u16, String) {
 
 #[tokio::test]
 async fn instances_are_called_as_soon_as_they_register_and_until_they_leave() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let (one, two) = (Backend::always("one").await, Backend::always("two").await);
     etcd.register("broker", "broker-1", &one.url);
     let gateway = gateway(&etcd).await;
@@ -70,7 +70,7 @@ async fn instances_are_called_as_soon_as_they_register_and_until_they_leave() {
 
 #[tokio::test]
 async fn instances_of_its_own_zone_are_called_while_they_are_there() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let (near, far) = (Backend::always("near").await, Backend::always("far").await);
     for (name, backend) in [("near", &near), ("far", &far)] {
         let port = backend.address.port();
@@ -99,7 +99,7 @@ async fn instances_of_its_own_zone_are_called_while_they_are_there() {
 
 #[tokio::test]
 async fn an_instance_that_registers_again_is_not_held_to_its_past() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let broken = Backend::start(|_| Reply::status("503 Service Unavailable", "")).await;
     let address = broken.address;
     let mut config = Config::default();
@@ -131,7 +131,7 @@ async fn an_instance_that_registers_again_is_not_held_to_its_past() {
 
 #[tokio::test]
 async fn without_its_coordinator_a_gateway_goes_on_with_what_it_knows() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let backend = Backend::always("ok").await;
     etcd.register("broker", "broker-1", &backend.url);
     etcd.put(
@@ -210,7 +210,7 @@ async fn in_directory(etcd: &str, directory: &Path, backend: &Backend) -> Runnin
 #[tokio::test]
 async fn a_gateway_that_starts_without_the_coordinator_goes_on_with_what_it_knew() {
     let directory = tempfile::tempdir().unwrap();
-    let (etcd, backend) = (Etcd::start().await, Backend::always("ok").await);
+    let (etcd, backend) = (FakeEtcd::start().await, Backend::always("ok").await);
     etcd.register("broker", "broker-1", &backend.url);
     etcd.put("quartet/methods/list", r#"{"service":"broker","path":"/x"}"#);
     etcd.put("quartet/routes/shop", r#"{"match":{"path_prefix":"/shop"},"service":"broker"}"#);

@@ -16,13 +16,14 @@ use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::SendRequest;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use testkit::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Barrier, mpsc};
 
 use crate::support::backend::spawn;
 use crate::support::raw::{Raw, status};
-use crate::support::{Backend, eventually, gateway_with, http, http2, upstream};
+use crate::support::{Backend, gateway_with, http, http2, upstream};
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 

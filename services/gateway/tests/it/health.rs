@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use api::gateway::{AvailabilityList, AvailabilityView, EndpointHealth};
 use chassis::testing::Running;
 use gateway::Config;
+use testkit::eventually;
 
-use crate::support::{Backend, Reply, eventually, gateway_with, http, upstream};
+use crate::support::{Backend, Reply, gateway_with, http, upstream};
 
 async fn availability(gateway: &Running<Config>) -> Option<AvailabilityView> {
     let answer = http().get(format!("{}/v1/availability", gateway.url)).send().await.unwrap();

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use chassis::testing::Running;
 use gateway::Config;
 use serde_json::{Value, json};
+use testkit::eventually;
 use tokio::sync::Notify;
 
 use crate::support::backend::response;
 use crate::support::raw::{Raw, exchange, get, status};
-use crate::support::{Backend, Reply, eventually, gateway_with, http, http2};
+use crate::support::{Backend, Reply, gateway_with, http, http2};
 
 /// A gateway with an access log and these routes, in TOML. It trusts what we say of others.
 async fn gateway(backend: &Backend, routes: &str) -> (Running<Config>, tempfile::TempDir) {

@@ -8,10 +8,11 @@ use serde_json::Value;
 use telemetry::metrics::Format;
 use telemetry::testing::{RecordedSpan, record};
 use telemetry::trace::TraceContext;
+use testkit::eventually;
 use tokio::sync::Notify;
 
 use crate::support::raw::{Raw, exchange, get, status};
-use crate::support::{Backend, Reply, eventually, gateway_with, http2};
+use crate::support::{Backend, Reply, gateway_with, http2};
 
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\npart\r\n";
 

@@ -5,9 +5,9 @@ use futures_util::future::join_all;
 use gateway::Config;
 use http::Method;
 use serde_json::{Value, json};
+use testkit::{FakeEtcd, eventually};
 
 use crate::discovery::gateway;
-use crate::support::etcd::Etcd;
 use crate::support::{Backend, http};
 
 const ROUTE: &str = "/v1/routes/shop";
@@ -27,13 +27,13 @@ fn route() -> Value {
     })
 }
 
-fn stored(etcd: &Etcd) -> Value {
+fn stored(etcd: &FakeEtcd) -> Value {
     serde_json::from_str(&etcd.get("quartet/routes/shop").unwrap()).unwrap()
 }
 
 #[tokio::test]
 async fn route_patch_keeps_other_fields_and_put_replaces() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let gateway = gateway(&etcd).await;
     let (_, mut expected) = send(&gateway, Method::PUT, ROUTE, route()).await;
     let patch = json!({"policy": {"timeout_ms": 2000, "hedge": null}});
@@ -47,7 +47,7 @@ async fn route_patch_keeps_other_fields_and_put_replaces() {
 
 #[tokio::test]
 async fn method_patch_keeps_other_fields() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let gateway = gateway(&etcd).await;
     let (path, patch) = ("/v1/methods/price", json!({"timeout_ms": 500}));
     let (status, problem) = send(&gateway, Method::PATCH, path, patch.clone()).await;
@@ -61,7 +61,7 @@ async fn method_patch_keeps_other_fields() {
 
 #[tokio::test]
 async fn invalid_patch_names_field_and_changes_nothing() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let gateway = gateway(&etcd).await;
     assert_eq!(send(&gateway, Method::PATCH, ROUTE, route()).await.0, 404);
     send(&gateway, Method::PUT, ROUTE, route()).await;
@@ -81,7 +81,7 @@ async fn invalid_patch_names_field_and_changes_nothing() {
 
 #[tokio::test]
 async fn concurrent_patches_on_two_gateways_all_take_effect() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let gateways = [gateway(&etcd).await, gateway(&etcd).await];
     send(&gateways[0], Method::PUT, ROUTE, route()).await;
     let patches = (0..12).map(|n| {
@@ -96,7 +96,7 @@ async fn concurrent_patches_on_two_gateways_all_take_effect() {
 
 #[tokio::test]
 async fn patch_keeps_fields_of_newer_versions() {
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let gateway = gateway(&etcd).await;
     let mut newer = route();
     newer["policy"]["new_field"] = json!(7);
@@ -108,14 +108,14 @@ async fn patch_keeps_fields_of_newer_versions() {
 
 #[tokio::test]
 async fn proxied_patch_passes_cors_and_reaches_upstream() {
-    let (etcd, backend) = (Etcd::start().await, Backend::always("{}").await);
+    let (etcd, backend) = (FakeEtcd::start().await, Backend::always("{}").await);
     let gateway = gateway(&etcd).await;
     let route = json!({
         "match": {"path_prefix": "/shop", "methods": ["PATCH"]}, "endpoints": [backend.url],
         "cors": {"origins": ["https://a.example"]},
     });
     send(&gateway, Method::PUT, ROUTE, route).await;
-    let allowed = crate::support::eventually("the route is active", async || {
+    let allowed = eventually("the route is active", async || {
         let preflight = http()
             .request(Method::OPTIONS, format!("{}/shop/1", gateway.url))
             .header("origin", "https://a.example")

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use api::gateway::{BreakerState, EndpointHealth};
 use serde_json::json;
+use testkit::eventually;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Notify;
 
 use crate::routes::{get, shop};
-use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http, problem, upstream};
+use crate::support::{Backend, Reply, gateway, gateway_with, http, problem, upstream};
 
 /// An address at which nobody listens.
 async fn dead() -> Backend {

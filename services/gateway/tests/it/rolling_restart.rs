@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use chassis::testing::Running;
 use futures_util::future::join_all;
 use gateway::Config;
+use testkit::eventually;
 
-use crate::support::{Backend, eventually, gateway_with, http};
+use crate::support::{Backend, gateway_with, http};
 
 /// As long as balancers have to notice that a gateway is about to end.
 const NOTICE_MS: u64 = 1000;

@@ -7,17 +7,17 @@ use chassis::testing::Running;
 use gateway::Config;
 use http::StatusCode;
 use serde_json::{Value, json};
+use testkit::{FakeEtcd, eventually};
 use tokio::sync::Notify;
 
 use crate::discovery;
 use crate::span_details::Traced;
-use crate::support::etcd::Etcd;
 use crate::support::raw::{self, exchange};
-use crate::support::{Backend, Reply, eventually, gateway_with, http, problem, upstream};
+use crate::support::{Backend, Reply, gateway_with, http, problem, upstream};
 
 /// A gateway with one route for `/shop` to `backend`, changed by `spec`.
-pub(crate) async fn shop(backend: &Backend, spec: Value) -> (Etcd, Running<Config>) {
-    let etcd = Etcd::start().await;
+pub(crate) async fn shop(backend: &Backend, spec: Value) -> (FakeEtcd, Running<Config>) {
+    let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
     put(&gateway, "shop", backend, spec).await;
     (etcd, gateway)

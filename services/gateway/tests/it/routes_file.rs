@@ -4,8 +4,9 @@ use std::path::Path;
 
 use chassis::testing::Running;
 use gateway::Config;
+use testkit::eventually;
 
-use crate::support::{Backend, eventually, gateway_with, http, problem};
+use crate::support::{Backend, gateway_with, http, problem};
 
 fn write(path: &Path, prefix: &str, backend: &Backend) {
     let text = format!(

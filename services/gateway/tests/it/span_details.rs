@@ -6,9 +6,10 @@ use reqwest::RequestBuilder;
 use serde_json::json;
 use telemetry::testing::{RecordedSpan, record};
 use telemetry::trace::TraceContext;
+use testkit::eventually;
 
 use crate::routes::{get, shop};
-use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http};
+use crate::support::{Backend, Reply, gateway, gateway_with, http};
 
 /// A response body and the spans of its request, in the order in which they ended.
 pub(crate) struct Traced {

@@ -3,10 +3,10 @@
 use chassis::testing::Running;
 use gateway::Config;
 use serde_json::{Value, json};
+use testkit::{FakeEtcd, eventually};
 
 use crate::discovery;
-use crate::support::etcd::Etcd;
-use crate::support::{Backend, eventually, http};
+use crate::support::{Backend, http};
 
 async fn status(gateway: &Running<Config>, path: &str) -> u16 {
     http().get(format!("{}{path}", gateway.url)).send().await.unwrap().status().as_u16()
@@ -24,7 +24,7 @@ fn route(backend: &Backend) -> Value {
 #[tokio::test]
 async fn a_route_that_cannot_be_used_leaves_the_last_good_one() {
     let backend = Backend::always("ok").await;
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
     etcd.put("quartet/routes/shop", &route(&backend).to_string());
     let serves = async || (status(&gateway, "/shop").await == 200).then_some(());
@@ -64,7 +64,7 @@ async fn a_route_that_cannot_be_used_leaves_the_last_good_one() {
 #[tokio::test]
 async fn what_a_newer_gateway_adds_is_left_out() {
     let backend = Backend::always("7").await;
-    let etcd = Etcd::start().await;
+    let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
     let mut newer = route(&backend);
     newer["new_field"] = json!(true);

@@ -2,8 +2,9 @@
 
 use telemetry::metrics::Format;
 use telemetry::trace::{TraceContext, TraceId};
+use testkit::eventually;
 
-use crate::support::{Backend, Reply, eventually, gateway, http};
+use crate::support::{Backend, Reply, gateway, http};
 
 #[tokio::test]
 async fn every_attempt_is_a_span_between_the_server_and_the_upstream() {

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use chassis::testing::Running;
 use gateway::{Config, Endpoints};
 use serde_json::json;
+use testkit::{FakeEtcd, eventually};
 
-use crate::support::etcd::Etcd;
-use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http, upstream};
+use crate::support::{Backend, Reply, gateway, gateway_with, http, upstream};
 
 /// Returns the text of a page without its markup.
 pub(crate) async fn text(gateway: &Running<Config>, path: &str) -> String {
@@ -83,7 +83,7 @@ async fn removed_coordinator_that_is_still_configured_is_warning_and_not_node() 
     assert!(page.contains("Healthy, with warnings 2 of 2 nodes healthy"), "{page}");
 }
 
-async fn gateway_in(directory: &Path, etcd: &Etcd) -> Running<Config> {
+async fn gateway_in(directory: &Path, etcd: &FakeEtcd) -> Running<Config> {
     let mut config = Config::default();
     config.base.coordinator.endpoints = vec![etcd.url.clone()];
     config.base.data_dir = directory.to_owned();
@@ -92,7 +92,7 @@ async fn gateway_in(directory: &Path, etcd: &Etcd) -> Running<Config> {
 
 #[tokio::test]
 async fn dead_service_is_shown_after_gateway_restart_until_forgotten() {
-    let (etcd, directory) = (Etcd::start().await, tempfile::tempdir().unwrap());
+    let (etcd, directory) = (FakeEtcd::start().await, tempfile::tempdir().unwrap());
     let backend = leader(Arc::new(AtomicBool::new(true))).await;
     etcd.register("broker", "broker-2", &backend.url);
     let first = gateway_in(directory.path(), &etcd).await;

@@ -2,9 +2,9 @@
 
 use gateway::Endpoints;
 use serde_json::json;
+use testkit::{FakeEtcd, eventually};
 
-use crate::support::etcd::Etcd;
-use crate::support::{Backend, Reply, eventually, gateway, gateway_with, http};
+use crate::support::{Backend, Reply, gateway, gateway_with, http};
 use crate::ui_health::text;
 
 /// A topic with 30 messages in each of two partitions, published alternately.
@@ -92,7 +92,7 @@ async fn coordinator_pages_escape_keys_hide_secrets_and_find_locks() {
 
 #[tokio::test]
 async fn routes_are_in_matching_order_with_endpoint_state_and_without_header_values() {
-    let (etcd, backend) = (Etcd::start().await, Backend::always("").await);
+    let (etcd, backend) = (FakeEtcd::start().await, Backend::always("").await);
     etcd.register("shop", "shop-1", &backend.url);
     let wide = json!({ "match": { "path_prefix": "/a" }, "service": "shop" });
     let narrow = json!({ "match": { "path_prefix": "/a/b", "headers": { "x-key": "hunter2" } }, "service": "gone" });

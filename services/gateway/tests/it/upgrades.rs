@@ -1,7 +1,9 @@
 //! Rows U1 to U3: a tunnel begins when both sides have agreed on it.
 
+use testkit::eventually;
+
 use crate::support::raw::{Raw, get, status};
-use crate::support::{Backend, Reply, eventually, gateway, gateway_with, upstream};
+use crate::support::{Backend, Reply, gateway, gateway_with, upstream};
 
 const UPGRADE: &str = "GET /broker/ws HTTP/1.1\r\nhost: gw.test\r\nconnection: keep-alive, Upgrade\r\n\
                        upgrade: websocket\r\nsec-websocket-key: x\r\n\r\n";

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use reqwest::StatusCode;
+use testkit::Link;
 
-use crate::cluster_fixture::{Cluster, Link};
+use crate::cluster_fixture::Cluster;
 use crate::sessions::elected;
 use crate::support::{Answer, http, send};
 
@@ -23,7 +24,7 @@ async fn assert_rejected(cluster: &Cluster, node: usize) {
 async fn lagging_follower_snapshot_contains_every_acknowledged_write() {
     let mut cluster = Cluster::start(3, |_| ()).await;
     cluster.kill(2).await;
-    cluster.detour(2, 0, Link::Late(Duration::from_millis(100))).await;
+    cluster.detour(2, 0, Link::SlowResponses(Duration::from_millis(100))).await;
     cluster.run(2).await;
     cluster.ready(2).await;
     for key in ["a", "b", "c"] {

@@ -1,8 +1,9 @@
 //! Catching up over a bad link, while everybody else goes on.
 
 use reqwest::StatusCode;
+use testkit::{Link, eventually};
 
-use crate::cluster_fixture::{Cluster, Link, until};
+use crate::cluster_fixture::Cluster;
 use crate::support::{http, send};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -19,15 +20,15 @@ async fn a_slow_replica_holds_up_no_writer_and_needs_one_snapshot() {
     }
     cluster.kill(2).await;
     std::fs::remove_dir_all(cluster.dir(2)).unwrap();
-    until("compacted", async || {
+    eventually("compacted", async || {
         put(&cluster, "more".into()).await;
         cluster.status(0).await["first_index"].as_u64().unwrap() > 1
     })
     .await;
     // Six megabytes take twelve seconds, of which most are spent in buffers on the way.
-    cluster.detour(2, 0, Link::Slow(500)).await;
+    cluster.detour(2, 0, Link::Throttled(500)).await;
     cluster.run(2).await;
-    until("joined", async || {
+    eventually("joined", async || {
         put(&cluster, "meanwhile".into()).await;
         cluster.status(2).await["resyncs"]["snapshot"] != 0
     })
@@ -38,7 +39,7 @@ async fn a_slow_replica_holds_up_no_writer_and_needs_one_snapshot() {
     cluster.ready(2).await;
     let last = cluster.put(0, "last", "1").await;
     let url = cluster.url(2, "/v1/kv/last");
-    until("caught up", async || {
+    eventually("caught up", async || {
         let read = http().get(&url).header("x-session", last.header("x-session"));
         send(read).await.status == StatusCode::OK
     })

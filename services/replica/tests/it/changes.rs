@@ -6,8 +6,8 @@ use std::time::Duration;
 use api::replica::Position;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
+use testkit::eventually;
 
-use crate::cluster_fixture::until;
 use crate::sessions::{elected, promote};
 use crate::streams::events;
 use crate::support::{alone, config, http, send};
@@ -151,7 +151,7 @@ async fn who_comes_too_late_loads_a_snapshot_and_misses_nothing() {
         status["first_index"].as_u64().unwrap()
     };
     let changes = format!("{}/v1/changes", node.url);
-    until("compacted", async || {
+    eventually("compacted", async || {
         put("a", "x".repeat(500_000)).await;
         first().await > 1
     })
@@ -172,7 +172,7 @@ async fn who_comes_too_late_loads_a_snapshot_and_misses_nothing() {
         put(&format!("b/{}", i % 7), format!("{i}/{}", "x".repeat(200_000))).await;
     }
     send(http().delete(format!("{}/v1/kv/a", node.url))).await;
-    until("engine and log synced", async || {
+    eventually("engine and log synced", async || {
         let status = send(http().get(format!("{}/v1/replication", node.url))).await.json();
         status["applied_index"] == status["durable_index"]
     })

@@ -1,126 +1,17 @@
 //! Several nodes of one group, connected through relays that a test can pause and cut.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use chassis::clock::Clock;
 use chassis::testing::Running;
 use replica::{Config, Member, Role};
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
-use tokio_util::task::TaskTracker;
+use testkit::{Link, Relay, eventually};
+use tokio::net::TcpListener;
 
 use crate::support::{Answer, http, send};
-
-/// What a relay does with what it carries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Link {
-    Open,
-    /// Bytes wait; nobody is told.
-    Paused,
-    /// The node speaks and does not hear: bytes on their way to it wait.
-    Deaf,
-    /// Connections break and new ones are refused.
-    Cut,
-    /// So many kibibytes a second, each way of each connection.
-    Slow(u32),
-    /// The node hears at once, and what it says comes so much later: as if its disk were busy.
-    Late(Duration),
-}
-
-/// A known address in front of a node whose own is only known once it runs.
-pub(crate) struct Relay {
-    pub(crate) url: String,
-    link: watch::Sender<Link>,
-    target: Arc<Mutex<Option<SocketAddr>>>,
-}
-
-impl Relay {
-    async fn new() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
-        let (link, mode) = watch::channel(Link::Open);
-        let target = Arc::new(Mutex::new(None));
-        let to = Arc::clone(&target);
-        let tasks = TaskTracker::new();
-        let connections = tasks.clone();
-        tasks.spawn(async move {
-            while let Ok((socket, _)) = listener.accept().await {
-                let target = *to.lock().expect("nobody panics with it");
-                let mode = mode.clone();
-                connections.spawn(async move {
-                    if let Some(target) = target {
-                        carry(socket, target, mode).await;
-                    }
-                });
-            }
-        });
-        Self { url, link, target }
-    }
-
-    pub(crate) fn set(&self, link: Link) {
-        self.link.send_replace(link);
-    }
-
-    fn point_to(&self, url: Option<&str>) {
-        let address = url.map(|url| {
-            url.trim_start_matches("http://").parse().expect("the URL of a server under test")
-        });
-        *self.target.lock().expect("nobody panics with it") = address;
-    }
-}
-
-async fn carry(from: TcpStream, target: SocketAddr, mut mode: watch::Receiver<Link>) {
-    if *mode.borrow() == Link::Cut {
-        return;
-    }
-    let Ok(to) = TcpStream::connect(target).await else { return };
-    let ((from_read, from_write), (to_read, to_write)) = (from.into_split(), to.into_split());
-    tokio::select! {
-        () = pump(from_read, to_write, mode.clone(), Way::ToNode) => (),
-        () = pump(to_read, from_write, mode.clone(), Way::FromNode) => (),
-        _ = mode.wait_for(|mode| *mode == Link::Cut) => (),
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
-    ToNode,
-    FromNode,
-}
-
-async fn pump(
-    mut from: tokio::net::tcp::OwnedReadHalf,
-    mut to: tokio::net::tcp::OwnedWriteHalf,
-    mut mode: watch::Receiver<Link>,
-    way: Way,
-) {
-    let waits = |link: Link| link == Link::Paused || (link, way) == (Link::Deaf, Way::ToNode);
-    let mut buffer = vec![0; 64 * 1024];
-    while let Ok(count @ 1..) = from.read(&mut buffer).await {
-        let delay = match mode.wait_for(|mode| !waits(*mode)).await.as_deref() {
-            Ok(Link::Slow(kibibytes)) => {
-                Some(Duration::from_secs(count as u64) / (1024 * kibibytes))
-            }
-            Ok(Link::Late(delay)) if way == Way::FromNode => Some(*delay),
-            // What was held back does not arrive after all.
-            Ok(Link::Cut) => return,
-            _ => None,
-        };
-        if let Some(delay) = delay {
-            tokio::time::sleep(delay).await;
-        }
-        if to.write_all(&buffer[..count]).await.is_err() {
-            return;
-        }
-    }
-}
 
 /// Three nodes (or another number); the first is the primary.
 pub(crate) struct Cluster {
@@ -187,8 +78,8 @@ impl Cluster {
 
     async fn add(&mut self) {
         self.dirs.push(tempfile::tempdir().expect("a directory of our own"));
-        self.public.push(Relay::new().await);
-        self.peer.push(Relay::new().await);
+        self.public.push(Relay::start(None).await);
+        self.peer.push(Relay::start(None).await);
         self.clocks.push(Clock::shifted());
         self.nodes.push(None);
     }
@@ -205,7 +96,7 @@ impl Cluster {
 
     /// From its next start on, `from` reaches `to` by a link of its own.
     pub(crate) async fn detour(&mut self, from: usize, to: usize, link: Link) {
-        let relay = Relay::new().await;
+        let relay = Relay::start(None).await;
         relay.set(link);
         relay.point_to(self.nodes[to].as_ref().map(|node| node.peer_url.as_str()));
         self.detours.insert((from, to), relay);
@@ -303,7 +194,7 @@ impl Cluster {
 
     /// Waits until `fault` in the node's status contains `text`, and checks that it is not ready.
     pub(crate) async fn faulted(&self, node: usize, text: &str) {
-        until(text, async || {
+        eventually(text, async || {
             self.status(node).await["fault"].as_str().is_some_and(|fault| fault.contains(text))
         })
         .await;
@@ -312,7 +203,7 @@ impl Cluster {
     }
 
     pub(crate) async fn ready(&self, node: usize) {
-        until("ready", async || {
+        eventually("ready", async || {
             let ready = send(http().get(self.url(node, "/readyz"))).await;
             ready.status.is_success()
         })
@@ -328,16 +219,11 @@ impl Cluster {
             if self.nodes[node].is_some() {
                 let path = format!("/v1/digest?at={at}");
                 // It waits for the position, but not for as long as a busy machine may need.
-                let mut digest = None;
-                until("it has all of the log", async || {
-                    let answer = send(http().get(self.url(node, &path))).await;
-                    let is_there = answer.status == 200;
-                    digest = Some(answer);
-                    is_there
+                let digest = eventually("the node has applied the whole log", async || {
+                    let response = send(http().get(self.url(node, &path))).await;
+                    (response.status == 200).then(|| response.json())
                 })
                 .await;
-                let digest = digest.expect("it was asked");
-                let digest = digest.json();
                 digests.push((digest["digest"].clone(), digest["history"].clone()));
             }
         }
@@ -347,15 +233,4 @@ impl Cluster {
 
 fn name(node: usize) -> String {
     format!("replica-{}", node + 1)
-}
-
-/// Asks until it holds, for a bounded time.
-pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let asked = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let bounded = tokio::time::timeout(Duration::from_secs(30), asked).await;
-    bounded.unwrap_or_else(|_| panic!("not {what} in 30 s"));
 }

@@ -3,10 +3,11 @@
 use chassis::clock::Clock;
 use replica::{Config, Role};
 use reqwest::StatusCode;
+use testkit::{copy_dir, eventually};
 
-use crate::cluster_fixture::{Cluster, until};
+use crate::cluster_fixture::Cluster;
 use crate::sessions::{elected, promote};
-use crate::support::{alone, config, copy_dir, http, replace_dir, send};
+use crate::support::{alone, config, http, replace_dir, send};
 
 async fn start_error(config: Config) -> String {
     match chassis::testing::try_start(config, Clock::system(), replica::start).await {
@@ -22,7 +23,7 @@ async fn written_pair() -> Cluster {
     // A new node records the identity of its group in the background.
     for node in 0..2 {
         let manifest = || storage::data_dir::Manifest::load(&cluster.dir(node)).unwrap().unwrap();
-        until("recorded", async || manifest().cluster.is_some()).await;
+        eventually("recorded", async || manifest().cluster.is_some()).await;
     }
     cluster.kill(1).await;
     cluster.kill(0).await;
@@ -112,7 +113,7 @@ async fn old_copy_of_directory_does_not_help_elect_outdated_member() {
         assert!(!rejected.status.is_success(), "{rejected:?}");
     }
     cluster.run(old).await;
-    until("readable", async || {
+    eventually("readable", async || {
         cluster.get(copied, "precious?consistency=strong").await.status == StatusCode::OK
     })
     .await;
@@ -153,7 +154,7 @@ async fn second_process_with_member_name_is_rejected() {
     let duplicate = chassis::testing::start(duplicate, replica::start).await;
     let status =
         async || send(http().get(format!("{}/v1/replication", duplicate.url))).await.json();
-    until("rejected", async || {
+    eventually("rejected", async || {
         status().await["fault"].as_str().is_some_and(|it| it.contains("duplicate node name"))
     })
     .await;

@@ -5,10 +5,11 @@ use std::path::Path;
 use replica::{Config, Failover};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
+use testkit::{Link, eventually};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::cluster_fixture::{Cluster, Link, until};
+use crate::cluster_fixture::Cluster;
 use crate::sessions::{elected, promote};
 use crate::support::{http, send};
 
@@ -18,7 +19,7 @@ async fn a_writer_that_leaves_makes_its_write_no_surer() {
     cluster.link(0, Link::Paused);
     let url = cluster.url(0, "/v1/kv/a");
     let put = TaskTracker::new().spawn(send(http().put(&url).body("1")));
-    until("on the primary's disk", async || send(http().get(&url)).await.status == 200).await;
+    eventually("on the primary's disk", async || send(http().get(&url)).await.status == 200).await;
     put.abort();
     assert!(put.await.is_err(), "no quorum has it");
     assert_eq!(send(http().get(&url)).await.header("x-committed"), "false");
@@ -28,14 +29,14 @@ async fn a_writer_that_leaves_makes_its_write_no_surer() {
     };
     assert_eq!(strong().await.code(), "unavailable");
     cluster.link(0, Link::Open);
-    until("confirmed", async || strong().await.status == StatusCode::OK).await;
+    eventually("confirmed", async || strong().await.status == StatusCode::OK).await;
     assert_eq!(strong().await.text(), "1", "then it is there for good");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_confirmation_that_does_not_arrive_is_none_and_a_repeat_writes_once() {
     let cluster = Cluster::start(3, |_| ()).await;
-    cluster.peer[0].set(Link::Deaf);
+    cluster.peer[0].set(Link::RequestsPaused);
     let put = async || {
         let put = http().put(cluster.url(0, "/v1/kv/a")).header("idempotency-key", "once");
         send(put.header("x-deadline-ms", "500").body("1")).await
@@ -43,13 +44,14 @@ async fn a_confirmation_that_does_not_arrive_is_none_and_a_repeat_writes_once() 
     let unknown = put().await;
     assert_eq!((unknown.code().as_str(), &unknown.json()["acked"]), ("indeterminate", &json!(1)));
     for node in [1, 2] {
-        until("on its disk", async || cluster.get(node, "a").await.status == StatusCode::OK).await;
+        eventually("on its disk", async || cluster.get(node, "a").await.status == StatusCode::OK)
+            .await;
     }
     cluster.peer[0].set(Link::Cut);
     let unknown = put().await;
     assert_eq!(unknown.json()["acked"], 1, "a broken connection confirms nothing: {unknown:?}");
     cluster.peer[0].set(Link::Open);
-    until("confirmed", async || put().await.status == StatusCode::OK).await;
+    eventually("confirmed", async || put().await.status == StatusCode::OK).await;
     let known = put().await;
     assert_eq!(known.header("x-session"), unknown.json()["position"], "the first is the only one");
     cluster.converged().await;
@@ -147,10 +149,10 @@ async fn a_disk_that_is_being_filled_makes_nobody_the_primary() {
     cluster.kill(filled).await;
     std::fs::remove_dir_all(cluster.dir(filled)).unwrap();
     // Ten megabytes take ten seconds.
-    cluster.peer[old].set(Link::Slow(1000));
+    cluster.peer[old].set(Link::Throttled(1000));
     cluster.run(filled).await;
     let has = async || cluster.status(filled).await["durable_index"].as_u64().unwrap();
-    until("it has some", async || has().await > 1).await;
+    eventually("it has some", async || has().await > 1).await;
     cluster.kill(old).await;
     cluster.set_detours(away, Link::Open);
     for node in [filled, away] {
@@ -160,7 +162,8 @@ async fn a_disk_that_is_being_filled_makes_nobody_the_primary() {
     }
     cluster.peer[old].set(Link::Open);
     cluster.run(old).await;
-    until("led", async || cluster.put(away, "after", "1").await.status == StatusCode::OK).await;
+    eventually("led", async || cluster.put(away, "after", "1").await.status == StatusCode::OK)
+        .await;
     let strong = send(http().get(cluster.url(filled, "/v1/kv/precious?consistency=strong"))).await;
     assert_eq!(strong.status, StatusCode::OK, "{strong:?}");
     cluster.converged().await;
@@ -192,7 +195,7 @@ async fn a_new_disk_makes_no_quorum_for_a_primary_that_it_has_deposed() {
     let put = http().put(cluster.url(old, "/v1/kv/b")).header("x-deadline-ms", "2000");
     let put = send(put.body("doomed")).await;
     assert_eq!(put.status, StatusCode::GATEWAY_TIMEOUT, "{put:?}");
-    until("saying whom it waits for", async || {
+    eventually("saying whom it waits for", async || {
         let ready = send(http().get(cluster.url(wiped, "/readyz?verbose"))).await;
         ready.text().contains("waiting for `replica-2`.")
     })
@@ -270,19 +273,20 @@ async fn a_copy_that_is_interrupted_is_begun_again_by_itself() {
     cluster.converged().await;
     cluster.kill(1).await;
     std::fs::remove_dir_all(cluster.dir(1)).unwrap();
-    until("compacted", async || {
+    eventually("compacted", async || {
         put(&cluster, "more").await;
         cluster.status(0).await["first_index"].as_u64().unwrap() > 1
     })
     .await;
     // Six megabytes would take six seconds.
-    cluster.peer[0].set(Link::Slow(1000));
+    cluster.peer[0].set(Link::Throttled(1000));
     cluster.run(1).await;
     for begun in 1..=3 {
-        until("begun", async || cluster.status(1).await["resyncs"]["snapshot"] == begun).await;
+        eventually("begun", async || cluster.status(1).await["resyncs"]["snapshot"] == begun).await;
         cluster.peer[0].set(Link::Cut);
-        until("noticed", async || cluster.status(1).await["primary"]["connected"] == false).await;
-        cluster.peer[0].set(if begun == 3 { Link::Open } else { Link::Slow(1000) });
+        eventually("noticed", async || cluster.status(1).await["primary"]["connected"] == false)
+            .await;
+        cluster.peer[0].set(if begun == 3 { Link::Open } else { Link::Throttled(1000) });
     }
     cluster.ready(1).await;
     put(&cluster, "after").await;

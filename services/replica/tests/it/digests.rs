@@ -9,9 +9,10 @@ use fjall::{Database, KeyspaceCreateOptions, PersistMode};
 use replica::Failover;
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::Value;
+use testkit::eventually;
 use tokio::task::JoinSet;
 
-use crate::cluster_fixture::{Cluster, until};
+use crate::cluster_fixture::Cluster;
 use crate::support::{Answer, alone, config, http, send};
 
 /// Entries after which a primary has certainly logged a digest.
@@ -98,7 +99,7 @@ async fn verify(cluster: &Cluster, node: usize, query: &str) -> Value {
 }
 
 async fn rebuilt(cluster: &Cluster, node: usize) {
-    until("rebuilt", async || cluster.status(node).await["resyncs"]["rebuild"] == 1).await;
+    eventually("rebuilt", async || cluster.status(node).await["resyncs"]["rebuild"] == 1).await;
     cluster.ready(node).await;
     cluster.converged().await;
     for key in ["written-again", "left-alone"] {
@@ -180,7 +181,8 @@ async fn a_wrong_state_serves_nobody_until_there_is_another_also_after_a_restart
             cluster.kill(2).await;
             cluster.run(2).await;
         }
-        until("out", async || cluster.get(2, "left-alone").await.status != StatusCode::OK).await;
+        eventually("out", async || cluster.get(2, "left-alone").await.status != StatusCode::OK)
+            .await;
         let read = cluster.get(2, "left-alone").await;
         assert_eq!(read.code(), "unavailable", "{read:?}");
         let ready = send(http().get(cluster.url(2, "/readyz?verbose"))).await;
@@ -214,21 +216,18 @@ async fn write_blocks(url: &str) {
 async fn until_applied(url: &str) {
     let status = send(http().get(format!("{url}/v1/replication"))).await.json();
     let digest = format!("{url}/v1/digest?at={}", status["last"].as_str().expect("a position"));
-    until("applied", async || send(http().get(&digest)).await.status == StatusCode::OK).await;
+    eventually("applied", async || send(http().get(&digest)).await.status == StatusCode::OK).await;
 }
 
 /// Whatever has met the damage first: it answers rightly, or that it cannot just now.
 async fn until_done(request: impl Fn() -> RequestBuilder) -> Answer {
-    let mut answer = None;
-    until("done", async || {
-        let now = send(request()).await;
-        let is_done = now.status == StatusCode::OK;
-        assert!(is_done || now.status == StatusCode::SERVICE_UNAVAILABLE, "{now:?}");
-        answer = Some(now);
-        is_done
+    eventually("the request succeeds", async || {
+        let response = send(request()).await;
+        let is_done = response.status == StatusCode::OK;
+        assert!(is_done || response.status == StatusCode::SERVICE_UNAVAILABLE, "{response:?}");
+        is_done.then_some(response)
     })
-    .await;
-    answer.expect("it was asked")
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -247,7 +246,8 @@ async fn a_node_that_cannot_read_a_block_takes_the_state_of_the_others() {
         }
         assert_eq!(until_done(|| http().get(url(node))).await.text(), DAMAGED);
         // What was read may not have been in the damaged table yet.
-        until("equal", async || verify(&cluster, node, "?count=true").await["equal"] == true).await;
+        eventually("equal", async || verify(&cluster, node, "?count=true").await["equal"] == true)
+            .await;
         cluster.ready(node).await;
         cluster.converged().await;
     }
@@ -285,7 +285,7 @@ async fn a_node_alone_whose_log_does_not_reach_back_serves_what_it_can_read() {
     for _ in 0..2 {
         let node = chassis::testing::start(config.clone(), replica::start).await;
         let url = |key: &str| format!("{}/v1/kv/{key}", node.url);
-        until("refused", async || {
+        eventually("refused", async || {
             let put = send(http().put(url("damaged")).body("new")).await;
             assert!(put.status == 200 || put.code() == "unavailable", "{put:?}");
             put.status != 200
@@ -333,7 +333,7 @@ async fn a_store_that_cannot_be_opened_is_made_anew_from_a_log_that_has_all() {
 
 /// Writes until the log alone would not do.
 async fn until_compacted(url: &str) {
-    until("compacted", async || {
+    eventually("compacted", async || {
         let put = http().put(format!("{url}/v1/kv/b")).body("x".repeat(500_000));
         assert_eq!(send(put).await.status, StatusCode::OK);
         let status = send(http().get(format!("{url}/v1/replication"))).await.json();
@@ -358,7 +358,7 @@ async fn a_journal_with_a_hole_costs_nothing_that_was_acknowledged() {
     // So that the journal has it as it is.
     let random: String = (0..53_000).map(|_| rand::random_range('!'..='~')).collect();
     put("last", random.clone()).await;
-    until("applied", async || {
+    eventually("applied", async || {
         let status = send(http().get(format!("{}/v1/replication", node.url))).await.json();
         status["applied_index"] == status["commit_index"]
     })

@@ -7,8 +7,8 @@ use chassis::testing::Running;
 use replica::Config;
 use reqwest::StatusCode;
 use serde_json::json;
+use testkit::eventually;
 
-use crate::cluster_fixture::until;
 use crate::sessions::{elected, promote};
 use crate::support::{Answer, config, http, send};
 
@@ -41,7 +41,7 @@ async fn a_key_goes_when_its_time_is_over_and_the_log_says_so() {
         let digest = send(http().get(format!("{}/v1/digest", node.url))).await.json();
         digest["digest"].as_str().unwrap().to_owned()
     };
-    until("removed", async || digest().await == "0".repeat(32)).await;
+    eventually("removed", async || digest().await == "0".repeat(32)).await;
     let again = send(http().put(&url).header("if-none-match", "*").body("w")).await;
     assert_eq!(again.status, StatusCode::OK, "{again:?}");
     node.stop().await;
@@ -122,7 +122,7 @@ async fn keys_whose_time_is_over_together_go_one_batch_after_the_other() {
         assert_eq!(put.status, StatusCode::OK, "{put:?}");
     }
     clock.advance(Duration::from_secs(1));
-    until("removed", async || {
+    eventually("removed", async || {
         let digest = send(http().get(format!("{}/v1/digest", node.url))).await.json();
         digest["digest"] == "0".repeat(32)
     })
@@ -152,9 +152,12 @@ async fn a_key_lives_as_long_on_nodes_whose_clocks_are_wrong() {
     put("long", 3600).await;
     put("short", 1).await;
     for node in 0..3 {
-        until("there", async || cluster.get(node, "long").await.status == StatusCode::OK).await;
-        until("gone", async || cluster.get(node, "short").await.status == StatusCode::NOT_FOUND)
+        eventually("there", async || cluster.get(node, "long").await.status == StatusCode::OK)
             .await;
+        eventually("gone", async || {
+            cluster.get(node, "short").await.status == StatusCode::NOT_FOUND
+        })
+        .await;
     }
     // Whatever is set back, and whoever leads: it does not return.
     cluster.clocks.iter().for_each(|clock| clock.shift(-3 * hour));
@@ -175,7 +178,7 @@ async fn a_clock_that_is_set_back_brings_no_key_back() {
     let node = node(dir.path(), &clock).await;
     let url = format!("{}/v1/kv/brief", node.url);
     send(http().put(format!("{url}?ttl_seconds=1")).body("v")).await;
-    until("gone", async || send(http().get(&url)).await.status == StatusCode::NOT_FOUND).await;
+    eventually("gone", async || send(http().get(&url)).await.status == StatusCode::NOT_FOUND).await;
     clock.shift(-3_600_000);
     // The entry that removes it comes up to a second later.
     for _ in 0..10 {

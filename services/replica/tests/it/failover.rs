@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use replica::Failover;
 use reqwest::StatusCode;
 use serde_json::json;
+use testkit::{Link, eventually};
 use tokio_util::task::TaskTracker;
 
-use crate::cluster_fixture::{Cluster, Link, until};
+use crate::cluster_fixture::Cluster;
 use crate::support::{Answer, http, send};
 
 async fn start(count: usize) -> Cluster {
@@ -22,7 +23,7 @@ async fn promote(cluster: &Cluster, node: usize) -> Answer {
 /// The node that takes the writes, once there is one.
 async fn primary(cluster: &Cluster) -> usize {
     let mut found = 0;
-    until("led", async || {
+    eventually("led", async || {
         for node in 0..cluster.nodes.len() {
             if cluster.nodes[node].is_some() && cluster.status(node).await["role"] == "primary" {
                 found = node;
@@ -115,8 +116,8 @@ async fn what_only_the_lost_primary_had_is_reported_when_it_returns() {
     let refused = strong.status == StatusCode::SERVICE_UNAVAILABLE;
     assert!(refused || strong.text() == "1", "never what it has alone: {strong:?}");
     cluster.link(old, Link::Open);
-    until("a replica", async || cluster.status(old).await["role"] == "replica").await;
-    until("caught up", async || cluster.get(old, "after").await.text() == "3").await;
+    eventually("a replica", async || cluster.status(old).await["role"] == "replica").await;
+    eventually("caught up", async || cluster.get(old, "after").await.text() == "3").await;
     assert_eq!(cluster.get(old, "kept").await.text(), "1");
     let session = cluster.url(other, "/v1/kv/kept");
     let get = send(http().get(session).header("x-session", lost.header("x-session"))).await;
@@ -128,7 +129,8 @@ async fn what_only_the_lost_primary_had_is_reported_when_it_returns() {
     assert_eq!(changes(2), json!(null));
     cluster.kill(next).await;
     cluster.run(next).await;
-    until("led again", async || cluster.put(old, "last", "4").await.status == StatusCode::OK).await;
+    eventually("led again", async || cluster.put(old, "last", "4").await.status == StatusCode::OK)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -203,7 +205,7 @@ async fn a_minority_promotes_nobody() {
     assert_eq!(put.code(), "no-leader", "{put:?}");
     assert!(put.text().contains("/v1/replication/promote"), "nobody else does it: {put:?}");
     cluster.run(other).await;
-    until("promoted", async || promote(&cluster, next).await.status == StatusCode::OK).await;
+    eventually("promoted", async || promote(&cluster, next).await.status == StatusCode::OK).await;
     cluster.run(old).await;
     cluster.ready(old).await;
     assert_eq!(cluster.status(old).await["role"], "replica", "its time was over");
@@ -240,10 +242,12 @@ async fn former_primary_drops_lag_series_of_its_followers() {
         let metrics = send(http().get(cluster.url(old, "/metrics"))).await;
         metrics.text().lines().filter(|line| line.starts_with(prefix)).count()
     };
-    until("the primary reports its followers", async || count("replica_lag_entries{").await == 2)
-        .await;
+    eventually("the primary reports its followers", async || {
+        count("replica_lag_entries{").await == 2
+    })
+    .await;
     crate::sessions::promote(&cluster, (old + 1) % 3).await;
-    until("the former primary reports only itself", async || {
+    eventually("the former primary reports only itself", async || {
         count("replica_lag_entries{").await == 0 && count("replica_lag_milliseconds{").await == 1
     })
     .await;

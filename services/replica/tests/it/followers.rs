@@ -1,8 +1,9 @@
 //! Nodes that follow a replica without being members.
 
 use reqwest::StatusCode;
+use testkit::eventually;
 
-use crate::cluster_fixture::{Cluster, until};
+use crate::cluster_fixture::Cluster;
 use crate::sessions::{elected, promote};
 use crate::support::{http, send};
 
@@ -19,7 +20,7 @@ async fn a_follower_of_a_replica_serves_reads_and_counts_for_nothing() {
         let url = cluster.url(node, &format!("/v1/kv/from-{node}"));
         let read = send(http().get(&url).header("x-session", put.header("x-session"))).await;
         assert_eq!((read.text(), read.header("x-role")), ("x", "replica"), "{read:?}");
-        until("fresh", async || {
+        eventually("fresh", async || {
             let fresh = format!("{url}?consistency=bounded&max_lag_ms=500");
             send(http().get(fresh)).await.status == StatusCode::OK
         })
@@ -59,7 +60,7 @@ async fn a_follower_goes_on_when_the_node_it_follows_was_away() {
     let put = cluster.put(0, "a", "2").await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");
     assert_eq!(cluster.get(follower, "a").await.text(), "1", "it serves what it has");
-    until("behind", async || {
+    eventually("behind", async || {
         let lag = cluster.get(follower, "a").await.header("x-lag-ms").parse::<u64>().unwrap();
         lag > 300
     })
@@ -69,7 +70,7 @@ async fn a_follower_goes_on_when_the_node_it_follows_was_away() {
     cluster.run(1).await;
     cluster.ready(1).await;
     cluster.ready(follower).await;
-    until("caught up", async || cluster.get(follower, "a").await.text() == "2").await;
+    eventually("caught up", async || cluster.get(follower, "a").await.text() == "2").await;
     cluster.converged().await;
     let status = cluster.status(follower).await;
     assert_eq!(status["resyncs"]["snapshot"], 0, "{status}");

@@ -2,8 +2,9 @@
 
 use replica::Config;
 use reqwest::StatusCode;
+use testkit::eventually;
 
-use crate::cluster_fixture::{Cluster, until};
+use crate::cluster_fixture::Cluster;
 use crate::sessions::elected;
 use crate::support::{http, send};
 
@@ -33,7 +34,7 @@ async fn forced_survivor_serves_fences_old_members_and_grows() {
     let manifest = cluster.dir(other).join("manifest.json");
     let is_recorded =
         || std::fs::read_to_string(&manifest).unwrap().contains(old_id.as_str().unwrap());
-    until("identified", async || is_recorded()).await;
+    eventually("identified", async || is_recorded()).await;
     cluster.kill(survivor).await;
     let lost = cluster.put(old, "lost", "1").await;
     assert_eq!(lost.status, StatusCode::OK);
@@ -61,8 +62,10 @@ async fn forced_survivor_serves_fences_old_members_and_grows() {
 
     cluster.run(old).await;
     let manifest = cluster.dir(old).join("manifest.json");
-    until("fenced", async || std::fs::read_to_string(&manifest).unwrap().contains("fenced_by"))
-        .await;
+    eventually("fenced", async || {
+        std::fs::read_to_string(&manifest).unwrap().contains("fenced_by")
+    })
+    .await;
     cluster.kill(old).await;
     cluster.kill(survivor).await;
     let error = cluster.run_with(old, |_| ()).await.unwrap_err().to_string();
@@ -73,5 +76,5 @@ async fn forced_survivor_serves_fences_old_members_and_grows() {
     }
     cluster.launch().await;
     assert_eq!(cluster.get(other, "lost?consistency=strong").await.text(), "2");
-    until("identified", async || cluster.status(other).await["cluster_id"] == new_id).await;
+    eventually("identified", async || cluster.status(other).await["cluster_id"] == new_id).await;
 }

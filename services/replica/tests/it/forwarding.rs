@@ -4,10 +4,11 @@ use api::replica::Position;
 use reqwest::StatusCode;
 use reqwest::header::HeaderValue;
 use serde_json::json;
+use testkit::{Link, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::cluster_fixture::{Cluster, Link, until};
+use crate::cluster_fixture::Cluster;
 use crate::sessions::elected;
 use crate::support::{Answer, http, send};
 
@@ -108,7 +109,7 @@ async fn a_primary_that_may_have_a_successor_does_not_say_how_current_it_is() {
         let get = http().get(format!("{url}?max_lag_ms=1000")).header("x-deadline-ms", "1000");
         send(get).await
     };
-    until("asked", async || bounded().await.status == StatusCode::OK).await;
+    eventually("asked", async || bounded().await.status == StatusCode::OK).await;
     assert_eq!(bounded().await.header("x-lag-ms"), "0", "the others have just confirmed it");
     cluster.link(primary, Link::Cut);
     let eventual = send(http().get(&url)).await;

@@ -7,26 +7,28 @@ use std::time::Duration;
 use replica::Failover;
 use reqwest::StatusCode;
 use serde_json::json;
+use testkit::{FakeEtcd, Link, eventually};
 use tokio_util::task::TaskTracker;
 
-use crate::cluster_fixture::{Cluster, Link, until};
-use crate::fake_etcd::LeaseApi;
+use crate::cluster_fixture::Cluster;
 use crate::support::{http, send};
 
-async fn start() -> (Cluster, LeaseApi) {
-    let (mut cluster, api) = prepare().await;
+const PRIMARY_KEY: &str = "quartet/replication/main/primary";
+
+async fn start() -> (Cluster, FakeEtcd) {
+    let (mut cluster, etcd) = prepare().await;
     cluster.launch().await;
-    (cluster, api)
+    (cluster, etcd)
 }
 
-async fn prepare() -> (Cluster, LeaseApi) {
-    let api = LeaseApi::start().await;
-    let url = api.url.clone();
+async fn prepare() -> (Cluster, FakeEtcd) {
+    let etcd = FakeEtcd::start().await;
+    let url = etcd.url.clone();
     let cluster = Cluster::prepare(3, move |config| {
         config.replication.failover = Failover::Lease;
         config.replication.coordinator = vec![url.clone()];
     });
-    (cluster.await, api)
+    (cluster.await, etcd)
 }
 
 fn number(name: &str) -> usize {
@@ -37,11 +39,25 @@ fn name(node: usize) -> String {
     format!("replica-{}", node + 1)
 }
 
+/// Returns the name of the node that holds the primary lease.
+fn lease_holder(etcd: &FakeEtcd) -> Option<String> {
+    let value: serde_json::Value = serde_json::from_str(&etcd.get(PRIMARY_KEY)?).unwrap();
+    Some(value["node"].as_str().unwrap().to_owned())
+}
+
+/// Expires the lease of `node`, if it has one, and keeps it from acquiring another.
+fn isolate(etcd: &FakeEtcd, node: &str) {
+    etcd.reject_values_containing(node);
+    if lease_holder(etcd).as_deref() == Some(node) {
+        etcd.expire_lease_of(PRIMARY_KEY);
+    }
+}
+
 /// The node that has the lease and is sure of it.
-async fn primary(cluster: &Cluster, api: &LeaseApi) -> usize {
+async fn primary(cluster: &Cluster, etcd: &FakeEtcd) -> usize {
     let mut found = 0;
-    until("led under a lease", async || {
-        let Some(holder) = api.holder() else { return false };
+    eventually("led under a lease", async || {
+        let Some(holder) = lease_holder(etcd) else { return false };
         found = number(&holder);
         cluster.nodes[found].is_some()
             && cluster.status(found).await["lease"]["certain_ms"].is_number()
@@ -57,8 +73,8 @@ async fn is_sure(cluster: &Cluster, node: usize) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_without_its_lease_answers_nothing_that_its_successor_does_not_have() {
-    let (cluster, api) = start().await;
-    let old = primary(&cluster, &api).await;
+    let (cluster, etcd) = start().await;
+    let old = primary(&cluster, &etcd).await;
     assert_eq!(cluster.put(old, "kept", "1").await.status, StatusCode::OK);
     cluster.converged().await;
     // Nobody reaches anybody, so nobody can tell the primary that its time is over. It has its lease.
@@ -68,12 +84,12 @@ async fn a_primary_without_its_lease_answers_nothing_that_its_successor_does_not
         http().put(url).header("x-deadline-ms", "500")
     };
     assert_eq!(send(alone("acknowledged").body("2")).await.status, StatusCode::OK);
-    let reads = api.reads();
-    until("looked at again and again", async || reads + 10 <= api.reads()).await;
-    assert_eq!(api.holder(), Some(name(old)), "nobody takes a lease that is renewed");
+    let reads = etcd.range_requests();
+    eventually("looked at again and again", async || reads + 10 <= etcd.range_requests()).await;
+    assert_eq!(lease_holder(&etcd), Some(name(old)), "nobody takes a lease that is renewed");
 
-    api.cut_off(&name(old));
-    until("unsure", async || !is_sure(&cluster, old).await).await;
+    isolate(&etcd, &name(old));
+    eventually("unsure", async || !is_sure(&cluster, old).await).await;
     let unknown = send(alone("late").body("3")).await;
     assert_eq!(unknown.code(), "indeterminate", "{unknown:?}");
     assert_eq!(unknown.json()["acked"], 1, "{unknown:?}");
@@ -83,11 +99,11 @@ async fn a_primary_without_its_lease_answers_nothing_that_its_successor_does_not
 
     // It asks whether it is over, also if nobody reaches it.
     (0..3).filter(|node| *node != old).for_each(|node| cluster.link(node, Link::Open));
-    until("a replica", async || cluster.status(old).await["role"] == "replica").await;
-    let next = primary(&cluster, &api).await;
+    eventually("a replica", async || cluster.status(old).await["role"] == "replica").await;
+    let next = primary(&cluster, &etcd).await;
     assert_ne!(next, old);
     assert_eq!(cluster.put(next, "after", "4").await.status, StatusCode::OK);
-    until("caught up", async || cluster.get(old, "after").await.text() == "4").await;
+    eventually("caught up", async || cluster.get(old, "after").await.text() == "4").await;
     let discarded = send(http().get(cluster.url(old, "/v1/replication/discarded"))).await.json();
     let keys: Vec<_> =
         discarded["items"].as_array().unwrap().iter().map(|it| &it["changes"][0]["key"]).collect();
@@ -96,22 +112,22 @@ async fn a_primary_without_its_lease_answers_nothing_that_its_successor_does_not
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_does_not_wait_for_a_primary_that_only_the_coordinator_reaches() {
-    let (cluster, api) = start().await;
-    let old = primary(&cluster, &api).await;
+    let (cluster, etcd) = start().await;
+    let old = primary(&cluster, &etcd).await;
     assert_eq!(cluster.put(old, "key", "1").await.status, StatusCode::OK);
     cluster.link(old, Link::Cut);
     let other = (old + 1) % 3;
     let put = async || cluster.put(other, "key", "2").await.status == StatusCode::OK;
-    until("led again", put).await;
-    until("without its lease", async || !is_sure(&cluster, old).await).await;
-    assert_ne!(primary(&cluster, &api).await, old);
+    eventually("led again", put).await;
+    eventually("without its lease", async || !is_sure(&cluster, old).await).await;
+    assert_ne!(primary(&cluster, &etcd).await, old);
     cluster.link(old, Link::Open);
-    until("caught up", async || cluster.get(old, "key").await.text() == "2").await;
+    eventually("caught up", async || cluster.get(old, "key").await.text() == "2").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_does_not_tell_how_old_a_read_is() {
-    let (mut cluster, api) = prepare().await;
+    let (mut cluster, etcd) = prepare().await;
     for other in [1, 2] {
         cluster.detour(0, other, Link::Open).await;
     }
@@ -122,27 +138,27 @@ async fn a_lease_does_not_tell_how_old_a_read_is() {
     };
     // Another one may be about to take the lease in the beginning.
     let leads = async || promote(0).await && is_sure(&cluster, 0).await;
-    until("led under a lease", leads).await;
+    eventually("led under a lease", leads).await;
     assert_eq!(cluster.put(0, "key", "1").await.status, StatusCode::OK);
     cluster.converged().await;
 
     // It reaches the coordinator only. Somebody who knows better has another one lead.
     cluster.link(0, Link::Cut);
     cluster.set_detours(0, Link::Cut);
-    until("promoted", async || promote(1).await).await;
+    eventually("promoted", async || promote(1).await).await;
     assert_eq!(cluster.put(1, "key", "2").await.status, StatusCode::OK);
     let bounded = cluster.url(0, "/v1/kv/key?consistency=bounded&max_lag_ms=1");
     let bounded = send(http().get(bounded).header("x-deadline-ms", "500")).await;
     assert_eq!(bounded.status, StatusCode::SERVICE_UNAVAILABLE, "{bounded:?}");
-    assert_eq!(api.holder(), Some(name(0)), "else this shows nothing");
+    assert_eq!(lease_holder(&etcd), Some(name(0)), "else this shows nothing");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_outlives_its_coordinator() {
-    let (mut cluster, api) = start().await;
-    let old = primary(&cluster, &api).await;
-    api.set_away(true);
-    until("unsure", async || !is_sure(&cluster, old).await).await;
+    let (mut cluster, etcd) = start().await;
+    let old = primary(&cluster, &etcd).await;
+    etcd.set_available(false);
+    eventually("unsure", async || !is_sure(&cluster, old).await).await;
     for ack in ["async", "semi", "quorum", "all"] {
         let put = http().put(cluster.url(old, &format!("/v1/kv/{ack}?ack={ack}"))).body("1");
         let put = send(put).await;
@@ -157,11 +173,13 @@ async fn a_group_outlives_its_coordinator() {
     // The second fault: now nobody has a lease to go by.
     cluster.kill(old).await;
     let next = (old + 1) % 3;
-    until("led again", async || cluster.put(next, "later", "2").await.status == StatusCode::OK)
-        .await;
-    api.set_away(false);
-    api.end_lease();
-    let next = primary(&cluster, &api).await;
+    eventually("led again", async || {
+        cluster.put(next, "later", "2").await.status == StatusCode::OK
+    })
+    .await;
+    etcd.set_available(true);
+    etcd.expire_lease_of(PRIMARY_KEY);
+    let next = primary(&cluster, &etcd).await;
     assert_eq!(cluster.get(next, "async").await.text(), "1");
     cluster.run(old).await;
     cluster.ready(old).await;
@@ -170,18 +188,18 @@ async fn a_group_outlives_its_coordinator() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_has_less_leaves_precedence_even_if_it_is_the_only_one_that_reaches_the_coordinator() {
-    let (mut cluster, api) = start().await;
-    let old = primary(&cluster, &api).await;
+    let (mut cluster, etcd) = start().await;
+    let old = primary(&cluster, &etcd).await;
     let (full, behind) = ((old + 1) % 3, (old + 2) % 3);
     cluster.kill(behind).await;
     for i in 0..20 {
         assert_eq!(cluster.put(old, &format!("{i}"), "1").await.status, StatusCode::OK);
     }
-    api.cut_off(&name(full));
+    isolate(&etcd, &name(full));
     cluster.kill(old).await;
     cluster.run(behind).await;
     let put = async || cluster.put(behind, "after", "2").await.status == StatusCode::OK;
-    until("led again", put).await;
+    eventually("led again", put).await;
     assert_eq!(cluster.status(full).await["role"], "primary");
     assert_eq!(cluster.get(full, "19").await.text(), "1");
     assert!(!is_sure(&cluster, full).await, "it does not reach the coordinator");
@@ -189,8 +207,8 @@ async fn who_has_less_leaves_precedence_even_if_it_is_the_only_one_that_reaches_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_planned_change_hands_the_lease_over_and_fails_no_write() {
-    let (cluster, api) = start().await;
-    primary(&cluster, &api).await;
+    let (cluster, etcd) = start().await;
+    primary(&cluster, &etcd).await;
     let stop = Arc::new(AtomicBool::new(false));
     let tasks = TaskTracker::new();
     let writer = |node: usize| {
@@ -213,8 +231,8 @@ async fn a_planned_change_hands_the_lease_over_and_fails_no_write() {
     for node in [1, 2, 0] {
         let promoted = send(http().post(cluster.url(node, "/v1/replication/promote"))).await;
         assert_eq!(promoted.status, StatusCode::OK, "{promoted:?}");
-        until("handed over", async || api.holder() == Some(name(node))).await;
-        assert_eq!(primary(&cluster, &api).await, node);
+        eventually("handed over", async || lease_holder(&etcd) == Some(name(node))).await;
+        assert_eq!(primary(&cluster, &etcd).await, node);
     }
     stop.store(true, Ordering::Relaxed);
     for (node, writer) in writers.into_iter().enumerate() {
@@ -230,21 +248,21 @@ async fn a_planned_change_hands_the_lease_over_and_fails_no_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_succeeds_a_silent_primary_without_a_coordinator_is_not_deposed_by_the_other() {
-    let (mut cluster, api) = start().await;
-    let old = primary(&cluster, &api).await;
+    let (mut cluster, etcd) = start().await;
+    let old = primary(&cluster, &etcd).await;
     assert_eq!(cluster.put(old, "before", "1").await.status, StatusCode::OK);
     let (one, other) = ((old + 1) % 3, (old + 2) % 3);
-    api.set_away(true);
+    etcd.set_available(false);
     let _void = cluster.vanish(old).await;
-    until("led again", async || cluster.put(one, "after", "2").await.status == StatusCode::OK)
+    eventually("led again", async || cluster.put(one, "after", "2").await.status == StatusCode::OK)
         .await;
     let epoch = cluster.status(one).await["epoch"].as_u64().unwrap();
 
-    api.set_away(false);
-    api.end_lease();
+    etcd.set_available(true);
+    etcd.expire_lease_of(PRIMARY_KEY);
     // A member looks at the lease again only when it has given up its own attempt.
     for node in [one, other] {
-        until("told of the new lease", async || {
+        eventually("told of the new lease", async || {
             let holder = &cluster.status(node).await["lease"]["holder"];
             *holder == name(one) || *holder == name(other)
         })
@@ -255,12 +273,12 @@ async fn who_succeeds_a_silent_primary_without_a_coordinator_is_not_deposed_by_t
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_group_gets_a_primary_though_each_member_is_far_from_another() {
-    let (mut cluster, api) = prepare().await;
+    let (mut cluster, etcd) = prepare().await;
     for node in 0..3 {
-        cluster.detour(node, (node + 1) % 3, Link::Slow(1)).await;
+        cluster.detour(node, (node + 1) % 3, Link::Throttled(1)).await;
         cluster.run(node).await;
     }
-    until("led", async || match api.holder() {
+    eventually("led", async || match lease_holder(&etcd) {
         Some(holder) => cluster.status(number(&holder)).await["role"] == "primary",
         None => false,
     })
@@ -269,34 +287,37 @@ async fn a_new_group_gets_a_primary_though_each_member_is_far_from_another() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_runs_against_a_member_that_waits_for_their_promises() {
-    let (mut cluster, api) = prepare().await;
+    let (mut cluster, etcd) = prepare().await;
     for from in 0..3 {
         for to in [(from + 1) % 3, (from + 2) % 3] {
             cluster.detour(from, to, Link::Open).await;
         }
     }
     cluster.launch().await;
-    let old = primary(&cluster, &api).await;
+    let old = primary(&cluster, &etcd).await;
     let put = send(http().put(cluster.url(old, "/v1/kv/a?ack=all")).body("1")).await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");
     let next = (old + 1) % 3;
-    cluster.set_detours(next, Link::Late(Duration::from_millis(700)));
+    cluster.set_detours(next, Link::SlowResponses(Duration::from_millis(700)));
     let promoted = send(http().post(cluster.url(next, "/v1/replication/promote"))).await;
     assert_eq!(promoted.status, StatusCode::OK, "{}", promoted.text());
-    until("handed over", async || api.holder() == Some(name(next))).await;
-    assert_eq!(primary(&cluster, &api).await, next);
+    eventually("handed over", async || lease_holder(&etcd) == Some(name(next))).await;
+    assert_eq!(primary(&cluster, &etcd).await, next);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn non_member_follower_takes_no_part_in_lease_failover() {
-    let (mut cluster, api) = start().await;
-    let old = primary(&cluster, &api).await;
+    let (mut cluster, etcd) = start().await;
+    let old = primary(&cluster, &etcd).await;
     let follower = cluster.follow(old).await;
     let status = cluster.status(follower).await;
     assert!(status["lease"].is_null(), "the follower competes for the lease: {status}");
 
     cluster.kill(old).await;
-    until("a new lease holder", async || api.holder().is_some_and(|it| it != name(old))).await;
-    assert_ne!(api.holder(), Some(name(follower)));
+    eventually("a new lease holder", async || {
+        lease_holder(&etcd).is_some_and(|it| it != name(old))
+    })
+    .await;
+    assert_ne!(lease_holder(&etcd), Some(name(follower)));
     assert_eq!(cluster.status(follower).await["role"], "replica");
 }

@@ -13,7 +13,6 @@ mod data_loss;
 mod digests;
 mod expiry;
 mod failover;
-mod fake_etcd;
 mod followers;
 mod force_new_cluster;
 mod forwarding;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use reqwest::StatusCode;
+use testkit::{Link, eventually};
 
-use crate::cluster_fixture::{Cluster, Link, until};
+use crate::cluster_fixture::Cluster;
 use crate::support::{http, send};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -32,7 +33,7 @@ async fn a_write_anywhere_is_read_everywhere() {
     let status = cluster.status(0).await;
     assert_eq!(status["role"], "primary");
     assert_eq!(status["replicas"].as_array().unwrap().len(), 2);
-    until("confirmed", async || {
+    eventually("confirmed", async || {
         let status = cluster.status(0).await;
         status["replicas"].as_array().unwrap().iter().all(|replica| {
             replica["connected"] == true && replica["lag_entries"] == 0 && replica["lag_ms"] == 0
@@ -47,7 +48,7 @@ async fn a_replica_of_an_idle_primary_is_not_behind() {
     let bounded = cluster.url(1, "/v1/kv/a?consistency=bounded&max_lag_ms=90");
     // Below the owner's own tick: only heartbeats of their own can keep it.
     for _ in 0..5 {
-        until("fresh", async || send(http().get(&bounded)).await.status == 404).await;
+        eventually("fresh", async || send(http().get(&bounded)).await.status == 404).await;
     }
 }
 
@@ -78,7 +79,7 @@ async fn a_primary_that_comes_back_goes_on_in_a_new_epoch() {
     let put = cluster.put(1, "a", "2").await;
     assert!(matches!(put.code().as_str(), "no-leader" | "indeterminate"), "{put:?}");
     cluster.run(0).await;
-    until("connected again", async || cluster.put(2, "a", "3").await.status == StatusCode::OK)
+    eventually("connected again", async || cluster.put(2, "a", "3").await.status == StatusCode::OK)
         .await;
     cluster.converged().await;
     let token = cluster.put(0, "b", "1").await.header("x-session").to_owned();
@@ -119,7 +120,7 @@ async fn a_level_that_is_not_reached_is_indeterminate_and_never_less() {
     assert_eq!(strong.code(), "unavailable", "and never showing what could be lost");
     cluster.link(0, Link::Open);
     cluster.run(2).await;
-    until("healed", async || put("all").await.status == StatusCode::OK).await;
+    eventually("healed", async || put("all").await.status == StatusCode::OK).await;
     cluster.converged().await;
 }
 
@@ -137,7 +138,7 @@ async fn a_session_waits_for_its_token_and_a_bound_refuses() {
         (StatusCode::SERVICE_UNAVAILABLE, "too-stale")
     );
     assert!(behind.json()["position"].is_string());
-    until("stale", async || {
+    eventually("stale", async || {
         let bounded = cluster.url(1, "/v1/kv/a?consistency=bounded&max_lag_ms=300");
         send(http().get(bounded)).await.status == StatusCode::SERVICE_UNAVAILABLE
     })
@@ -167,11 +168,13 @@ async fn a_replica_whose_log_is_gone_gets_a_snapshot() {
     }
     cluster.run(1).await;
     cluster.ready(1).await;
-    until("committed", async || cluster.put(0, "after", "2").await.status == StatusCode::OK).await;
+    eventually("committed", async || cluster.put(0, "after", "2").await.status == StatusCode::OK)
+        .await;
     cluster.converged().await;
     assert_eq!(cluster.get(1, "kept").await.text(), "1");
     // The primary drops log only once its engine would survive a power cut.
-    until("compacted", async || cluster.status(0).await["first_index"].as_u64().unwrap() > 1).await;
+    eventually("compacted", async || cluster.status(0).await["first_index"].as_u64().unwrap() > 1)
+        .await;
     cluster.kill(1).await;
     std::fs::remove_dir_all(cluster.dir(1)).unwrap();
     cluster.run(1).await;

@@ -3,9 +3,10 @@
 use replica::Failover;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
+use testkit::{Link, eventually};
 use tokio_util::task::TaskTracker;
 
-use crate::cluster_fixture::{Cluster, Link, until};
+use crate::cluster_fixture::Cluster;
 use crate::support::{Answer, http, send};
 
 /// Members that choose their primary, and which they chose.
@@ -13,7 +14,7 @@ pub(crate) async fn elected(count: usize) -> (Cluster, usize) {
     let change = |config: &mut replica::Config| config.replication.failover = Failover::Manual;
     let cluster = Cluster::start(count, change).await;
     let mut led = 0;
-    until("led", async || {
+    eventually("led", async || {
         led = 0;
         while led < count && cluster.status(led).await["role"] != "primary" {
             led += 1;
@@ -26,7 +27,7 @@ pub(crate) async fn elected(count: usize) -> (Cluster, usize) {
 
 /// Makes a node the primary, also when that takes more than one attempt.
 pub(crate) async fn promote(cluster: &Cluster, node: usize) {
-    until("promoted", async || {
+    eventually("promoted", async || {
         let promoted = send(http().post(cluster.url(node, "/v1/replication/promote"))).await;
         promoted.status == StatusCode::OK
     })

@@ -6,9 +6,10 @@ use std::sync::{Arc, OnceLock};
 use replica::{Failover, Group};
 use reqwest::{Client, StatusCode};
 use serde_json::{Value, json};
+use testkit::eventually;
 use tokio_util::task::TaskTracker;
 
-use crate::cluster_fixture::{Cluster, until};
+use crate::cluster_fixture::Cluster;
 use crate::kv::check_pages;
 use crate::support::{Answer, alone, http, send};
 
@@ -18,7 +19,7 @@ async fn start(count: usize, failover: Failover) -> [Cluster; 2] {
     for cluster in &mut clusters {
         cluster.launch().await;
     }
-    until("begun", async || counts(&clusters[1]).await == [1024, 0]).await;
+    eventually("begun", async || counts(&clusters[1]).await == [1024, 0]).await;
     clusters
 }
 
@@ -63,7 +64,7 @@ async fn move_slots(cluster: &Cluster, request: Value) -> Answer {
 }
 
 async fn settled(cluster: &Cluster, counts: [u64; 2]) {
-    until("moved", async || {
+    eventually("moved", async || {
         let is_still = table(cluster).await["moves"].as_array().is_some_and(Vec::is_empty);
         is_still && self::counts(cluster).await == counts
     })
@@ -81,7 +82,8 @@ async fn prefix_delete_covers_all_groups_while_slots_move() {
     move_slots(&a, json!({"rebalance": true})).await;
     let delete =
         async |prefix| send(http().delete(b.url(0, &format!("/v1/kv/{prefix}?prefix=true")))).await;
-    until("deleted during the move", async || delete("early").await.status == StatusCode::OK).await;
+    eventually("deleted during the move", async || delete("early").await.status == StatusCode::OK)
+        .await;
     settled(&b, [512, 512]).await;
     assert_eq!(delete("late").await.json()["deleted"], 20);
     assert_eq!(crate::prefix::keys(&a, 0).await, ["other"]);
@@ -205,7 +207,7 @@ async fn slots_of_a_group_that_lost_everything_begin_anew_in_the_first() {
     settled(&a, [1023, 0]).await;
     let lost = send(http().get(a.url(0, "/v1/kv/hello")).header("x-deadline-ms", "900")).await;
     assert!(lost.status.is_server_error(), "{lost:?}");
-    until("adopted", async || {
+    eventually("adopted", async || {
         let adopted = move_slots(&a, json!({"adopt": true})).await;
         // Its own old records go first.
         adopted.status == StatusCode::OK || adopted.code() != "conflict"
@@ -347,7 +349,7 @@ async fn slots_move_under_load_while_primaries_change() {
         }
         settled(&clusters[1], counts).await;
         let before = rounds.load(Ordering::Relaxed);
-        until("going on", async || before + KEYS < rounds.load(Ordering::Relaxed)).await;
+        eventually("going on", async || before + KEYS < rounds.load(Ordering::Relaxed)).await;
     }
     stop.store(true, Ordering::Relaxed);
     for counter in counters {
@@ -363,7 +365,7 @@ async fn slots_move_under_load_while_primaries_change() {
 /// The node that takes a group's writes.
 async fn primary(cluster: &Cluster) -> usize {
     let mut found = None;
-    until("led", async || {
+    eventually("led", async || {
         for node in (0..3).filter(|node| cluster.nodes[*node].is_some()) {
             if cluster.status(node).await["role"] == "primary" {
                 found = Some(node);
@@ -379,7 +381,7 @@ async fn primary(cluster: &Cluster) -> usize {
 async fn lose_primary(cluster: &mut Cluster) -> usize {
     let lost = primary(cluster).await;
     cluster.kill(lost).await;
-    until("led by another", async || {
+    eventually("led by another", async || {
         let promote = cluster.url((lost + 1) % 3, "/v1/replication/promote");
         send(http().post(promote)).await.status == StatusCode::OK
             || send(http().post(cluster.url((lost + 2) % 3, "/v1/replication/promote")))
@@ -421,7 +423,7 @@ async fn a_move_goes_on_when_the_primaries_of_both_groups_die() {
         assert_eq!((get.status, get.text()), (StatusCode::OK, &*value(key)), "{key}");
     }
     // What is left behind goes.
-    until("swept", async || {
+    eventually("swept", async || {
         let groups = table(&b).await["groups"].clone();
         groups[0]["clearing"] == 0 && groups[1]["clearing"] == 0
     })
@@ -444,12 +446,14 @@ async fn a_former_primary_tells_no_old_problem() {
         table["groups"][0]["problem"].clone()
     };
     let former = primary(&a).await;
-    until("it cannot begin without the others", async || problem(former).await.is_string()).await;
+    eventually("it cannot begin without the others", async || problem(former).await.is_string())
+        .await;
     let promote = a.url((former + 1) % 3, "/v1/replication/promote");
-    until("another leads", async || send(http().post(&promote)).await.status.is_success()).await;
+    eventually("another leads", async || send(http().post(&promote)).await.status.is_success())
+        .await;
     b.launch().await;
-    until("begun", async || counts(&b).await == [1024, 0]).await;
+    eventually("begun", async || counts(&b).await == [1024, 0]).await;
     for node in 0..3 {
-        until("all is well, says everybody", async || problem(node).await.is_null()).await;
+        eventually("all is well, says everybody", async || problem(node).await.is_null()).await;
     }
 }

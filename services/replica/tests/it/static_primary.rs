@@ -2,9 +2,10 @@
 
 use replica::{Config, Role};
 use reqwest::StatusCode;
+use testkit::{copy_dir, eventually};
 
-use crate::cluster_fixture::{Cluster, until};
-use crate::support::{copy_dir, replace_dir};
+use crate::cluster_fixture::Cluster;
+use crate::support::replace_dir;
 
 fn role(role: Role) -> impl Fn(&mut Config) {
     move |config| config.replication.role = role
@@ -24,7 +25,7 @@ async fn three_primaries_reject_writes_until_one_is_left() {
         cluster.kill(node).await;
         cluster.run_with(node, role(Role::Replica)).await.unwrap();
     }
-    until("writable", async || cluster.put(0, "a?ack=all", "1").await.status == 200).await;
+    eventually("writable", async || cluster.put(0, "a?ack=all", "1").await.status == 200).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -34,7 +35,7 @@ async fn second_primary_does_not_disturb_established_primary() {
     cluster.kill(1).await;
     cluster.run_with(1, role(Role::Primary)).await.unwrap();
     cluster.faulted(1, "several primaries").await;
-    until("reported", async || {
+    eventually("reported", async || {
         cluster.status(0).await["warnings"].to_string().contains("also has")
     })
     .await;
@@ -61,7 +62,7 @@ async fn primary_on_old_copy_rejects_writes_and_rejoins_as_replica() {
     cluster.kill(0).await;
     copy_dir(&cluster.dir(0), &copy);
     cluster.run(0).await;
-    until("written", async || cluster.put(0, "a", "new").await.status == StatusCode::OK).await;
+    eventually("written", async || cluster.put(0, "a", "new").await.status == StatusCode::OK).await;
     cluster.converged().await;
     cluster.kill(0).await;
     replace_dir(&copy, &cluster.dir(0));
@@ -72,5 +73,5 @@ async fn primary_on_old_copy_rejects_writes_and_rejoins_as_replica() {
         cluster.kill(node).await;
         cluster.run_with(node, role(new_role)).await.unwrap();
     }
-    until("caught up", async || cluster.get(0, "a").await.text() == "new").await;
+    eventually("caught up", async || cluster.get(0, "a").await.text() == "new").await;
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client::http::EventParser;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
@@ -15,23 +16,16 @@ pub(crate) async fn events(url: &str, last: Option<&str>, count: usize) -> Vec<(
     }
     let mut response = request.send().await.expect("an answer");
     assert_eq!(response.status(), StatusCode::OK);
-    let mut text = String::new();
+    let mut parser = EventParser::default();
+    let mut events = Vec::new();
     let read = async {
-        loop {
-            let found: Vec<_> = text
-                .split("\n\n")
-                .filter_map(|event| {
-                    let field = |name: &str| event.lines().find_map(|line| line.strip_prefix(name));
-                    Some((field("id: ")?.to_owned(), serde_json::from_str(field("data: ")?).ok()?))
-                })
-                .collect();
-            if count <= found.len() {
-                return found;
+        while events.len() < count {
+            parser.push(&response.chunk().await.unwrap().expect("the stream stays open"));
+            while let Some(event) = parser.take().unwrap() {
+                events.push((event.id, serde_json::from_str(&event.data).unwrap()));
             }
-            let chunk =
-                response.chunk().await.expect("it does not break").expect("the stream goes on");
-            text.push_str(std::str::from_utf8(&chunk).expect("our events are text"));
         }
+        events
     };
     tokio::time::timeout(Duration::from_secs(30), read).await.expect("the events come")
 }

@@ -6,6 +6,7 @@ use chassis::testing::Running;
 use replica::Config;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
+use testkit::copy_dir;
 
 /// A node alone, in `dir`.
 pub(crate) async fn alone(dir: &Path) -> Running<Config> {
@@ -16,12 +17,6 @@ pub(crate) fn config(dir: &Path) -> Config {
     let mut config = Config::default();
     config.base.data_dir = dir.to_owned();
     config
-}
-
-/// Copies a directory as an operator would.
-pub(crate) fn copy_dir(from: &Path, to: &Path) {
-    let status = std::process::Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(status.unwrap().success());
 }
 
 /// Replaces the directory `to` with a copy of `from`.

@@ -4,8 +4,9 @@ use reqwest::RequestBuilder;
 use serde_json::json;
 use telemetry::testing::{RecordedSpan, record};
 use telemetry::trace::TraceContext;
+use testkit::eventually;
 
-use crate::cluster_fixture::{Cluster, until};
+use crate::cluster_fixture::Cluster;
 use crate::support::{http, send};
 
 /// Sends a request in a new trace, and returns its status and spans. No span may contain user data.
@@ -38,7 +39,7 @@ async fn write_shows_each_follower_and_fails_only_missing_ones() {
     let (second, third) = (&*members[1].name, &*members[2].name);
     let put = |url: String| http().put(url).body("sentinel");
     let all = |cluster: &Cluster, node| put(cluster.url(node, "/v1/kv/sentinel?ack=all"));
-    until("all followers stream", async || traced(all(&cluster, 0)).await.0 == 200).await;
+    eventually("all followers stream", async || traced(all(&cluster, 0)).await.0 == 200).await;
 
     let batch = json!({ "operations": [{ "op": "put", "key": "sentinel", "value": "sentinel" }] });
     let batch = http().post(cluster.url(0, "/v1/batch?ack=all")).json(&batch);

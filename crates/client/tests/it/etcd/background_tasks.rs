@@ -28,11 +28,11 @@ impl Process {
     pub(super) async fn end(self) {
         self.stop.cancel();
         self.tasks.close();
-        eventually("all tasks end", self.tasks.wait()).await;
+        with_timeout("all tasks end", self.tasks.wait()).await;
     }
 }
 
-async fn eventually<T>(what: &str, future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(Duration::from_secs(30), future).await;
     done.unwrap_or_else(|_| panic!("not in time: {what}"))
 }
@@ -43,7 +43,7 @@ pub(super) async fn until<T>(
     holds: impl FnMut(&T) -> bool,
 ) {
     let mut source = source.clone();
-    eventually(what, source.wait_for(holds)).await.expect("its owner lives");
+    with_timeout(what, source.wait_for(holds)).await.expect("its owner lives");
 }
 
 pub(super) fn config(instance: &str, port: u16) -> RegistrationConfig {
@@ -68,16 +68,16 @@ pub(super) async fn mirror_survives_a_restart(mut server: Server) {
         etcd.put(&put(&format!("m/{number}"), "old")).await.unwrap();
     }
     let mirror = Mirror::start(etcd.clone(), "m/", &process.tasks, process.stop.clone());
-    eventually("the first answer", mirror.ready()).await;
+    with_timeout("the first answer", mirror.ready()).await;
     assert_eq!(mirror.snapshot().entries.len(), 3);
     etcd.put(&put("m/3", "new")).await.unwrap();
     let snapshots = mirror.watch();
     until("the new key", &snapshots, |snapshot| snapshot.entries.contains_key(&b"m/3"[..])).await;
 
-    server.kill();
+    server.process.kill().await;
     until("it is noticed", &snapshots, |snapshot| !snapshot.connected).await;
     assert_eq!(mirror.snapshot().entries.len(), 4, "the last known state stays");
-    server.restart().await;
+    server.process.restart().await;
     server.client().delete(&DeleteRequest::key("m/0")).await.unwrap();
     until("it goes on", &snapshots, |snapshot| {
         snapshot.connected && !snapshot.entries.contains_key(&b"m/0"[..])
@@ -104,13 +104,13 @@ pub(super) async fn registrations_come_and_go(mut server: Server) {
     let first = start(&one, "a", 1001);
     start(&two, "b", 1002);
     until("both are there", &endpoints, ports(&[1001, 1002])).await;
-    eventually("it says so", first.registered()).await;
+    with_timeout("it says so", first.registered()).await;
 
-    server.kill();
+    server.process.kill().await;
     let connected = |services: &Arc<Services>| services.connected;
     until("it is noticed", &discovery.watch(), |services| !connected(services)).await;
     assert_eq!(discovery.services().urls("shop").len(), 2, "the last good set stays");
-    server.restart().await;
+    server.process.restart().await;
     until("connected again", &discovery.watch(), connected).await;
     until("both are there still", &endpoints, ports(&[1001, 1002])).await;
 
@@ -129,7 +129,7 @@ pub(super) async fn a_lost_registration_comes_back(server: Server) {
     let key = config.key();
     let registration =
         Registration::start(etcd.clone(), config, &process.tasks, process.stop.clone());
-    eventually("it is there", registration.registered()).await;
+    with_timeout("it is there", registration.registered()).await;
     let before = etcd.get(key.as_bytes()).await.unwrap().unwrap();
     // Its lease ends behind its back.
     etcd.revoke(before.lease).await.unwrap();
@@ -142,7 +142,7 @@ pub(super) async fn a_lost_registration_comes_back(server: Server) {
     .await;
     // Somebody deletes the key: the lease alone is no registration.
     etcd.delete(&DeleteRequest::key(key.as_bytes())).await.unwrap();
-    eventually("the key again", async {
+    with_timeout("the key again", async {
         while etcd.get(key.as_bytes()).await.unwrap().is_none() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -3,7 +3,9 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use super::{Cluster, wait_until};
+use testkit::eventually_blocking;
+
+use super::{Cluster, WAIT_TIMEOUT};
 
 impl Cluster {
     fn demo(&self, csv: &str) -> Command {
@@ -66,6 +68,6 @@ fn signal_leaves_no_servers() {
             Command::new("kill").args([signal, &demo.id().to_string()]).status().unwrap().success()
         );
         assert!(!demo.wait().unwrap().success());
-        wait_until(signal, || cluster.running() == 0);
+        eventually_blocking(WAIT_TIMEOUT, signal, || cluster.running() == 0);
     }
 }

@@ -4,8 +4,9 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, Stdio};
 
 use serde_json::Value;
+use testkit::eventually_blocking;
 
-use super::{Cluster, wait_until};
+use super::{Cluster, WAIT_TIMEOUT};
 
 /// Starts a shell script under the lock `job`, and returns the first line that it prints.
 fn hold(cluster: &Cluster, ttl: &str, script: &str) -> (Child, String) {
@@ -29,7 +30,9 @@ fn command_runs_exclusively_and_passes_on_its_exit_code() {
     assert_eq!((busy.status.code(), &busy.stdout[..]), (Some(1), &b""[..]));
     let mut second = cluster.command(&["lock", "job", "--", "echo", "--wait"]);
     let second = second.stdout(Stdio::piped()).spawn().unwrap();
-    wait_until("the second command waits", || state(&cluster)["waiters"][0].is_object());
+    eventually_blocking(WAIT_TIMEOUT, "the second command waits", || {
+        state(&cluster)["waiters"][0].is_object()
+    });
     drop(first.stdin.take());
     assert_eq!(first.wait().unwrap().code(), Some(3));
     let second = second.wait_with_output().unwrap();

@@ -9,11 +9,12 @@ mod settings;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
+use testkit::{binary, eventually_blocking, free_ports};
 
-use crate::node::{self, Node, binary, free_ports};
+use crate::node::{self, Node};
 
 /// A cluster of its own, stopped at the end whatever happens.
 struct Cluster {
@@ -51,7 +52,9 @@ impl Cluster {
 
     /// Retries a command until it succeeds.
     fn until(&self, arguments: &[&str]) {
-        wait_until(&arguments.join(" "), || self.run(arguments).status.success());
+        eventually_blocking(WAIT_TIMEOUT, &arguments.join(" "), || {
+            self.run(arguments).status.success()
+        });
     }
 
     /// Runs a command that must fail. Returns its stderr.
@@ -79,14 +82,8 @@ impl Cluster {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "polls real processes from a synchronous test")]
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(90);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
+/// Timeout of a wait for a cluster of several processes.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Moves all ports of the cluster to where they are free: far from the standard ones, and below
 /// those that the system gives out for outgoing connections (from 32768 on).

@@ -7,12 +7,13 @@ use std::time::Duration;
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 use sim::Rng;
+use testkit::eventually;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::record::{Fate, Record};
 use super::{QUEUE, TOPIC};
-use crate::cluster::{Door, until};
+use crate::cluster::Door;
 use crate::load::Intensity;
 
 /// After this long nobody knows what came of a request.
@@ -83,7 +84,7 @@ impl Load {
     pub(super) async fn progress(&self, more: u64) {
         let count = || self.shared.record().acknowledged;
         let goal = count() + more;
-        until("more messages are acknowledged", || async { goal <= count() }).await;
+        eventually("more messages are acknowledged", || async { goal <= count() }).await;
     }
 
     /// How long after `since` a message was acknowledged that was sent after it.
@@ -92,7 +93,7 @@ impl Load {
             let all = self.shared.acknowledged.lock().expect("nobody panics with it");
             all.iter().find(|(begun, _)| since < *begun).map(|(_, ended)| *ended - since)
         };
-        until("a message is acknowledged", || async { first().is_some() }).await;
+        eventually("a message is acknowledged", || async { first().is_some() }).await;
         first().expect("it was waited for")
     }
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 use sim::seeds;
+use testkit::eventually;
 use tokio::time::sleep;
 
 use super::{PARTITIONS, Run, get, read};
-use crate::cluster::{Cluster, until};
+use crate::cluster::Cluster;
 use crate::load::Intensity;
 use crate::mistakes::{Form, Service, make_mistakes, raft};
 use crate::network::MEMBERS;
@@ -81,7 +82,7 @@ impl Service for Run {
 /// Retries a request until it succeeds, or fails with the problem code `done`, which shows that an
 /// earlier attempt has succeeded.
 async fn retry(what: &str, request: impl Fn() -> RequestBuilder, done: Option<&str>) {
-    until(what, || async {
+    eventually(what, || async {
         let Ok(response) = request().send().await else { return false };
         if response.status().is_success() {
             return true;
@@ -119,7 +120,7 @@ impl Run {
             let group = json!({ "topic": "log", "partition": partition });
             let mut replicas = Vec::new();
             for door in &doors {
-                until("the broker leads", || self.transfer(group.clone(), door.number)).await;
+                eventually("the broker leads", || self.transfer(group.clone(), door.number)).await;
                 replicas.push(read(door, partition).await);
             }
             let lengths: Vec<usize> = replicas.iter().map(Vec::len).collect();

@@ -12,9 +12,10 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 use sim::{Rng, seeds};
+use testkit::{Signal, eventually};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, Door, until};
+use crate::cluster::{Cluster, Door};
 use crate::load::Intensity;
 use crate::network::{Kind, MEMBERS, around, between};
 use crate::record::{Evidence, Recorder};
@@ -71,7 +72,7 @@ impl Run {
         let evidence = Evidence(recorder);
         cluster.start().await;
         let doors = cluster.doors();
-        until("all brokers know each other", || async {
+        eventually("all brokers know each other", || async {
             let seen = get(&doors[0], "/v1/cluster").await;
             seen["brokers"].as_array().is_some_and(|brokers| brokers.len() == MEMBERS)
         })
@@ -91,7 +92,7 @@ impl Run {
     async fn leader(&self) -> usize {
         let doors = self.cluster.doors();
         let leader = AtomicUsize::new(MEMBERS);
-        until("somebody leads the queue", || async {
+        eventually("somebody leads the queue", || async {
             let door = &doors[self.load.turn() % doors.len()];
             let seen = get(door, "/v1/cluster/groups").await;
             let groups = seen["groups"].as_array().cloned().unwrap_or_default();
@@ -122,7 +123,7 @@ impl Run {
                     self.cluster.members[number].kill().await;
                 }
             }
-            Fault::Pause => self.cluster.members[one].signal("STOP").await,
+            Fault::Pause => self.cluster.members[one].signal(Signal::STOP),
             Fault::Isolate => {
                 around(one).into_iter().for_each(|link| self.cluster.network.cut(link));
             }
@@ -136,7 +137,7 @@ impl Run {
         match fault {
             Fault::Kill | Fault::Restart | Fault::Damage => self.cluster.spawn(one),
             Fault::KillAll => (0..MEMBERS).for_each(|number| self.cluster.spawn(number)),
-            Fault::Pause => self.cluster.members[one].signal("CONT").await,
+            Fault::Pause => self.cluster.members[one].signal(Signal::CONT),
             Fault::Isolate | Fault::Part => self.cluster.network.heal(),
         }
         self.gaps.push(self.load.first_acknowledged(since).await);
@@ -188,7 +189,7 @@ impl Run {
         let doors = self.cluster.doors();
         self.load.end_sending().await;
         let record = self.load.record();
-        until("everything acknowledged has arrived, and the queue is empty", || async {
+        eventually("everything acknowledged has arrived, and the queue is empty", || async {
             let queue = get(&doors[0], QUEUE).await;
             let left = record.lock().expect("nobody panics with it").missing();
             left == 0 && queue["stats"]["messages"] == 0
@@ -217,7 +218,7 @@ async fn get(door: &Door, path: &str) -> Value {
 }
 
 async fn put(door: &Door, path: &str, body: Value) {
-    until("it is made", || async {
+    eventually("it is made", || async {
         let put = door.request(Method::PUT, path).json(&body);
         put.send().await.is_ok_and(|answer| answer.status().is_success())
     })

@@ -6,11 +6,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sim::Rng;
 use sim::leases::{Look, Tenancy};
+use testkit::eventually;
 use tokio::time::sleep;
 
 use super::etcd::{call, encode, key_values};
 use super::{Shared, http::Answer};
-use crate::cluster::{Door, until};
+use crate::cluster::Door;
 
 const TTL_SECONDS: u64 = 2;
 const PAUSE: Duration = Duration::from_millis(60);
@@ -118,7 +119,7 @@ async fn is_there(door: &Door, key: &str) -> Option<bool> {
 /// Waits until all of these keys are gone: nobody renews their leases.
 pub(crate) async fn all_gone(door: &Door, tenancies: &[Tenancy]) {
     for Tenancy { key, .. } in tenancies {
-        until(&format!("{key} is gone with its lease"), || async {
+        eventually(&format!("{key} is gone with its lease"), || async {
             is_there(door, key).await == Some(false)
         })
         .await;

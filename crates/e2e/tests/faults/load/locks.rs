@@ -11,12 +11,13 @@ use sim::fencing::Grant;
 use sim::history::Outcome;
 use sim::linearizability::lock::{Op, Ret};
 use sim::watch::Event;
+use testkit::eventually;
 use tokio::time::sleep;
 
 use super::Shared;
 use super::http::send;
 use super::wait_queues::{LINES, Line, TTL_SECONDS, Turn};
-use crate::cluster::{Door, until};
+use crate::cluster::Door;
 use crate::member;
 
 /// The resource behind a lock: a key that holds the last token that wrote.
@@ -35,7 +36,7 @@ pub(crate) async fn take_and_forget(door: &Door, lock: &str) {
     let wait = member::PATIENCE.as_secs() / 2;
     let body = json!({ "ttl_seconds": TTL_SECONDS, "wait_seconds": wait });
     // A place that was taken without an answer ends with its lease, which nobody renews.
-    until("a lock is free", || async {
+    eventually("a lock is free", || async {
         let ask = door.request(Method::POST, &path).timeout(member::PATIENCE);
         send(ask.json(&body)).await.success().is_some()
     })

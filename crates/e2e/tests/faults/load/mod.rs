@@ -18,11 +18,12 @@ use std::time::Duration;
 
 use sim::Rng;
 use sim::watch::Watched;
+use testkit::eventually;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::{Door, until};
+use crate::cluster::Door;
 use crate::member;
 use crate::record::Recorder;
 
@@ -137,7 +138,7 @@ impl Load {
             let reached = goal <= self.shared.done.load(Ordering::Relaxed);
             async move { reached }
         };
-        until("writes are acknowledged", reached).await;
+        eventually("writes are acknowledged", reached).await;
     }
 
     /// Lets every client end what it is doing.

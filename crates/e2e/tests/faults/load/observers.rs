@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::http::{Event, EventParser};
 use reqwest::{Method, Response};
 use serde_json::Value;
 use sim::Rng;
@@ -43,12 +44,11 @@ impl Observer {
         let request = door.request(Method::GET, &path).timeout(NEVER);
         let Some(mut stream) = open(request).await else { return };
         let mut sights = Vec::new();
-        let mut buffer = Vec::new();
+        let mut parser = EventParser::default();
         while let Some(piece) = self.piece(&mut stream).await {
-            buffer.extend_from_slice(&piece);
-            while let Some(end) = buffer.windows(2).position(|two| two == b"\n\n") {
-                let message: Vec<u8> = buffer.drain(..end + 2).collect();
-                sights.extend(sight(&String::from_utf8_lossy(&message)));
+            parser.push(&piece);
+            while let Some(message) = parser.take().expect("the stream is valid SSE") {
+                sights.extend(sight(&message));
             }
         }
         self.observed.streams.push(sights);
@@ -70,21 +70,17 @@ impl Observer {
 }
 
 /// The id is the revision from which on it is so.
-fn sight(message: &str) -> Option<Sight> {
-    let field = |name: &str| {
-        message.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
-    };
-    let revision = || field("id").and_then(|id| id.parse().ok()).expect("an id is a revision");
-    let leader = match field("event")? {
+fn sight(message: &Event) -> Option<Sight> {
+    let leader = match message.event.as_str() {
         "leader" => {
-            let data: Value = serde_json::from_str(field("data")?).expect("a candidate");
+            let data: Value = serde_json::from_str(&message.data).expect("a candidate");
             let token = data["fencing_token"].as_u64().expect("a token");
             Some((token, data["value"].as_str().expect("a value").to_owned()))
         }
         "vacant" => None,
         // The node has lost the quorum and closes the stream.
-        "error" if field("data")?.contains("\"no-leader\"") => return None,
+        "error" if message.data.contains("\"no-leader\"") => return None,
         other => panic!("an observer got {other}"),
     };
-    Some(Sight { revision: revision(), leader })
+    Some(Sight { revision: message.id.parse().expect("an id is a revision"), leader })
 }

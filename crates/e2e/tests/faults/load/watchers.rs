@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client::http::{Event as SseEvent, EventParser};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
 use sim::watch::{Event, Watched};
@@ -50,13 +51,12 @@ async fn read(door: &Door, watched: &mut Watched, goal: &mut watch::Receiver<Opt
         request = request.header("last-event-id", watched.through);
     }
     let Some(mut stream) = open(request).await else { return };
-    let mut buffer = Vec::new();
+    let mut parser = EventParser::default();
     while !is_there(watched, goal) {
         let Some(piece) = piece(&mut stream, goal).await else { return };
-        buffer.extend_from_slice(&piece);
-        while let Some(end) = buffer.windows(2).position(|two| two == b"\n\n") {
-            let message: Vec<u8> = buffer.drain(..end + 2).collect();
-            take(watched, &String::from_utf8_lossy(&message));
+        parser.push(&piece);
+        while let Some(message) = parser.take().expect("the stream is valid SSE") {
+            take(watched, &message);
         }
     }
 }
@@ -82,14 +82,10 @@ pub(super) async fn next(stream: &mut Response) -> Option<Vec<u8>> {
     stream.chunk().await.ok().flatten().map(|piece| piece.to_vec())
 }
 
-fn take(watched: &mut Watched, message: &str) {
-    let field = |name: &str| {
-        message.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
-    };
-    let data: Value =
-        field("data").and_then(|data| serde_json::from_str(data).ok()).unwrap_or_default();
-    match field("event") {
-        Some("put" | "delete") => {
+fn take(watched: &mut Watched, message: &SseEvent) {
+    let data: Value = serde_json::from_str(&message.data).unwrap_or_default();
+    match message.event.as_str() {
+        "put" | "delete" => {
             let text = |name: &str| data[name].as_str().map(str::to_owned);
             watched.events.push(Event {
                 revision: data["revision"].as_u64().expect("a revision"),
@@ -97,12 +93,12 @@ fn take(watched: &mut Watched, message: &str) {
                 value: text("value"),
             });
         }
-        Some("bookmark") | None => {}
+        "bookmark" => {}
         // The node has lost the quorum and closes the stream. The watch resumes on another node.
-        Some("error") if data["code"] == "no-leader" => {}
-        Some(other) => panic!("{} got {other}: {data}", watched.name),
+        "error" if data["code"] == "no-leader" => {}
+        other => panic!("{} got {other}: {data}", watched.name),
     }
-    if let Some(id) = field("id") {
-        watched.through = id.parse().expect("an id is a revision");
+    if !message.id.is_empty() {
+        watched.through = message.id.parse().expect("an id is a revision");
     }
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use sim::Rng;
+use testkit::Signal;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
@@ -17,9 +18,9 @@ pub(super) async fn copy(from: &Path, to: &Path) {
 
 /// Copies the data directory of a running node as a volume snapshot would: at one instant.
 pub(super) async fn copy_running(member: &Member, to: &Path) {
-    member.signal("STOP").await;
+    member.signal(Signal::STOP);
     copy(&member.data_dir(), to).await;
-    member.signal("CONT").await;
+    member.signal(Signal::CONT);
 }
 
 /// Removes a top-level entry, the contents of a subdirectory, or one entry of a subdirectory.

@@ -11,29 +11,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use e2e::free_ports;
-use sim::Rng;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use testkit::{Link as LinkState, free_ports, relay_connection};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
 
 use super::{Link, on_loopback};
 use crate::member::Place;
-
-/// What may be on its way over one connection, in pieces.
-const PIECES: usize = 256;
-const PIECE_BYTES: usize = 16 << 10;
-
-/// How one direction behaves.
-#[derive(Clone, Copy, Debug, Default)]
-struct Flow {
-    cut: bool,
-    delay: Duration,
-    jitter: Duration,
-}
 
 /// Ends with its tasks when dropped.
 pub(crate) struct Proxies {
@@ -44,14 +28,14 @@ pub(crate) struct Proxies {
 
 struct Shared {
     /// By sender and receiver.
-    flows: Vec<Vec<watch::Sender<Flow>>>,
+    flows: Vec<Vec<watch::Sender<LinkState>>>,
     /// The member of each process that was started. Two processes may run as the same member.
     pids: Mutex<BTreeMap<u32, usize>>,
 }
 
 impl Proxies {
     pub(crate) async fn new(members: usize) -> Self {
-        let flows_of = |_| (0..members).map(|_| watch::Sender::new(Flow::default())).collect();
+        let flows_of = |_| (0..members).map(|_| watch::Sender::new(LinkState::Open)).collect();
         let flows = (0..members).map(flows_of).collect();
         let shared = Arc::new(Shared { flows, pids: Mutex::default() });
         let mut tasks = JoinSet::new();
@@ -72,16 +56,16 @@ impl Proxies {
     }
 
     pub(crate) fn cut(&self, Link { from, to }: Link) {
-        self.shared.flows[from][to].send_modify(|flow| flow.cut = true);
+        self.shared.flows[from][to].send_replace(LinkState::Paused);
     }
 
     pub(crate) fn slow(&self, Link { from, to }: Link, delay: Duration, jitter: Duration) {
-        self.shared.flows[from][to].send_replace(Flow { cut: false, delay, jitter });
+        self.shared.flows[from][to].send_replace(LinkState::Latency { delay, jitter });
     }
 
     pub(crate) fn heal(&self) {
         for flow in self.shared.flows.iter().flatten() {
-            flow.send_replace(Flow::default());
+            flow.send_replace(LinkState::Open);
         }
     }
 
@@ -100,20 +84,10 @@ impl Shared {
         while let Ok((inbound, from)) = listener.accept().await {
             while connections.try_join_next().is_some() {}
             let Some(dialler) = self.owner_of(from.port()) else { continue };
-            let shared = Arc::clone(&self);
-            connections.spawn(async move {
-                let outbound = TcpStream::connect((Ipv4Addr::LOCALHOST, peer_port)).await;
-                let Ok(outbound) = outbound else { return };
-                let (from_dialler, to_dialler) = inbound.into_split();
-                let (from_member, to_member) = outbound.into_split();
-                let there = shared.flows[dialler][member].subscribe();
-                let back = shared.flows[member][dialler].subscribe();
-                // Whichever side ends, the connection ends.
-                tokio::select! {
-                    () = carry(from_dialler, to_member, there) => {}
-                    () = carry(from_member, to_dialler, back) => {}
-                }
-            });
+            let target = (Ipv4Addr::LOCALHOST, peer_port).into();
+            let requests = self.flows[dialler][member].subscribe();
+            let responses = self.flows[member][dialler].subscribe();
+            connections.spawn(relay_connection(inbound, target, requests, responses));
         }
     }
 
@@ -130,43 +104,5 @@ impl Shared {
             files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == socket))
         };
         pids.into_iter().find_map(|(pid, member)| has(pid).then_some(member))
-    }
-}
-
-/// One direction of one connection.
-async fn carry(mut from: OwnedReadHalf, to: OwnedWriteHalf, flow: watch::Receiver<Flow>) {
-    let (pieces, on_the_way) = mpsc::channel(PIECES);
-    let mut rng = Rng::new(0);
-    let read = {
-        let flow = flow.clone();
-        async move {
-            let mut due = Instant::now();
-            loop {
-                let mut piece = vec![0; PIECE_BYTES];
-                let Ok(len @ 1..) = from.read(&mut piece).await else { return };
-                piece.truncate(len);
-                let Flow { delay, jitter, .. } = *flow.borrow();
-                let more = rng.range(0..jitter.as_micros() as u64 + 1);
-                // Nothing overtakes what was sent before.
-                due = due.max(Instant::now() + delay + Duration::from_micros(more));
-                if pieces.send((due, piece)).await.is_err() {
-                    return;
-                }
-            }
-        }
-    };
-    tokio::join!(read, deliver(to, on_the_way, flow));
-}
-
-async fn deliver(
-    mut to: OwnedWriteHalf,
-    mut on_the_way: mpsc::Receiver<(Instant, Vec<u8>)>,
-    mut flow: watch::Receiver<Flow>,
-) {
-    while let Some((due, piece)) = on_the_way.recv().await {
-        sleep_until(due).await;
-        if flow.wait_for(|flow| !flow.cut).await.is_err() || to.write_all(&piece).await.is_err() {
-            return;
-        }
     }
 }

@@ -7,13 +7,14 @@ use std::time::Duration;
 use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
 use sim::Rng;
+use testkit::eventually;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::call::{Answer, send};
 use super::record::{Asked, Fate, Seen, Step, Told, Written};
 use super::registers::Register;
-use crate::cluster::{Door, until};
+use crate::cluster::Door;
 use crate::load::Intensity;
 use crate::network::MEMBERS;
 use crate::record::Recorder;
@@ -69,7 +70,7 @@ impl Load {
     pub(super) async fn progress(&self, more: u64) {
         let count = || self.shared.done.load(Ordering::Relaxed);
         let goal = count() + more;
-        until("more writes are acknowledged", || async { goal <= count() }).await;
+        eventually("more writes are acknowledged", || async { goal <= count() }).await;
     }
 
     pub(super) async fn stop(&mut self) {

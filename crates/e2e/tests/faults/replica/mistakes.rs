@@ -5,12 +5,13 @@ use std::time::Duration;
 use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
 use sim::seeds;
+use testkit::eventually;
 
 use super::call::{position, send};
 use super::load::status;
 use super::record::At;
 use super::{Run, discarded, lease, name, settings_with};
-use crate::cluster::{Cluster, Door, until};
+use crate::cluster::{Cluster, Door};
 use crate::load::Intensity;
 use crate::member::{Member, Place};
 use crate::mistakes::{Form, Service, make_mistakes};
@@ -59,7 +60,7 @@ impl Service for Run {
         self.load.progress(3).await;
         let doors = &self.cluster.doors()[..MEMBERS];
         let door = || &doors[self.evidence.0.now() as usize % MEMBERS];
-        until("a quorum write is acknowledged", || async {
+        eventually("a quorum write is acknowledged", || async {
             self.write_marker(door()).await.is_some()
         })
         .await;

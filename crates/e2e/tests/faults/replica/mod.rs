@@ -19,14 +19,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use client::http::EventParser;
 use reqwest::Method;
 use serde_json::{Value, json};
 use sim::watch::Event;
 use sim::{Rng, seeds};
+use testkit::eventually;
 use tokio::time::{sleep, timeout};
 
 use crate::checker::judge;
-use crate::cluster::{Cluster, Door, until};
+use crate::cluster::{Cluster, Door};
 use crate::load::Intensity;
 use crate::member::{PATIENCE, Place};
 use crate::nemesis::Fault;
@@ -148,7 +150,7 @@ impl Run {
         };
         let newest = ends().await.into_iter().max();
         let have_it = || async { newest <= ends().await.into_iter().min() };
-        until("every member has everything", have_it).await;
+        eventually("every member has everything", have_it).await;
     }
 
     const fn has_coordinator(&self) -> bool {
@@ -159,7 +161,7 @@ impl Run {
     async fn primary(&self, group: usize) -> usize {
         let doors = &self.cluster.doors()[members(group)];
         let primary = AtomicUsize::new(0);
-        until("somebody is the primary", || async {
+        eventually("somebody is the primary", || async {
             let mut newest = None;
             for door in doors {
                 let Some(status) = status(door).await else { continue };
@@ -333,14 +335,13 @@ async fn history(door: &Door, (_, end): At) -> Option<Vec<Event>> {
         return None;
     }
     assert_eq!(answer.status(), 200, "changes from the beginning");
-    let (mut events, mut buffer) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut parser = EventParser::default();
     loop {
         let piece = answer.chunk().await.expect("the stream goes on").expect("it does not end");
-        buffer.extend_from_slice(&piece);
-        while let Some(line) = buffer.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = buffer.drain(..=line).collect();
-            let Some(data) = line.strip_prefix(b"data:") else { continue };
-            let entry: Value = serde_json::from_slice(data).expect("an event is JSON");
+        parser.push(&piece);
+        while let Some(event) = parser.take().expect("the stream is valid SSE") {
+            let entry: Value = serde_json::from_str(&event.data).expect("an event is JSON");
             let at = entry["position"].as_str().and_then(position).expect("it has a position");
             for change in entry["changes"].as_array().into_iter().flatten() {
                 let text = |name: &str| change[name].as_str().map(str::to_owned);

@@ -1,7 +1,6 @@
 //! A started gateway, upstreams that record what reaches them, and clients that see raw bytes.
 
 pub(crate) mod backend;
-pub(crate) mod etcd;
 pub(crate) mod raw;
 
 use std::collections::BTreeMap;
@@ -66,22 +65,6 @@ pub(crate) async fn upstream(
     let text = http().get(url).send().await.unwrap().text().await.unwrap();
     let list: api::gateway::UpstreamList = serde_json::from_str(&text).unwrap();
     list.upstreams.into_iter().find(|upstream| upstream.service == service).unwrap()
-}
-
-/// Polls until `look` finds something.
-pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
-    what: &str,
-    mut look: impl FnMut() -> F,
-) -> T {
-    let look = async {
-        loop {
-            if let Some(found) = look().await {
-                return found;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, look).await.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
 /// The problem document of a response.

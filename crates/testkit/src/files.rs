@@ -1,0 +1,30 @@
+//! Built programs and data directories.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Returns the path of a program from the same build as the running test.
+///
+/// # Panics
+///
+/// If the program has not been built.
+#[must_use]
+pub fn binary(name: &str) -> PathBuf {
+    let path = binary_path(name);
+    assert!(path.exists(), "{} is missing; scripts/test builds it", path.display());
+    path
+}
+
+/// Like [`binary`], without checking that the program exists.
+pub(crate) fn binary_path(name: &str) -> PathBuf {
+    // The test is in `target/debug/deps`, and the programs are in `target/debug`.
+    let test = std::env::current_exe().expect("the test has a path");
+    test.ancestors().nth(2).expect("the test is in a target directory").join(name)
+}
+
+/// Copies the contents of `from` into `to` with `cp -a`, as an operator would. Creates `to` if it
+/// does not exist.
+pub fn copy_dir(from: &Path, to: &Path) {
+    let status = Command::new("cp").args(["-aT", "--sparse=always"]).args([from, to]).status();
+    assert!(status.expect("cp starts").success(), "cannot copy {from:?} to {to:?}");
+}

@@ -1,0 +1,46 @@
+//! Port allocation for servers that cannot bind port 0, because their peers need the address in
+//! advance or because they must restart on the same one.
+//!
+//! A port is not reserved between its allocation and the server's `bind`. Three rules keep others
+//! from taking it:
+//!
+//! - Ports come from 10000..20000, below the kernel's ephemeral range. Otherwise an outgoing
+//!   connection could take the port, even that of a peer that is dialing it.
+//! - One process hands out ports in sequence, so its tests do not get the same one.
+//! - The sequence starts at an offset derived from the process ID, which separates test processes.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::{Mutex, PoisonError};
+
+const FIRST_PORT: u16 = 10_000;
+const PORT_COUNT: u32 = 10_000;
+/// Fixed ports within the range, which a local etcd or coordinator may need.
+const RESERVED: [u16; 4] = [11_379, 12_379, 13_379, 14_379];
+
+/// Returns `N` distinct loopback ports that have no listener.
+#[must_use]
+pub fn free_ports<const N: usize>() -> [u16; N] {
+    static TRIED: Mutex<u32> = Mutex::new(0);
+    let mut tried = TRIED.lock().unwrap_or_else(PoisonError::into_inner);
+    std::array::from_fn(|_| {
+        loop {
+            *tried += 1;
+            let port = FIRST_PORT + ((std::process::id() * 37 + *tried) % PORT_COUNT) as u16;
+            if !RESERVED.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
+                return port;
+            }
+        }
+    })
+}
+
+/// Returns a loopback port that has no listener.
+#[must_use]
+pub fn free_port() -> u16 {
+    free_ports::<1>()[0]
+}
+
+/// Returns `127.0.0.1` with a [`free_port`].
+#[must_use]
+pub fn free_address() -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, free_port()).into()
+}
