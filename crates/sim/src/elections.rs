@@ -1,8 +1,8 @@
-//! Who led, and was everybody told so?
+//! History checker for leader elections and locks.
 //!
-//! Candidates stand in line: each has a key below the election's name, and the oldest key leads.
-//! Its age is the fencing token. So the history of the store says who led when, and what observers
-//! and winners were told is compared with that. Locks are lines as well.
+//! Each candidate owns a key under the election's name. The oldest key is the leader, and its
+//! creation revision is the fencing token. The store's history thus determines every leader, and
+//! the checker compares that with what observers and winners received.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,52 +12,54 @@ use serde::{Deserialize, Serialize};
 use crate::fencing::Grant;
 use crate::watch::Event;
 
-/// Whoever leads: the fencing token, and what it says of itself.
+/// A leader's fencing token and published value.
 pub type Leader = (u64, String);
 
-/// Who leads from a revision on.
+/// The leader as of a revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sight {
-    /// From when on.
+pub struct LeaderState {
+    /// The store revision.
     pub revision: u64,
-    /// `None` while nobody does.
+    /// The leader, or `None` if there is no candidate.
     pub leader: Option<Leader>,
 }
 
-/// What one observer was told.
+/// The events that one observer received.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observed {
-    /// Who it is, for messages.
+    /// The observer's name, for error messages.
     pub name: String,
-    /// Which election.
+    /// The election's name.
     pub election: String,
-    /// One stream after the other: who led when it began, then every change.
-    pub streams: Vec<Vec<Sight>>,
+    /// One list per connection: the leader at its start, then every change.
+    pub streams: Vec<Vec<LeaderState>>,
 }
 
-/// What is wrong.
+/// A violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// At that revision somebody else led, or nobody.
-    NeverLed(Sight, Option<Leader>),
-    /// A stream went on with this, and what came next was that.
-    Missed(Sight, Option<Sight>),
-    /// What was told later is older.
-    WentBack(Sight, Sight),
-    /// Somebody was told to lead who never did.
+    /// The observed leader differs from the actual leader at that revision.
+    NeverLed(LeaderState, Option<Leader>),
+    /// The observer received the first event where the second was due.
+    Missed(LeaderState, Option<LeaderState>),
+    /// A later stream started at an older revision.
+    WentBack(LeaderState, LeaderState),
+    /// A candidate was granted leadership but never was the leader.
     NeverWon(Box<Grant>),
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NeverLed(sight, leader) => write!(f, "told {sight:?}, but it was {leader:?}"),
-            Self::Missed(sight, next) => write!(f, "told {sight:?}, but next was {next:?}"),
-            Self::WentBack(first, second) => write!(f, "told {second:?} after {first:?}"),
+            Self::NeverLed(state, leader) => {
+                write!(f, "observed {state:?}, but it was {leader:?}")
+            }
+            Self::Missed(state, next) => write!(f, "observed {state:?}, but next was {next:?}"),
+            Self::WentBack(first, second) => write!(f, "observed {second:?} after {first:?}"),
             Self::NeverWon(grant) => {
                 write!(
                     f,
-                    "{} was told to lead with token {} and never did",
+                    "{} was elected to lead with token {} and never did",
                     grant.owner, grant.token
                 )
             }
@@ -65,58 +67,58 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Who led, from the first change on. A leader that says something new counts as a change.
+/// Returns every leader change of an election. A new value from the same leader counts as a change.
 #[must_use]
-pub fn reigns(changes: &[Event], election: &str) -> Vec<Sight> {
-    let below = format!("{election}/");
+pub fn leader_changes(changes: &[Event], election: &str) -> Vec<LeaderState> {
+    let prefix = format!("{election}/");
     let mut changes: Vec<&Event> =
-        changes.iter().filter(|event| event.key.starts_with(&below)).collect();
+        changes.iter().filter(|event| event.key.starts_with(&prefix)).collect();
     changes.sort_by_key(|event| event.revision);
-    let mut line: BTreeMap<u64, (&str, &str, u64)> = BTreeMap::new();
-    let (mut reigns, mut last) = (Vec::new(), None);
+    let mut queue: BTreeMap<u64, (&str, &str, u64)> = BTreeMap::new();
+    let (mut leader_changes, mut last) = (Vec::new(), None);
     for one_revision in changes.chunk_by(|a, b| a.revision == b.revision) {
         let revision = one_revision[0].revision;
         for Event { key, value, .. } in one_revision {
-            let place = line.iter().find(|(_, (other, ..))| other == key).map(|(at, _)| *at);
+            let created = queue.iter().find(|(_, (other, ..))| other == key).map(|(at, _)| *at);
             match value {
                 Some(value) => {
-                    line.insert(place.unwrap_or(revision), (key, value, revision));
+                    queue.insert(created.unwrap_or(revision), (key, value, revision));
                 }
-                None => line.retain(|_, (other, ..)| other != key),
+                None => queue.retain(|_, (other, ..)| other != key),
             }
         }
-        let first = line.first_key_value().map(|(token, (_, value, at))| (*token, *value, *at));
+        let first = queue.first_key_value().map(|(token, (_, value, at))| (*token, *value, *at));
         if last != first {
             last = first;
             let leader = first.map(|(token, value, _)| (token, value.to_owned()));
-            reigns.push(Sight { revision, leader });
+            leader_changes.push(LeaderState { revision, leader });
         }
     }
-    reigns
+    leader_changes
 }
 
-/// Compares what an observer was told with who led.
+/// Checks an observer's events against the actual leader changes.
 ///
 /// # Errors
 ///
-/// The first thing that was wrong, or that was not told.
-pub fn check_observed(reigns: &[Sight], observed: &Observed) -> Result<(), Fault> {
-    let mut last: Option<&Sight> = None;
+/// The first wrong or missing event.
+pub fn check_observed(leader_changes: &[LeaderState], observed: &Observed) -> Result<(), Fault> {
+    let mut last: Option<&LeaderState> = None;
     for stream in &observed.streams {
         let Some(first) = stream.first() else { continue };
         if let Some(last) = last.filter(|last| first.revision < last.revision) {
             return Err(Fault::WentBack(last.clone(), first.clone()));
         }
-        let begun = reigns.partition_point(|reign| reign.revision <= first.revision);
-        let then = begun.checked_sub(1).and_then(|at| reigns[at].leader.clone());
-        if then != first.leader {
-            return Err(Fault::NeverLed(first.clone(), then));
+        let started = leader_changes.partition_point(|reign| reign.revision <= first.revision);
+        let actual = started.checked_sub(1).and_then(|at| leader_changes[at].leader.clone());
+        if actual != first.leader {
+            return Err(Fault::NeverLed(first.clone(), actual));
         }
-        let mut next = reigns[begun..].iter();
-        for sight in &stream[1..] {
+        let mut next = leader_changes[started..].iter();
+        for state in &stream[1..] {
             let due = next.next();
-            if due != Some(sight) {
-                return Err(Fault::Missed(sight.clone(), due.cloned()));
+            if due != Some(state) {
+                return Err(Fault::Missed(state.clone(), due.cloned()));
             }
         }
         last = stream.last();
@@ -124,31 +126,42 @@ pub fn check_observed(reigns: &[Sight], observed: &Observed) -> Result<(), Fault
     Ok(())
 }
 
-/// Whoever was told to lead did.
+/// Checks that every candidate that was granted leadership was the leader with that token.
 ///
 /// # Errors
 ///
-/// The first that did not, with this token.
-pub fn check_winners(reigns: &[Sight], grants: &[Grant]) -> Result<(), Fault> {
+/// The first grant without a matching leader.
+pub fn check_winners(leader_changes: &[LeaderState], grants: &[Grant]) -> Result<(), Fault> {
     let led = |grant: &&Grant| {
-        let it = |leader: &Leader| leader.0 == grant.token && leader.1 == grant.owner;
-        reigns.iter().any(|reign| reign.leader.as_ref().is_some_and(it))
+        let matches_grant = |leader: &Leader| leader.0 == grant.token && leader.1 == grant.owner;
+        leader_changes.iter().any(|reign| reign.leader.as_ref().is_some_and(matches_grant))
     };
     let never = grants.iter().find(|grant| !led(grant));
     never.map_or(Ok(()), |grant| Err(Fault::NeverWon(Box::new(grant.clone()))))
+}
+
+/// Former name of [`LeaderState`].
+#[deprecated(note = "use `LeaderState`")]
+pub type Sight = LeaderState;
+
+/// Former name of [`leader_changes`].
+#[deprecated(note = "use `leader_changes`")]
+#[must_use]
+pub fn reigns(changes: &[Event], election: &str) -> Vec<LeaderState> {
+    leader_changes(changes, election)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn sight(revision: u64, leader: Option<(u64, &str)>) -> Sight {
-        Sight { revision, leader: leader.map(|(token, value)| (token, value.to_owned())) }
+    fn state(revision: u64, leader: Option<(u64, &str)>) -> LeaderState {
+        LeaderState { revision, leader: leader.map(|(token, value)| (token, value.to_owned())) }
     }
 
-    /// `a` leads from 2 on, says something new in 5, and goes in 6, when `b` takes over; `b` goes
-    /// in 7.
-    fn truth() -> Vec<Sight> {
+    /// `a` leads from revision 2, changes its value at 5 and resigns at 6. `b` leads from 6 and
+    /// resigns at 7.
+    fn actual_changes() -> Vec<LeaderState> {
         let changes = [
             (2, "e/1", Some("a")),
             (3, "e/2", Some("b")),
@@ -163,58 +176,58 @@ mod tests {
             key: key.into(),
             value: value.map(Into::into),
         });
-        reigns(&changes, "e")
+        leader_changes(&changes, "e")
     }
 
-    fn observed(streams: Vec<Vec<Sight>>) -> Observed {
+    fn observed(streams: Vec<Vec<LeaderState>>) -> Observed {
         Observed { name: "o".into(), election: "e".into(), streams }
     }
 
     #[test]
-    fn the_oldest_candidate_leads() {
+    fn oldest_candidate_is_leader() {
         let expected = [
-            sight(2, Some((2, "a"))),
-            sight(5, Some((2, "a!"))),
-            sight(6, Some((3, "b"))),
-            sight(7, None),
-            sight(9, Some((9, "c"))),
+            state(2, Some((2, "a"))),
+            state(5, Some((2, "a!"))),
+            state(6, Some((3, "b"))),
+            state(7, None),
+            state(9, Some((9, "c"))),
         ];
-        assert_eq!(truth(), expected);
+        assert_eq!(actual_changes(), expected);
     }
 
     #[test]
-    fn every_change_in_order_is_right() {
-        let told = observed(vec![
-            vec![sight(1, None), sight(2, Some((2, "a")))],
+    fn complete_ordered_streams_pass() {
+        let events = observed(vec![
+            vec![state(1, None), state(2, Some((2, "a")))],
             vec![],
-            vec![sight(4, Some((2, "a"))), sight(5, Some((2, "a!"))), sight(6, Some((3, "b")))],
-            vec![sight(8, None), sight(9, Some((9, "c")))],
+            vec![state(4, Some((2, "a"))), state(5, Some((2, "a!"))), state(6, Some((3, "b")))],
+            vec![state(8, None), state(9, Some((9, "c")))],
         ]);
-        assert_eq!(check_observed(&truth(), &told), Ok(()));
+        assert_eq!(check_observed(&actual_changes(), &events), Ok(()));
     }
 
     #[test]
-    fn every_fault_of_an_observer_is_told_apart() {
-        let fault = |streams| check_observed(&truth(), &observed(streams)).unwrap_err();
-        let a = || sight(4, Some((2, "a")));
-        let missed = fault(vec![vec![a(), sight(6, Some((3, "b")))]]);
+    fn each_observer_violation_is_classified() {
+        let fault = |streams| check_observed(&actual_changes(), &observed(streams)).unwrap_err();
+        let a = || state(4, Some((2, "a")));
+        let missed = fault(vec![vec![a(), state(6, Some((3, "b")))]]);
         assert!(matches!(missed, Fault::Missed(..)), "{missed}");
-        let twice = fault(vec![vec![sight(6, Some((3, "b"))), sight(6, Some((3, "b")))]]);
+        let twice = fault(vec![vec![state(6, Some((3, "b"))), state(6, Some((3, "b")))]]);
         assert!(matches!(twice, Fault::Missed(..)), "{twice}");
-        let other = fault(vec![vec![sight(3, Some((3, "b")))]]);
+        let other = fault(vec![vec![state(3, Some((3, "b")))]]);
         assert!(matches!(other, Fault::NeverLed(..)), "{other}");
-        let token = fault(vec![vec![sight(3, Some((1, "a")))]]);
+        let token = fault(vec![vec![state(3, Some((1, "a")))]]);
         assert!(matches!(token, Fault::NeverLed(..)), "{token}");
-        let back = fault(vec![vec![sight(7, None)], vec![a()]]);
+        let back = fault(vec![vec![state(7, None)], vec![a()]]);
         assert!(matches!(back, Fault::WentBack(..)), "{back}");
     }
 
     #[test]
-    fn who_was_told_to_lead_has_led() {
+    fn grant_without_leadership_is_detected() {
         let grant = |owner: &str, token| Grant { owner: owner.into(), call: 0, returned: 1, token };
-        assert_eq!(check_winners(&truth(), &[grant("a", 2), grant("c", 9)]), Ok(()));
+        assert_eq!(check_winners(&actual_changes(), &[grant("a", 2), grant("c", 9)]), Ok(()));
         for never in [grant("b", 2), grant("a", 3), grant("c", 8)] {
-            assert!(matches!(check_winners(&truth(), &[never]), Err(Fault::NeverWon(_))));
+            assert!(matches!(check_winners(&actual_changes(), &[never]), Err(Fault::NeverWon(_))));
         }
     }
 }

@@ -1,10 +1,10 @@
-//! What happens next, by virtual time.
+//! The event queue of a discrete-event simulation.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// A queue of events. Those of the same time come in the order in which they were added, so that a
-/// run is a function of its inputs.
+/// A priority queue ordered by virtual time. Events with equal times keep their insertion order, so
+/// runs are deterministic.
 #[derive(Clone, Debug)]
 pub struct Events<E> {
     heap: BinaryHeap<Reverse<Entry<E>>>,
@@ -25,37 +25,37 @@ impl<E> Default for Events<E> {
 }
 
 impl<E> Events<E> {
-    /// Lets `event` happen at `at`.
+    /// Schedules `event` at time `at`.
     pub fn add(&mut self, at: u64, event: E) {
         let order = self.added;
         self.added += 1;
         self.heap.push(Reverse(Entry { at, order, event }));
     }
 
-    /// When the next one happens.
+    /// Returns the time of the next event.
     #[must_use]
     pub fn next_at(&self) -> Option<u64> {
         self.heap.peek().map(|Reverse(entry)| entry.at)
     }
 
-    /// The next one and its time.
+    /// Removes and returns the next event with its time.
     pub fn pop(&mut self) -> Option<(u64, E)> {
         self.heap.pop().map(|Reverse(entry)| (entry.at, entry.event))
     }
 
-    /// How many are to come.
+    /// Returns the number of scheduled events.
     #[must_use]
     pub fn len(&self) -> usize {
         self.heap.len()
     }
 
-    /// True if nothing is to come.
+    /// Returns true if no event is scheduled.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.heap.is_empty()
     }
 
-    /// Drops what does not fulfil `keep`.
+    /// Keeps only the events for which `keep` returns true.
     pub fn retain(&mut self, mut keep: impl FnMut(&E) -> bool) {
         self.heap.retain(|Reverse(entry)| keep(&entry.event));
     }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earlier_comes_first_and_equal_times_keep_their_order() {
+    fn events_pop_by_time_then_insertion_order() {
         let mut events = Events::default();
         for (at, name) in [(5, "b"), (3, "a"), (5, "c"), (9, "gone"), (7, "d")] {
             events.add(at, name);

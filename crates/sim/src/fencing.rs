@@ -1,8 +1,7 @@
-//! Do fencing tokens only go up?
+//! History checker for fencing tokens.
 //!
-//! A token protects whoever checks it: a holder that lost its lock without noticing must not get
-//! through any more. So tokens rise from grant to grant, and a resource takes no lower one after a
-//! higher one.
+//! Fencing stops a holder that lost its lock without noticing. Tokens must increase from grant to
+//! grant, and a resource must not accept a lower token after a higher one.
 
 use std::fmt;
 
@@ -11,25 +10,25 @@ use serde::{Deserialize, Serialize};
 /// A grant of one lock, or of leadership in one election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// Who got it.
+    /// The client that received the grant.
     pub owner: String,
-    /// When it was asked for.
+    /// The time of the request.
     pub call: u64,
-    /// When the answer came.
+    /// The time of the response.
     #[serde(rename = "return")]
     pub returned: u64,
-    /// What it carries.
+    /// The fencing token.
     pub token: u64,
 }
 
-/// What is wrong.
+/// A violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Two grants carry the same token.
     Reused(Box<(Grant, Grant)>),
-    /// A grant that was asked for after another had been answered carries no higher token.
+    /// A grant that was requested after another one had returned has a lower token.
     WentBack(Box<(Grant, Grant)>),
-    /// The resource took the second token after the first.
+    /// The resource accepted the second token after the higher first one.
     Accepted(u64, u64),
 }
 
@@ -43,7 +42,7 @@ impl fmt::Display for Fault {
             Self::WentBack(grants) => {
                 let (first, second) = grants.as_ref();
                 let Grant { owner, token, call, .. } = second;
-                write!(f, "{owner} asked at {call} and got token {token}, ")?;
+                write!(f, "{owner} requested at {call} and got token {token}, ")?;
                 let Grant { owner, token, returned, .. } = first;
                 write!(f, "after {owner} had got {token} at {returned}")
             }
@@ -65,7 +64,7 @@ pub fn check_grants(grants: &[Grant]) -> Result<(), Fault> {
             return Err(Fault::Reused(Box::new((pair[0].clone(), pair[1].clone()))));
         }
     }
-    // By descending token: nothing with a lower one may have been called after any of these
+    // In descending token order: no grant with a lower token may be requested after a higher one
     // returned.
     let mut first_to_return: Option<&Grant> = None;
     for grant in by_token.into_iter().rev() {
@@ -79,11 +78,11 @@ pub fn check_grants(grants: &[Grant]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Checks the tokens that a protected resource took, in the order in which it did.
+/// Checks the tokens that a protected resource accepted, in order.
 ///
 /// # Errors
 ///
-/// The first that is lower than one before it.
+/// The first token that is lower than its predecessor.
 pub fn check_accepted(tokens: &[u64]) -> Result<(), Fault> {
     let back = tokens.windows(2).find(|pair| pair[1] < pair[0]);
     back.map_or(Ok(()), |pair| Err(Fault::Accepted(pair[0], pair[1])))
@@ -98,22 +97,22 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_grants_may_come_in_any_order() {
+    fn overlapping_grants_pass_in_any_order() {
         assert_eq!(check_grants(&[grant(0, 9, 7), grant(1, 8, 3), grant(10, 11, 8)]), Ok(()));
     }
 
     #[test]
-    fn a_later_grant_has_a_higher_token() {
+    fn later_grant_needs_higher_token() {
         let fault = check_grants(&[grant(0, 4, 7), grant(5, 6, 3)]).unwrap_err();
-        assert_eq!(fault.to_string(), "o3 asked at 5 and got token 3, after o7 had got 7 at 4");
+        assert_eq!(fault.to_string(), "o3 requested at 5 and got token 3, after o7 had got 7 at 4");
         assert!(matches!(check_grants(&[grant(0, 4, 7), grant(5, 6, 7)]), Err(Fault::Reused(_))));
-        // Not only between neighbours.
+        // The conflicting grants need not have adjacent tokens.
         let far = [grant(0, 1, 9), grant(0, 100, 8), grant(2, 3, 2)];
         assert!(matches!(check_grants(&far), Err(Fault::WentBack(_))));
     }
 
     #[test]
-    fn a_resource_takes_no_lower_token() {
+    fn accepting_lower_token_is_detected() {
         assert_eq!(check_accepted(&[1, 1, 4, 4]), Ok(()));
         assert_eq!(check_accepted(&[1, 4, 3]), Err(Fault::Accepted(4, 3)));
     }

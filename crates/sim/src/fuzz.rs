@@ -1,15 +1,16 @@
-//! Parsers that are given anything: none may panic, and what passes must mean the same to whoever reads it
-//! next.
+//! Fuzz targets for parsers: no input may cause a panic, and accepted input must mean the same to
+//! the next reader.
 //!
-//! Each property is tried with input that is likelier than chance to be nearly right, and by `scripts/fuzz`
-//! with input that was found to lead somewhere new.
+//! Each property runs as a proptest on input built from plausible fragments, and under
+//! `scripts/fuzz` with coverage-guided input.
 
 use std::io::Read as _;
 
 use proptest::prelude::*;
 
-/// Tests properties in both ways: `name_of_the_test: property, PARTS;`. A property is a function of `&str` or of
-/// `&[u8]`, and panics when it does not hold; parts are what its input is likely to have.
+/// Defines a proptest and a fuzz target for each `test_name: property, FRAGMENTS;`. A property is a
+/// function of `&str` or `&[u8]` that panics on a violation. The fragments are tokens from which
+/// input is built.
 #[macro_export]
 macro_rules! given_anything {
     ($($name:ident: $property:ident, $parts:expr;)*) => {
@@ -20,7 +21,7 @@ macro_rules! given_anything {
             }
         )*}
 
-        /// Read their input from stdin.
+        /// Fuzz targets, which read their input from stdin.
         mod fuzz {$(
             #[test]
             #[ignore = "for scripts/fuzz"]
@@ -31,17 +32,17 @@ macro_rules! given_anything {
     };
 }
 
-/// What should hold for any input.
+/// A property that must hold for any input.
 pub trait Property<Kind> {
-    /// Panics if it does not.
+    /// Checks the property, and panics on a violation.
     fn try_with(&self, input: &[u8]);
 }
 
-/// Of text.
+/// Marks a property of `&str`.
 #[derive(Debug)]
 pub enum Text {}
 
-/// Of bytes.
+/// Marks a property of `&[u8]`.
 #[derive(Debug)]
 pub enum Bytes {}
 
@@ -57,7 +58,7 @@ impl<F: Fn(&[u8])> Property<Bytes> for F {
     }
 }
 
-/// Some of these parts one after the other, with something else in between now and then.
+/// Generates a concatenation of `parts`, with occasional random characters in between.
 pub fn input(parts: &'static [&'static str]) -> impl Strategy<Value = Vec<u8>> {
     let part = prop_oneof![
         6 => proptest::sample::select(parts).prop_map(str::to_owned),
@@ -66,10 +67,11 @@ pub fn input(parts: &'static [&'static str]) -> impl Strategy<Value = Vec<u8>> {
     proptest::collection::vec(part, 0..12).prop_map(|parts| parts.concat().into_bytes())
 }
 
-/// What the fuzzer gives.
+/// Reads the fuzzer's input from stdin.
 ///
 /// # Panics
-/// If it gives nothing.
+///
+/// If stdin cannot be read.
 #[must_use]
 pub fn given() -> Vec<u8> {
     let mut input = Vec::new();

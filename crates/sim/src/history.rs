@@ -1,65 +1,65 @@
-//! What clients asked, when, and what they were told: the input of every checker.
+//! Jepsen-style operation histories: the input of the checkers.
 //!
-//! A history is recorded while a system runs, simulated or real, and checked afterwards. As text it
-//! is one JSON object per line, so that a run that ends badly leaves evidence:
+//! A history is recorded while a simulated or real system runs, and checked afterwards. It is
+//! stored as one JSON object per line, so that even an aborted run leaves evidence:
 //!
 //! ```text
 //! {"process":3,"call":1200,"return":1950,"op":{"put":{"key":"a","value":"1"}},"outcome":{"done":"written"},"at":17}
 //! {"process":4,"call":1300,"return":null,"op":{"get":{"key":"a"}},"outcome":"unknown"}
 //! ```
 //!
-//! **Invariant:** an operation is exactly one of done, failed for sure, and unknown. What was never
-//! answered is unknown: it may take effect at any later time, or never.
+//! **Invariant:** an operation is done, definitely failed, or unknown. One without a response is
+//! unknown: it may take effect at any later time, or never.
 
 use std::io::{self, BufRead, Write};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// How an operation ended, as its caller knows it.
+/// The outcome of an operation, as seen by its client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome<R> {
-    /// It took effect between call and return, and answered this.
+    /// The operation took effect between call and return, with this result.
     Done(R),
-    /// It certainly did not take effect and never will.
+    /// The operation did not take effect and never will.
     Failed,
-    /// It may have taken effect, may do so later, or never.
+    /// The operation may have taken effect, may do so later, or never.
     Unknown,
 }
 
 /// One operation of one process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation<O, R> {
-    /// Who called. A process has one operation open at a time, not counting unknown ones.
+    /// The client. It has at most one open operation, not counting unknown ones.
     pub process: u64,
-    /// When it was called, in any unit, from one clock that all processes share.
+    /// The invocation time, in any unit, on a clock that all processes share.
     pub call: u64,
-    /// When it returned, by the same clock. `None` if it never did.
+    /// The completion time on the same clock, or `None` if the operation never returned.
     #[serde(rename = "return")]
     pub returned: Option<u64>,
-    /// What was asked.
+    /// The request.
     pub op: O,
-    /// What came of it.
+    /// The outcome.
     pub outcome: Outcome<R>,
-    /// The number of the state that it made or saw, if the system said so. What has one took effect,
-    /// even where nobody knows the answer.
+    /// The revision that the operation created or read, if the system reported one. An operation
+    /// with a revision took effect, even if its result is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<u64>,
 }
 
 impl<O, R> Operation<O, R> {
-    /// What the operation answered, if it is known to have taken effect.
+    /// Returns the result, if the operation is known to have taken effect.
     #[must_use]
-    pub fn answer(&self) -> Option<&R> {
+    pub fn result(&self) -> Option<&R> {
         match &self.outcome {
-            Outcome::Done(answer) => Some(answer),
+            Outcome::Done(result) => Some(result),
             Outcome::Failed | Outcome::Unknown => None,
         }
     }
 }
 
-/// Names an operation that [`History::call`] began.
+/// Handle of an operation started with [`History::call`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Call(usize);
 
@@ -82,7 +82,7 @@ impl<O, R> FromIterator<Operation<O, R>> for History<O, R> {
 }
 
 impl<O, R> History<O, R> {
-    /// Begins an operation. Until it is told otherwise, its outcome is unknown.
+    /// Records an invocation. Its outcome is unknown until [`Self::end`] is called.
     pub fn call(&mut self, process: u64, now: u64, op: O) -> Call {
         let outcome = Outcome::Unknown;
         let operation = Operation { process, call: now, returned: None, op, outcome, at: None };
@@ -90,11 +90,11 @@ impl<O, R> History<O, R> {
         Call(self.operations.len() - 1)
     }
 
-    /// Ends an operation.
+    /// Records the completion of an operation.
     ///
     /// # Panics
     ///
-    /// If it ended before, or returns before it was called.
+    /// If it has already completed, or `now` precedes its invocation.
     pub fn end(&mut self, call: Call, now: u64, outcome: Outcome<R>) {
         let operation = &mut self.operations[call.0];
         assert!(operation.returned.is_none(), "an operation ends once");
@@ -103,12 +103,12 @@ impl<O, R> History<O, R> {
         operation.outcome = outcome;
     }
 
-    /// Notes the number of the state that an operation made or saw.
-    pub fn place(&mut self, call: Call, at: u64) {
+    /// Records the revision that an operation created or read.
+    pub fn set_revision(&mut self, call: Call, at: u64) {
         self.operations[call.0].at = Some(at);
     }
 
-    /// Every operation so far.
+    /// Returns all operations recorded so far.
     #[must_use]
     pub fn operations(&self) -> &[Operation<O, R>] {
         &self.operations
@@ -118,7 +118,7 @@ impl<O, R> History<O, R> {
     ///
     /// # Errors
     ///
-    /// What `to` fails with.
+    /// Any I/O error of `to`.
     pub fn write(&self, mut to: impl Write) -> io::Result<()>
     where
         O: Serialize,
@@ -131,11 +131,11 @@ impl<O, R> History<O, R> {
         to.flush()
     }
 
-    /// Reads what [`History::write`] wrote, or what several of them wrote one after the other.
+    /// Reads the output of one or more calls of [`History::write`].
     ///
     /// # Errors
     ///
-    /// What `from` fails with, and the number of the first line that is no operation.
+    /// Any I/O error of `from`, or an error that names the first malformed line.
     pub fn read(from: impl BufRead) -> io::Result<Self>
     where
         O: DeserializeOwned,
@@ -148,7 +148,7 @@ impl<O, R> History<O, R> {
                 continue;
             }
             operations.push(serde_json::from_str(&line).map_err(|error| {
-                let text = format!("line {} is no operation: {error}", number + 1);
+                let text = format!("line {} is not a valid operation: {error}", number + 1);
                 io::Error::new(io::ErrorKind::InvalidData, text)
             })?);
         }
@@ -163,12 +163,12 @@ mod tests {
     type Text = History<String, u32>;
 
     #[test]
-    fn a_history_survives_being_written_and_read() {
+    fn history_round_trips_through_json_lines() {
         let mut history = Text::default();
         let first = history.call(1, 10, "a".into());
         let second = history.call(2, 11, "b".into());
         history.call(3, 12, "c".into());
-        history.place(first, 4);
+        history.set_revision(first, 4);
         history.end(second, 15, Outcome::Done(7));
         history.end(first, 16, Outcome::Failed);
 
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_of_a_line_is_fixed() {
+    fn line_format_is_stable() {
         let mut history = Text::default();
         let call = history.call(1, 10, "a".into());
         history.end(call, 16, Outcome::Done(7));
@@ -195,8 +195,8 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_line_is_named() {
+    fn malformed_line_error_has_line_number() {
         let error = Text::read(b"\n{}\n".as_slice()).unwrap_err();
-        assert!(error.to_string().starts_with("line 2 is no operation"), "{error}");
+        assert!(error.to_string().starts_with("line 2 is not a valid operation"), "{error}");
     }
 }

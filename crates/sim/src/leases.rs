@@ -1,78 +1,79 @@
-//! Does a lease keep its key as long as it lives, and no longer?
+//! History checker for leases: a key must exist while its lease is alive, and not after a
+//! revocation.
 //!
-//! From when a grant or a renewal was asked for, a lease lives for its whole time at least: the
-//! system may count from any later moment. When it was revoked, it is over. When it ends otherwise
-//! is for the system to say.
+//! A lease lives for at least its TTL from the moment a grant or renewal was requested, because the
+//! system may start counting at any later time. The checker sets no upper limit on expiry.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A key on a lease of its own, as its one client knows it. All times are of one clock.
+/// The history of one key with its own lease, as seen by its only client. All times use one clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tenancy {
-    /// Which key.
+pub struct LeaseHistory {
+    /// The key.
     pub key: String,
-    /// How long the lease lives without a renewal.
+    /// The lease's time to live.
     pub ttl: u64,
-    /// Of the grant and every renewal that was acknowledged: when it was asked for, and when the
-    /// answer came.
+    /// Request and response times of the grant and of every acknowledged renewal.
     pub renewed: Vec<(u64, u64)>,
-    /// When the answer came that it is revoked.
+    /// The time at which the revocation was acknowledged.
     pub revoked: Option<u64>,
-    /// What was seen of it, since it was written.
-    pub looks: Vec<Look>,
+    /// All observations since the key was written.
+    pub looks: Vec<Observation>,
 }
 
-/// What one call told of a lease or its key.
+/// One observation of a lease or its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
-    /// When it was asked.
+pub struct Observation {
+    /// The time of the request.
     pub call: u64,
-    /// When the answer came.
+    /// The time of the response.
     #[serde(rename = "return")]
     pub returned: u64,
-    /// Whether it was there.
+    /// True if the lease or key existed.
     pub is_there: bool,
 }
 
-/// What is wrong.
+/// A violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It was gone while it had to live until this moment at least.
-    TooShort(String, Look, u64),
-    /// It was there after this moment, at which it was revoked.
-    TooLong(String, Look, u64),
+    /// The key was missing although its lease was guaranteed until this time.
+    TooShort(String, Observation, u64),
+    /// The key existed after its lease was revoked at this time.
+    TooLong(String, Observation, u64),
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooShort(key, Look { call, returned, .. }, until) => {
+            Self::TooShort(key, Observation { call, returned, .. }, until) => {
                 write!(f, "{key} was gone [{call}, {returned}], its lease lived until {until}")
             }
-            Self::TooLong(key, Look { call, returned, .. }, since) => {
+            Self::TooLong(key, Observation { call, returned, .. }, since) => {
                 write!(f, "{key} was there [{call}, {returned}], its lease was revoked at {since}")
             }
         }
     }
 }
 
-/// Judges one key.
+/// Checks the history of one key.
 ///
 /// # Errors
 ///
-/// The first look that contradicts the lease.
-pub fn check(tenancy: &Tenancy) -> Result<(), Fault> {
-    let Tenancy { key, ttl, renewed, revoked, looks } = tenancy;
-    for look in looks {
-        let over = revoked.filter(|revoked| *revoked <= look.call);
-        let before = renewed.iter().filter(|(_, returned)| *returned <= look.call);
+/// The first observation that contradicts the lease.
+pub fn check(history: &LeaseHistory) -> Result<(), Fault> {
+    let LeaseHistory { key, ttl, renewed, revoked, looks } = history;
+    for observation in looks {
+        let revoked_at = revoked.filter(|revoked| *revoked <= observation.call);
+        let before = renewed.iter().filter(|(_, returned)| *returned <= observation.call);
         let until = before.map(|(call, _)| call + ttl).max().unwrap_or(0);
-        match (over, look.is_there) {
-            (Some(over), true) => return Err(Fault::TooLong(key.clone(), *look, over)),
-            (None, false) if look.returned < until => {
-                return Err(Fault::TooShort(key.clone(), *look, until));
+        match (revoked_at, observation.is_there) {
+            (Some(revoked_at), true) => {
+                return Err(Fault::TooLong(key.clone(), *observation, revoked_at));
+            }
+            (None, false) if observation.returned < until => {
+                return Err(Fault::TooShort(key.clone(), *observation, until));
             }
             _ => {}
         }
@@ -80,17 +81,25 @@ pub fn check(tenancy: &Tenancy) -> Result<(), Fault> {
     Ok(())
 }
 
+/// Former name of [`LeaseHistory`].
+#[deprecated(note = "use `LeaseHistory`")]
+pub type Tenancy = LeaseHistory;
+
+/// Former name of [`Observation`].
+#[deprecated(note = "use `Observation`")]
+pub type Look = Observation;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn look(call: u64, is_there: bool) -> Look {
-        Look { call, returned: call + 2, is_there }
+    fn observation(call: u64, is_there: bool) -> Observation {
+        Observation { call, returned: call + 2, is_there }
     }
 
-    /// Lives until 110 at least.
-    fn tenancy(looks: Vec<Look>) -> Tenancy {
-        Tenancy {
+    /// A lease that is guaranteed until time 110.
+    fn history(looks: Vec<Observation>) -> LeaseHistory {
+        LeaseHistory {
             key: "k".into(),
             ttl: 50,
             renewed: vec![(0, 5), (60, 65)],
@@ -100,20 +109,20 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_there_while_its_lease_lives_and_may_go_at_any_time_after() {
-        let fine = [(10, true), (49, false), (66, true), (108, false), (150, true), (200, false)];
-        for (call, is_there) in fine {
-            assert_eq!(check(&tenancy(vec![look(call, is_there)])), Ok(()), "{call}");
+    fn key_may_expire_any_time_after_ttl() {
+        let valid = [(10, true), (49, false), (66, true), (108, false), (150, true), (200, false)];
+        for (call, is_there) in valid {
+            assert_eq!(check(&history(vec![observation(call, is_there)])), Ok(()), "{call}");
         }
     }
 
     #[test]
-    fn a_key_that_goes_too_early_or_stays_is_found() {
+    fn early_expiry_and_survival_after_revocation_are_detected() {
         for call in [5, 47, 65, 107] {
-            let fault = check(&tenancy(vec![look(call, false)]));
+            let fault = check(&history(vec![observation(call, false)]));
             assert!(matches!(fault, Err(Fault::TooShort(..))), "{call}");
         }
-        let fault = check(&tenancy(vec![look(200, true)])).unwrap_err();
+        let fault = check(&history(vec![observation(200, true)])).unwrap_err();
         assert_eq!(fault.to_string(), "k was there [200, 202], its lease was revoked at 200");
     }
 }

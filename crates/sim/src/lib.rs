@@ -1,23 +1,33 @@
-//! What a deterministic test needs: seeds, random numbers, time, a disk and a network that fail on
-//! demand; and what judges a run, simulated or real: recorded histories and their checkers.
+//! Deterministic simulation and Jepsen-style history checking, for tests only.
 //!
-//! A simulated run is a function of its seed: everything random comes from one [`Rng`], time moves
-//! only when the test moves a [`Clock`], and [`disk::SimDisk`] decides from its seed what a crash
-//! leaves behind. A failure is replayed with `QUARTET_SIM_SEED=<seed>`, which makes [`seeds`] yield
-//! that one seed; `QUARTET_SIM_SEEDS=<n>` makes every simulation run `n` seeds and
-//! `QUARTET_SIM_STATES=<n>` every exploration visit `n` states, for a long night.
+//! | Module | Contents |
+//! | --- | --- |
+//! | `seeds`, `rng` | Seed selection; the seeded [`Rng`] |
+//! | [`clock`], `events`, [`scheduler`] | Virtual time and clock skew; the event queue; the next step |
+//! | [`raft_log`], `check` | Helpers for simulated Raft logs; invariant checks and counters |
+//! | [`disk`], [`network`] | A file system and a network with fault injection |
+//! | [`history`] | The record of what clients requested and received |
+//! | [`linearizability`], [`serializable`] | Checkers for linearizable and for stale reads |
+//! | [`watch`], [`leases`], [`fencing`], [`elections`] | Checkers for the coordination primitives |
+//! | [`mutants`] | Mutation testing, which proves that the checkers detect bugs |
+//! | [`fuzz`] | Property tests and fuzz targets for parsers |
+//! | `compat` | Deprecated names |
 //!
-//! A run is judged by what clients saw: [`history`] records it, [`linearizability`] looks for an
-//! order that explains it, [`serializable`], [`watch`], [`leases`], [`fencing`] and
-//! [`elections`] compare it with what was promised. What judges is judged itself: [`mutants`].
+//! The seed determines a simulated run: all randomness comes from one [`Rng`], and time moves only
+//! when the test advances it. Three environment variables control the runs:
 //!
-//! Parsers are tried with [`anything`].
+//! - `QUARTET_SIM_SEED=<seed>` replays one seed.
+//! - `QUARTET_SIM_SEEDS=<n>` runs `n` seeds in every simulation.
+//! - `QUARTET_SIM_STATES=<n>` visits up to `n` states in every state-space exploration.
 //!
-//! **Invariant:** nothing here is linked into a service.
-//! **Invariant:** no wall clock and no operating-system randomness, except the one arbitrary
-//! instant that [`start`] names once per process.
+//! **Invariant:** no service links this crate.
+//!
+//! **Invariant:** it uses no wall clock and no OS randomness, except for the arbitrary time origin
+//! that [`start`] reads once per process.
 
+mod check;
 pub mod clock;
+mod compat;
 pub mod disk;
 pub mod elections;
 mod events;
@@ -28,16 +38,21 @@ pub mod leases;
 pub mod linearizability;
 pub mod mutants;
 pub mod network;
+pub mod raft_log;
 mod rng;
+pub mod scheduler;
 mod seeds;
 pub mod serializable;
 pub mod watch;
 
-/// For [`given_anything`].
+/// Used by the expansion of [`given_anything`].
 #[doc(hidden)]
 pub use proptest;
 
+pub use check::Check;
 pub use clock::{Clock, start};
+#[allow(deprecated, reason = "keeps the old path")]
+pub use compat::anything;
 pub use events::Events;
 pub use network::Network;
 pub use rng::Rng;

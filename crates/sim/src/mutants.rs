@@ -1,23 +1,23 @@
-//! Planted bugs: tests of the tests.
+//! Mutation testing: verifies that the tests detect injected bugs.
 //!
-//! A crate that has some lists them in its module `mutants`, and takes `planted.rs`, which lies beside
-//! this crate's sources, in there. With [`planted_bugs!`](crate::planted_bugs) its tests say what finds
-//! each; `scripts/mutants` runs them all and prints how each was found.
+//! A crate lists its bugs in its own `mutants` module. Its tests name a detector for each with
+//! [`planted_bugs!`](crate::planted_bugs). `scripts/mutants` runs them all and prints how each bug
+//! was detected.
 
 use std::any::type_name;
 use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// A test for each bug: it fails unless the bug is found.
+/// Defines one test per mutant, which fails unless its detector finds a violation.
 ///
 /// ```text
 /// sim::planted_bugs! { Mutant with plant;
 ///     m01_commits_old_terms: CommitsOldTerms by simulation(SEEDS);
-///     m02_forgets_vote: ForgetsVote by fails(scenario::a_vote_is_durable);
+///     m02_forgets_vote: ForgetsVote by fails(scenario::vote_is_durable);
 /// }
 /// ```
 ///
-/// A finder returns what it has found, if anything.
+/// A detector returns a description of the violation, or `None`.
 #[macro_export]
 macro_rules! planted_bugs {
     ($Mutant:ident with $plant:path; $($name:ident: $mutant:ident by $finder:expr;)*) => {
@@ -30,11 +30,11 @@ macro_rules! planted_bugs {
     };
 }
 
-/// Plants a bug for as long as `finder` runs, and prints how it was found.
+/// Enables a mutant while `finder` runs, and prints how it was detected.
 ///
 /// # Panics
 ///
-/// If it is not found.
+/// If the mutant survives.
 pub fn demand<M: Copy + Debug>(
     plant: fn(Option<M>),
     mutant: M,
@@ -43,11 +43,11 @@ pub fn demand<M: Copy + Debug>(
     plant(Some(mutant));
     let found = violation(finder);
     plant(None);
-    let how = found.unwrap_or_else(|| panic!("{mutant:?} lives"));
-    println!("{mutant:?} | {how}");
+    let report = found.unwrap_or_else(|| panic!("{mutant:?} lives"));
+    println!("{mutant:?} | {report}");
 }
 
-/// What a finder says in one line. A panic is a find as well.
+/// Runs a detector and returns the first line of its report. A panic counts as a detection.
 pub fn violation(finder: impl FnOnce() -> Option<String>) -> Option<String> {
     let text = catch_unwind(AssertUnwindSafe(finder)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -57,17 +57,17 @@ pub fn violation(finder: impl FnOnce() -> Option<String>) -> Option<String> {
     Some(text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Finds what makes a test fail.
+/// A detector that reports the failure of `test`.
 pub fn fails<F: FnOnce()>(test: F) -> Option<String> {
     let name = type_name::<F>();
-    let said = violation(|| {
+    let message = violation(|| {
         test();
         None
     })?;
-    Some(format!("{name}: {said}"))
+    Some(format!("{name}: {message}"))
 }
 
-/// The first seed with a violation, and what it is.
+/// A detector that reports the first seed below `seeds` with a violation.
 pub fn seed(seeds: u64, run: impl Fn(u64) -> Result<(), String>) -> Option<String> {
     (0..seeds).find_map(|seed| Some(format!("seed {seed}: {}", violation(|| run(seed).err())?)))
 }
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bug_that_no_test_notices_lives() {
+    fn undetected_mutant_fails_its_test() {
         let lives = fails(|| demand(|_| (), "bug", || fails(|| ())));
         assert!(lives.unwrap().ends_with("\"bug\" lives"));
         demand(|_| (), "bug", || fails(|| panic!("noticed")));

@@ -1,36 +1,35 @@
-//! A network that loses, repeats, delays and reorders messages, and whose links can be cut one way.
+//! A simulated network with message loss, duplication, delay, reordering and one-way partitions.
 //!
-//! For cores that send messages and never wait: a node gives [`Network::send`] what it wants to
-//! say, the test takes what arrives with [`Network::pop`] and hands it on. Time is virtual; what
-//! happens to a message is drawn from the network's seed.
+//! A test passes outgoing messages to [`Network::send`] and delivers the results of
+//! [`Network::pop`]. Time is virtual, and the seed determines every fault.
 //!
-//! **Invariant:** every link holds a bounded number of messages; what does not fit is lost, as with
-//! a full outbox.
-//! **Invariant:** a cut link loses what is sent into it and what is already on its way.
+//! **Invariant:** each link holds a bounded number of messages and drops the excess, like a full
+//! outbox.
+//! **Invariant:** a cut link drops both new messages and those in flight.
 
 use std::collections::BTreeSet;
 
 use crate::events::Events;
 use crate::rng::Rng;
 
-/// What a network does to messages. The default does nothing to them.
+/// Fault rates and delays. The default is a reliable network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Faults {
-    /// How many of 1,000 messages are lost.
+    /// Messages lost, per 1,000.
     pub lost: u32,
-    /// How many of 1,000 messages arrive twice.
+    /// Messages duplicated, per 1,000.
     pub repeated: u32,
-    /// The least time on the way.
+    /// The minimum delay.
     pub min_delay: u64,
-    /// The greatest time on the way, usually.
+    /// The maximum normal delay.
     pub max_delay: u64,
-    /// How many of 1,000 messages take up to [`Faults::very_late_by`] longer.
+    /// Messages per 1,000 that get an extra delay.
     pub very_late: u32,
-    /// How much longer those take at most.
+    /// The maximum extra delay.
     pub very_late_by: u64,
-    /// Whether messages of one link may overtake each other.
+    /// Allows reordering within a link.
     pub reordered: bool,
-    /// How many messages fit into one link.
+    /// Maximum number of messages in flight per link.
     pub link_capacity: usize,
 }
 
@@ -49,76 +48,76 @@ impl Default for Faults {
     }
 }
 
-/// What has happened so far.
+/// Message counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Given to the network.
+    /// Messages passed to [`Network::send`].
     pub sent: u64,
-    /// Arrived, repetitions included.
+    /// Messages delivered, including duplicates.
     pub delivered: u64,
-    /// Lost by chance.
+    /// Messages dropped at random.
     pub lost: u64,
-    /// Arrived or will arrive once more.
+    /// Messages duplicated.
     pub repeated: u64,
-    /// Lost in a cut link.
+    /// Messages dropped by a cut link.
     pub cut: u64,
-    /// Lost because the link was full.
+    /// Messages dropped by a full link.
     pub overflowed: u64,
 }
 
-/// A message that has arrived.
+/// A delivered message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery<M> {
-    /// Who sent it.
+    /// The sender.
     pub from: usize,
-    /// To whom.
+    /// The recipient.
     pub to: usize,
-    /// What.
+    /// The message.
     pub message: M,
 }
 
-/// The links between `nodes` nodes.
+/// A fully connected network of numbered nodes.
 #[derive(Clone, Debug)]
 pub struct Network<M> {
     rng: Rng,
     faults: Faults,
     nodes: usize,
-    on_the_way: Events<Delivery<M>>,
-    /// Per link: how many messages it holds, and when the last of them arrives.
-    held: Vec<usize>,
+    in_flight: Events<Delivery<M>>,
+    /// Per link: the number of messages in flight, and the arrival time of the last one.
+    link_load: Vec<usize>,
     last_arrival: Vec<u64>,
     cuts: BTreeSet<(usize, usize)>,
     counts: Counts,
 }
 
 impl<M: Clone> Network<M> {
-    /// A network without cuts.
+    /// Creates a network without partitions.
     #[must_use]
     pub fn new(nodes: usize, faults: Faults, rng: Rng) -> Self {
         Self {
             rng,
             faults,
             nodes,
-            on_the_way: Events::default(),
-            held: vec![0; nodes * nodes],
+            in_flight: Events::default(),
+            link_load: vec![0; nodes * nodes],
             last_arrival: vec![0; nodes * nodes],
             cuts: BTreeSet::new(),
             counts: Counts::default(),
         }
     }
 
-    /// From now on, do this to messages.
+    /// Sets the faults for messages sent from now on.
     pub fn set_faults(&mut self, faults: Faults) {
         self.faults = faults;
     }
 
-    /// What it does to messages.
+    /// Returns the current faults.
     #[must_use]
     pub fn faults(&self) -> &Faults {
         &self.faults
     }
 
-    /// What has happened so far.
+    /// Returns the message counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
@@ -137,14 +136,14 @@ impl<M: Clone> Network<M> {
         }
         if self.rng.chance(self.faults.repeated, 1_000) {
             self.counts.repeated += 1;
-            self.carry(now, Delivery { from, to, message: message.clone() });
+            self.enqueue(now, Delivery { from, to, message: message.clone() });
         }
-        self.carry(now, Delivery { from, to, message });
+        self.enqueue(now, Delivery { from, to, message });
     }
 
-    fn carry(&mut self, now: u64, delivery: Delivery<M>) {
+    fn enqueue(&mut self, now: u64, delivery: Delivery<M>) {
         let link = delivery.from * self.nodes + delivery.to;
-        if self.held[link] >= self.faults.link_capacity {
+        if self.link_load[link] >= self.faults.link_capacity {
             self.counts.overflowed += 1;
             return;
         }
@@ -157,21 +156,21 @@ impl<M: Clone> Network<M> {
             at = at.max(self.last_arrival[link]);
         }
         self.last_arrival[link] = self.last_arrival[link].max(at);
-        self.held[link] += 1;
-        self.on_the_way.add(at, delivery);
+        self.link_load[link] += 1;
+        self.in_flight.add(at, delivery);
     }
 
-    /// When the next message arrives, if it gets through.
+    /// Returns the arrival time of the next message.
     #[must_use]
     pub fn next_at(&self) -> Option<u64> {
-        self.on_the_way.next_at()
+        self.in_flight.next_at()
     }
 
-    /// Takes the next message out, with its time. The message is `None` if its link was cut
-    /// meanwhile.
+    /// Removes the next message and returns it with its arrival time. The message is `None` if its
+    /// link was cut in the meantime.
     pub fn pop(&mut self) -> Option<(u64, Option<Delivery<M>>)> {
-        let (at, delivery) = self.on_the_way.pop()?;
-        self.held[delivery.from * self.nodes + delivery.to] -= 1;
+        let (at, delivery) = self.in_flight.pop()?;
+        self.link_load[delivery.from * self.nodes + delivery.to] -= 1;
         if self.is_cut(delivery.from, delivery.to) {
             self.counts.cut += 1;
             return Some((at, None));
@@ -180,25 +179,25 @@ impl<M: Clone> Network<M> {
         Some((at, Some(delivery)))
     }
 
-    /// How many messages are on their way.
+    /// Returns the number of messages in flight.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.on_the_way.len()
+        self.in_flight.len()
     }
 
-    /// True if no message is on its way.
+    /// Returns true if no message is in flight.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.on_the_way.is_empty()
+        self.in_flight.is_empty()
     }
 
-    /// True if nothing gets from `from` to `to`.
+    /// Returns true if the link from `from` to `to` is cut.
     #[must_use]
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         !self.cuts.is_empty() && self.cuts.contains(&(from, to))
     }
 
-    /// True if some link is cut.
+    /// Returns true if any link is cut.
     #[must_use]
     pub fn has_cuts(&self) -> bool {
         !self.cuts.is_empty()
@@ -217,12 +216,12 @@ impl<M: Clone> Network<M> {
         self.cut(other, one);
     }
 
-    /// Mends one direction.
+    /// Restores one direction.
     pub fn join(&mut self, from: usize, to: usize) {
         self.cuts.remove(&(from, to));
     }
 
-    /// Cuts every link between a node of `side` and one that is not of it.
+    /// Cuts every link between `side` and the other nodes.
     pub fn partition(&mut self, side: &[usize]) {
         for one in 0..self.nodes {
             for other in 0..one {
@@ -233,33 +232,33 @@ impl<M: Clone> Network<M> {
         }
     }
 
-    /// Like [`Network::partition`], but `bridge` still reaches everybody.
+    /// Like [`Network::partition`], but `bridge` stays connected to every node.
     pub fn bridge(&mut self, side: &[usize], bridge: usize) {
         self.partition(side);
         self.cuts.retain(|(from, to)| *from != bridge && *to != bridge);
     }
 
-    /// Cuts a node off from all others.
+    /// Partitions a node from all others.
     pub fn isolate(&mut self, node: usize) {
         self.partition(&[node]);
     }
 
-    /// Mends every link.
+    /// Restores every link.
     pub fn heal(&mut self) {
         self.cuts.clear();
     }
 
-    /// Loses everything on its way to or from a node, as when its connections break.
+    /// Drops all messages in flight to or from a node, as if its connections were reset.
     pub fn disconnect(&mut self, node: usize) {
         for other in 0..self.nodes {
             self.last_arrival[node * self.nodes + other] = 0;
             self.last_arrival[other * self.nodes + node] = 0;
         }
-        let (held, nodes) = (&mut self.held, self.nodes);
-        self.on_the_way.retain(|delivery| {
+        let (link_load, nodes) = (&mut self.link_load, self.nodes);
+        self.in_flight.retain(|delivery| {
             let keep = delivery.from != node && delivery.to != node;
             if !keep {
-                held[delivery.from * nodes + delivery.to] -= 1;
+                link_load[delivery.from * nodes + delivery.to] -= 1;
             }
             keep
         });
@@ -276,7 +275,7 @@ mod tests {
             .collect()
     }
 
-    fn wild() -> Faults {
+    fn lossy() -> Faults {
         Faults {
             lost: 100,
             repeated: 100,
@@ -289,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn without_faults_everything_arrives_in_order() {
+    fn reliable_network_delivers_in_order() {
         let faults = Faults { max_delay: 50, ..Faults::default() };
         let mut network = Network::new(2, faults, Rng::new(1));
         (0..500).for_each(|number| network.send(number, 0, 1, number));
@@ -297,9 +296,9 @@ mod tests {
     }
 
     #[test]
-    fn faults_happen_and_are_a_function_of_the_seed() {
+    fn faults_occur_and_depend_only_on_seed() {
         let run = |seed| {
-            let mut network = Network::new(2, wild(), Rng::new(seed));
+            let mut network = Network::new(2, lossy(), Rng::new(seed));
             (0..500).for_each(|number| network.send(number, 0, 1, number));
             (arrivals(&mut network), network.counts())
         };
@@ -312,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_one_way_and_loses_what_is_on_its_way() {
+    fn cut_is_one_way_and_drops_messages_in_flight() {
         let mut network = Network::new(2, Faults::default(), Rng::new(1));
         network.send(0, 0, 1, 1);
         network.cut(0, 1);
@@ -326,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bridge_reaches_both_sides() {
+    fn bridge_reaches_both_sides() {
         let mut network = Network::<u64>::new(5, Faults::default(), Rng::new(1));
         network.bridge(&[0, 1, 2], 2);
         assert!(network.is_cut(0, 3) && network.is_cut(4, 1));
@@ -335,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_link_loses_messages_and_empties_again() {
+    fn full_link_drops_messages_until_drained() {
         let faults = Faults { link_capacity: 3, ..Faults::default() };
         let mut network = Network::new(2, faults, Rng::new(1));
         (0..5).for_each(|number| network.send(0, 0, 1, number));

@@ -1,7 +1,6 @@
-//! Did a watcher see every change, once, in order?
+//! History checker for watches: every change must arrive exactly once and in order.
 //!
-//! Linear in the number of events: the order of changes is given by their revisions, so nothing has
-//! to be searched for.
+//! Revisions define the order of changes, so the check needs no search.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,72 +10,72 @@ use serde::{Deserialize, Serialize};
 /// One change of one key. Several keys may change in one revision, each of them once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Event {
-    /// Which state of the store it made.
+    /// The revision of the change.
     pub revision: u64,
-    /// What changed.
+    /// The changed key.
     pub key: String,
-    /// To what; `None` if it was deleted.
+    /// The new value, or `None` for a deletion.
     pub value: Option<String>,
 }
 
-/// What one watcher asked for and got, over all its reconnects.
+/// One watcher's request and the events that it received, across all reconnects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watched {
-    /// Who it is, for messages.
+    /// The watcher's name, for error messages.
     pub name: String,
-    /// Every key that begins with this.
+    /// The watched key prefix.
     pub prefix: String,
-    /// The first revision it asked for.
+    /// The first requested revision.
     pub from: u64,
-    /// Up to where it was told that nothing is missing: a bookmark, or the end of the run once the
-    /// watcher has caught up.
+    /// The revision up to which the events must be complete: a bookmark, or the end of the run once
+    /// the watcher has caught up.
     pub through: u64,
-    /// What it got, in order of arrival.
+    /// The received events, in order of arrival.
     pub events: Vec<Event>,
 }
 
-/// What is wrong with what a watcher got.
+/// A violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// A revision came after a higher one.
     OutOfOrder(Event),
     /// The same change came twice.
     Duplicate(Event),
-    /// Nobody made this change, or made another one.
+    /// The event matches no actual change.
     Phantom(Event),
-    /// Not asked for: too old, or another prefix.
+    /// The event is outside the requested prefix or revisions.
     Unasked(Event),
-    /// It should have come and did not.
+    /// The event was never delivered.
     Missing(Event),
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (what, event) = match self {
+        let (problem, event) = match self {
             Self::OutOfOrder(event) => ("came after a later one", event),
             Self::Duplicate(event) => ("came twice", event),
             Self::Phantom(event) => ("never happened", event),
-            Self::Unasked(event) => ("was not asked for", event),
+            Self::Unasked(event) => ("was not requested", event),
             Self::Missing(event) => ("never came", event),
         };
         let Event { revision, key, value } = event;
         match value {
-            Some(value) => write!(f, "revision {revision}, {key} = {value:?}, {what}"),
-            None => write!(f, "revision {revision}, {key} deleted, {what}"),
+            Some(value) => write!(f, "revision {revision}, {key} = {value:?}, {problem}"),
+            None => write!(f, "revision {revision}, {key} deleted, {problem}"),
         }
     }
 }
 
-/// Compares what a watcher got with all changes that were made.
+/// Checks a watcher's events against all changes that were made.
 ///
-/// `changes` need not be sorted: a run can gather them from the answers to its writes. A change
-/// whose write was never answered is learned from whoever saw it; it has to be the same for all.
+/// `changes` may be unsorted, so a run can collect them from its write responses. A write without a
+/// response is learned from any watcher that saw it, and must be the same for all.
 ///
 /// # Errors
 ///
-/// The first fault in order of arrival, else the first change that is missing.
+/// The first violation in order of arrival, otherwise the first missing change.
 pub fn check(changes: &[Event], watched: &Watched) -> Result<(), Fault> {
-    let truth: BTreeMap<(u64, &str), &Event> =
+    let actual: BTreeMap<(u64, &str), &Event> =
         changes.iter().map(|event| ((event.revision, event.key.as_str()), event)).collect();
     let mut seen = BTreeMap::new();
     let mut last = 0;
@@ -91,7 +90,7 @@ pub fn check(changes: &[Event], watched: &Watched) -> Result<(), Fault> {
         if event.revision < last {
             return Err(Fault::OutOfOrder(event.clone()));
         }
-        if truth.get(&at) != Some(&event) {
+        if actual.get(&at) != Some(&event) {
             return Err(Fault::Phantom(event.clone()));
         }
         last = event.revision;
@@ -100,7 +99,7 @@ pub fn check(changes: &[Event], watched: &Watched) -> Result<(), Fault> {
         (watched.from..=watched.through).contains(&event.revision)
             && event.key.starts_with(&watched.prefix)
     };
-    let missing = truth
+    let missing = actual
         .values()
         .filter(due)
         .find(|event| !seen.contains_key(&(event.revision, event.key.as_str())));
@@ -135,16 +134,16 @@ mod tests {
     }
 
     #[test]
-    fn all_that_was_asked_for_once_and_in_order_is_right() {
+    fn complete_ordered_events_pass() {
         assert_eq!(check(&changes(), &watched(seen())), Ok(()));
-        // More than it was promised is right as well.
+        // Events past `through` are allowed.
         let mut more = seen();
         more.push(event(6, "a/3"));
         assert_eq!(check(&changes(), &watched(more)), Ok(()));
     }
 
     #[test]
-    fn every_fault_is_told_apart() {
+    fn each_violation_is_classified() {
         let mut swapped = seen();
         swapped.swap(0, 1);
         assert_eq!(check(&changes(), &watched(swapped)), Err(Fault::OutOfOrder(event(2, "a/1"))));

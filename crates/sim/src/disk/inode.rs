@@ -1,4 +1,5 @@
-//! One file: what it reads as, what is durable of it, and what lies between.
+//! A simulated file: its visible contents, its durable contents and the unsynced changes between
+//! them.
 
 use super::SECTOR;
 use crate::rng::Rng;
@@ -17,7 +18,7 @@ enum Change {
 }
 
 impl Inode {
-    pub(crate) fn holding(bytes: Vec<u8>) -> Self {
+    pub(crate) fn with_contents(bytes: Vec<u8>) -> Self {
         Self { current: bytes.clone(), durable: bytes, unsynced: Vec::new() }
     }
 
@@ -46,12 +47,12 @@ impl Inode {
         }
     }
 
-    /// A sync failed: the kernel takes the pages for clean, and the disk never gets them.
+    /// Simulates a failed fsync: the kernel marks the pages clean without writing them.
     pub(crate) fn forget_unsynced(&mut self) {
         self.unsynced.clear();
     }
 
-    /// Leaves what was synced, and by chance some sectors of what was not, in any order.
+    /// Keeps the synced data and a random subset of the unsynced sectors.
     pub(crate) fn crash(&mut self, rng: &mut Rng) {
         let mut sectors = Vec::new();
         for change in self.unsynced.drain(..) {
@@ -64,7 +65,7 @@ impl Inode {
                 }
             }
         }
-        // All, none, the first few, or any of them.
+        // All sectors, none, a prefix, or an arbitrary subset.
         let kept = match rng.range(0..6) {
             0 => sectors.len(),
             1 => 0,
@@ -81,7 +82,7 @@ impl Inode {
     }
 }
 
-/// Cuts a write where the sectors of the disk end.
+/// Splits a write at sector boundaries.
 fn split(mut at: usize, mut bytes: &[u8], into: &mut Vec<(usize, Vec<u8>)>) {
     while !bytes.is_empty() {
         let len = (SECTOR - at % SECTOR).min(bytes.len());

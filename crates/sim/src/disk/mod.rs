@@ -1,13 +1,11 @@
-//! A disk that keeps only what it must.
+//! A simulated file system with crash and fault injection.
 //!
-//! [`SimDisk`] implements the log's file system in memory. A [crash](SimDisk::crash) loses what was
-//! not synced, or some of it: each sector of an unsynced write survives or not on its own, in any
-//! order, and names that no directory sync made durable vanish. Besides it flips bits, fills up,
-//! loses power in the middle, and fails the nth write, of which some sectors may have been written,
-//! or the nth sync, after which the data of that sync is gone although a later one reports success
-//! (B33).
+//! [`SimDisk`] implements the WAL's file system in memory. After a [crash](SimDisk::crash), each
+//! sector of an unsynced write survives or not independently, and unsynced directory entries may
+//! vanish. The disk can also flip bits, fill up, lose power, tear the nth write, or fail the nth
+//! fsync. A failed fsync loses its data although a later one reports success.
 //!
-//! **Invariant:** everything it decides is a function of its seed and of the calls it gets.
+//! **Invariant:** its behavior depends only on its seed and the calls that it receives.
 
 mod inode;
 
@@ -21,7 +19,7 @@ use storage::{File, FileSystem, Lock};
 use crate::rng::Rng;
 use inode::Inode;
 
-/// What a disk writes whole or not at all, in bytes.
+/// The unit of atomic writes, in bytes.
 pub const SECTOR: usize = 512;
 
 /// A simulated disk. Clones are handles to the same one.
@@ -34,17 +32,17 @@ struct Disk {
     rng: Rng,
     inodes: BTreeMap<u64, Inode>,
     next_inode: u64,
-    /// What programs see.
+    /// The directory entries that programs see.
     names: BTreeMap<PathBuf, u64>,
-    /// What a crash leaves.
+    /// The directory entries that survive a crash.
     durable_names: BTreeMap<PathBuf, u64>,
     unsynced: Vec<NameChange>,
     locks: BTreeSet<PathBuf>,
-    /// Counts crashes. Files opened before one are dead.
+    /// Incremented by each crash, which invalidates all open files.
     epoch: u64,
     capacity: Option<u64>,
     counts: Counts,
-    plan: Plan,
+    plan: FailurePlan,
 }
 
 #[derive(Clone)]
@@ -54,27 +52,27 @@ enum NameChange {
     Remove(PathBuf),
 }
 
-/// Operations so far.
+/// Operation counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Writes, including those that failed.
     pub writes: u64,
     /// Syncs of files and directories, including those that failed.
     pub syncs: u64,
-    /// Everything that changes the disk: writes, syncs, allocations, names.
+    /// All mutating operations: writes, syncs, allocations and directory changes.
     pub changes: u64,
 }
 
-/// When to fail, as absolute counts.
+/// Scheduled failures, as absolute operation counts.
 #[derive(Clone, Copy, Debug, Default)]
-struct Plan {
+struct FailurePlan {
     write: Option<u64>,
     sync: Option<u64>,
     power: Option<u64>,
 }
 
 impl SimDisk {
-    /// An empty disk without a limit.
+    /// Creates an empty disk of unlimited capacity.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let disk = Disk {
@@ -88,7 +86,7 @@ impl SimDisk {
             epoch: 0,
             capacity: None,
             counts: Counts::default(),
-            plan: Plan::default(),
+            plan: FailurePlan::default(),
         };
         Self { disk: Arc::new(Mutex::new(disk)) }
     }
@@ -97,7 +95,7 @@ impl SimDisk {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An independent copy of what is on the disk now, with nobody holding a lock on it.
+    /// Returns an independent copy of the disk, without its locks.
     #[must_use]
     pub fn fork(&self, seed: u64) -> Self {
         let disk = self.disk();
@@ -112,13 +110,13 @@ impl SimDisk {
             epoch: disk.epoch + 1,
             capacity: disk.capacity,
             counts: Counts::default(),
-            plan: Plan::default(),
+            plan: FailurePlan::default(),
         };
         Self { disk: Arc::new(Mutex::new(copy)) }
     }
 
-    /// The power fails and comes back: what was not synced survives in part, open files and locks
-    /// are gone, planned failures are off.
+    /// Simulates a power failure and reboot. Unsynced data survives only in part. Open files, locks
+    /// and scheduled failures are dropped.
     pub fn crash(&self) {
         let mut disk = self.disk();
         let disk = &mut *disk;
@@ -135,20 +133,19 @@ impl SimDisk {
         }
         disk.locks.clear();
         disk.epoch += 1;
-        disk.plan = Plan::default();
+        disk.plan = FailurePlan::default();
     }
 
-    /// The process dies and the machine lives on: nothing is lost, open files and locks are gone.
+    /// Simulates a process crash. No data is lost, but open files, locks and scheduled failures are
+    /// dropped.
     pub fn kill(&self) {
         let mut disk = self.disk();
         disk.locks.clear();
         disk.epoch += 1;
-        disk.plan = Plan::default();
+        disk.plan = FailurePlan::default();
     }
 
-    /// From the nth change from now on (1 is the next), everything fails until [`crash`].
-    ///
-    /// [`crash`]: Self::crash
+    /// Fails every mutating operation from the nth on (1 is the next), until [`Self::crash`].
     pub fn lose_power_at(&self, nth: u64) {
         let mut disk = self.disk();
         disk.plan.power = Some(disk.counts.changes + nth);
@@ -160,8 +157,8 @@ impl SimDisk {
         disk.plan.write = Some(disk.counts.writes + nth);
     }
 
-    /// The nth sync from now fails (1 is the next). What it should have made durable never is,
-    /// although it stays readable until a crash.
+    /// Fails the nth sync from now (1 is the next). Its data never becomes durable, but stays
+    /// readable until a crash.
     pub fn fail_sync(&self, nth: u64) {
         let mut disk = self.disk();
         disk.plan.sync = Some(disk.counts.syncs + nth);
@@ -172,36 +169,36 @@ impl SimDisk {
         self.disk().capacity = bytes;
     }
 
-    /// The sum of all file lengths.
+    /// Returns the sum of all file lengths.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.disk().used()
     }
 
-    /// Operations so far.
+    /// Returns the operation counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.disk().counts
     }
 
-    /// Every file, sorted by name.
+    /// Returns all file paths, sorted.
     #[must_use]
     pub fn files(&self) -> Vec<PathBuf> {
         self.disk().names.keys().cloned().collect()
     }
 
-    /// What a file reads as, or `None` if there is none.
+    /// Returns a file's contents, or `None` if it does not exist.
     #[must_use]
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         let disk = self.disk();
         disk.names.get(path).map(|number| disk.inodes[number].current.clone())
     }
 
-    /// Replaces a file behind everyone's back, durably.
+    /// Overwrites a file durably, bypassing the file system interface.
     pub fn replace(&self, path: &Path, bytes: Vec<u8>) {
         let mut disk = self.disk();
         if let Some(number) = disk.names.get(path).copied() {
-            disk.inodes.insert(number, Inode::holding(bytes));
+            disk.inodes.insert(number, Inode::with_contents(bytes));
         }
     }
 
@@ -215,7 +212,7 @@ impl SimDisk {
         }
     }
 
-    /// Removes a file behind everyone's back, durably.
+    /// Removes a file durably, bypassing the file system interface.
     pub fn lose_file(&self, path: &Path) {
         let mut disk = self.disk();
         disk.names.remove(path);
@@ -246,7 +243,7 @@ impl Disk {
         let pending = |number: u64| {
             self.unsynced.iter().any(|c| matches!(c, NameChange::Link(_, n) if *n == number))
         };
-        // Space is free once no name can come back.
+        // An inode is freed once no crash can restore a link to it.
         self.inodes.retain(|number, _| linked.contains(number) || pending(*number));
         Ok(())
     }
@@ -263,7 +260,7 @@ impl Disk {
         self.unsynced = rest;
     }
 
-    /// Counts a sync; `Err` if it was to fail.
+    /// Counts a sync, and fails it if scheduled.
     fn sync(&mut self) -> io::Result<()> {
         self.change()?;
         self.counts.syncs += 1;
@@ -273,7 +270,7 @@ impl Disk {
         Ok(())
     }
 
-    fn has_room(&self, more: u64) -> io::Result<()> {
+    fn check_capacity(&self, more: u64) -> io::Result<()> {
         match self.capacity {
             Some(capacity) if self.used() + more > capacity => {
                 Err(io::ErrorKind::StorageFull.into())
@@ -401,7 +398,8 @@ impl SimFile {
         if disk.epoch != self.epoch {
             return Err(io::Error::other("this file was opened before the crash"));
         }
-        // Removed, and still open: reads as empty here, which no caller of ours relies on.
+        // A removed file that is still open reads as empty. Unlike POSIX, but no caller depends on
+        // it.
         disk.inodes.entry(self.number).or_default();
         each(&mut disk, self.number)
     }
@@ -425,17 +423,18 @@ impl File for SimFile {
     fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
         self.with(|disk, number| {
             let end = position + bytes.len() as u64;
-            disk.has_room(end.saturating_sub(disk.inodes[&number].len()))?;
+            disk.check_capacity(end.saturating_sub(disk.inodes[&number].len()))?;
             disk.counts.writes += 1;
             let failed = disk.plan.write == Some(disk.counts.writes);
             let powered = disk.change();
-            let inode = disk.inodes.get_mut(&number).expect("made by `with`");
+            let inode = disk.inodes.get_mut(&number).expect("`with` creates the inode");
             if failed || powered.is_err() {
-                // Some of it may have left the machine before; sectors are never cut in two.
-                let some = position + disk.rng.index(bytes.len() + 1) as u64;
-                let some = (some / SECTOR as u64 * SECTOR as u64).saturating_sub(position);
-                let some = usize::try_from(some).expect("at most bytes.len()");
-                inode.write(&bytes[..some], position);
+                // A torn write: a prefix of whole sectors may have reached the disk.
+                let written_len = position + disk.rng.index(bytes.len() + 1) as u64;
+                let written_len =
+                    (written_len / SECTOR as u64 * SECTOR as u64).saturating_sub(position);
+                let written_len = usize::try_from(written_len).expect("at most bytes.len()");
+                inode.write(&bytes[..written_len], position);
                 return powered.and(Err(io::Error::other("the disk failed to write")));
             }
             inode.write(bytes, position);
@@ -447,7 +446,7 @@ impl File for SimFile {
         self.with(|disk, number| {
             let synced = disk.sync();
             let lost = synced.is_err() && disk.plan.power.is_none();
-            let inode = disk.inodes.get_mut(&number).expect("made by `with`");
+            let inode = disk.inodes.get_mut(&number).expect("`with` creates the inode");
             match (&synced, lost) {
                 (Ok(()), _) => inode.sync(),
                 (Err(_), true) => inode.forget_unsynced(),
@@ -459,9 +458,9 @@ impl File for SimFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         self.with(|disk, number| {
-            disk.has_room(len.saturating_sub(disk.inodes[&number].len()))?;
+            disk.check_capacity(len.saturating_sub(disk.inodes[&number].len()))?;
             disk.change()?;
-            disk.inodes.get_mut(&number).expect("made by `with`").allocate(len);
+            disk.inodes.get_mut(&number).expect("`with` creates the inode").allocate(len);
             Ok(())
         })
     }
@@ -480,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_survives_every_crash() {
+    fn synced_data_survives_every_crash() {
         for seed in crate::seeds(100) {
             let disk = SimDisk::new(seed);
             let file = written(&disk);
@@ -520,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_loses_the_data_although_the_next_one_succeeds() {
+    fn failed_sync_loses_data_despite_later_success() {
         let disk = SimDisk::new(1);
         let file = written(&disk);
         disk.sync_dir(Path::new("/d")).unwrap();
@@ -533,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_takes_what_fits_its_reserved_space() {
+    fn full_disk_accepts_writes_to_preallocated_space() {
         let disk = SimDisk::new(1);
         disk.set_capacity(Some(4096));
         let file = written(&disk);

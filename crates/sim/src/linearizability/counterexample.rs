@@ -1,16 +1,16 @@
-//! Why there is no order, for people.
+//! Human-readable reports of linearizability violations.
 
 use std::fmt::{self, Debug, Display};
 
 use super::Model;
 use crate::history::{Operation, Outcome};
 
-/// How many of the operations before the one that cannot be explained are printed.
+/// Number of operations printed before the one that cannot be linearized.
 const SHOWN_BEFORE: usize = 12;
 
-/// An order that explains every return before the culprit's, but not that one.
+/// An order that explains every return before the culprit's, but not the culprit's.
 #[derive(Clone, Debug)]
-pub(super) struct Dead<S> {
+pub(super) struct DeadEnd<S> {
     pub(super) order: Vec<usize>,
     pub(super) state: S,
 }
@@ -18,8 +18,8 @@ pub(super) struct Dead<S> {
 /// An operation with its number in its partition.
 pub(super) type Numbered<M> = (usize, Operation<<M as Model>::Op, <M as Model>::Ret>);
 
-/// The shortest prefix of a history that no order explains, given what the operations that were
-/// still open at its end answered later, and what the numbers of states say of those called later.
+/// The shortest prefix of a history that is not linearizable, given the later results of the
+/// operations still open at its end, and the revisions of later operations.
 #[derive(Clone, Debug)]
 pub struct Counterexample<M: Model> {
     /// The operations of one partition that were called before the culprit returned, with their
@@ -27,7 +27,7 @@ pub struct Counterexample<M: Model> {
     prefix: Vec<Numbered<M>>,
     culprit: usize,
     best: Vec<usize>,
-    dead: Vec<Dead<M::State>>,
+    dead_ends: Vec<DeadEnd<M::State>>,
 }
 
 impl<M: Model> Counterexample<M> {
@@ -35,17 +35,17 @@ impl<M: Model> Counterexample<M> {
         prefix: Vec<Numbered<M>>,
         culprit: usize,
         best: Vec<usize>,
-        dead: Vec<Dead<M::State>>,
+        dead_ends: Vec<DeadEnd<M::State>>,
     ) -> Self {
-        Self { prefix, culprit, best, dead }
+        Self { prefix, culprit, best, dead_ends }
     }
 
-    /// The operations of the shortest prefix that has no order.
+    /// Returns the operations of the prefix.
     pub fn prefix(&self) -> impl Iterator<Item = &Operation<M::Op, M::Ret>> {
         self.prefix.iter().map(|(_, operation)| operation)
     }
 
-    /// The operation with whose return the prefix stops having an order.
+    /// Returns the operation whose return makes the prefix non-linearizable.
     ///
     /// # Panics
     ///
@@ -60,7 +60,7 @@ impl<M: Model> Counterexample<M> {
         Some(&self.prefix[at].1)
     }
 
-    /// Operations that nobody could yet place when the culprit returned.
+    /// Returns the operations that were not linearized yet when the culprit returned.
     fn open(&self) -> impl Iterator<Item = &Numbered<M>> {
         self.prefix.iter().filter(|(id, _)| *id != self.culprit && !self.best.contains(id))
     }
@@ -85,10 +85,10 @@ impl<M: Model> Display for Counterexample<M> {
             }
         }
         writeln!(f, "The state could then only be")?;
-        for dead in &self.dead {
-            let last = dead.order.iter().rev().take(6).rev();
+        for dead_ends in &self.dead_ends {
+            let last = dead_ends.order.iter().rev().take(6).rev();
             let last: Vec<String> = last.map(|id| format!("#{id}")).collect();
-            writeln!(f, "    {:?}    (… {})", dead.state, last.join(" "))?;
+            writeln!(f, "    {:?}    (… {})", dead_ends.state, last.join(" "))?;
         }
         Ok(())
     }
@@ -102,7 +102,7 @@ impl<O: Debug, R: Debug> Display for Line<'_, O, R> {
         let Self(id, Operation { process, call, returned, op, outcome, at }) = self;
         write!(f, "#{id}  process {process}  [{call}, ")?;
         match (returned, outcome) {
-            (Some(at), Outcome::Done(answer)) => write!(f, "{at}]  {op:?} -> {answer:?}")?,
+            (Some(at), Outcome::Done(result)) => write!(f, "{at}]  {op:?} -> {result:?}")?,
             _ => write!(f, "…]  {op:?} -> unknown")?,
         }
         at.map_or(Ok(()), |at| write!(f, "  in state {at}"))

@@ -1,4 +1,4 @@
-//! A map from text to text with conditional and multi-key writes. One key of it is a register.
+//! Model of a key-value store with compare-and-swap and transactions. Each key is a register.
 
 use std::collections::BTreeMap;
 
@@ -6,69 +6,69 @@ use serde::{Deserialize, Serialize};
 
 use super::Model;
 
-/// What can be asked.
+/// A request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Op {
-    /// Reads.
+    /// Reads a key.
     Get {
-        /// Whose value.
+        /// The key.
         key: String,
     },
-    /// Writes.
+    /// Writes a key.
     Put {
-        /// Whose value.
+        /// The key.
         key: String,
-        /// The new one.
+        /// The new value.
         value: String,
     },
-    /// Removes.
+    /// Removes a key.
     Delete {
-        /// What.
+        /// The key.
         key: String,
     },
-    /// Writes if the value is as expected.
+    /// Compare-and-swap.
     Cas {
-        /// Whose value.
+        /// The key.
         key: String,
-        /// What it has to be; `None` for absent.
+        /// The required current value, or `None` if the key must be absent.
         expected: Option<String>,
-        /// The new one.
+        /// The new value.
         value: String,
     },
-    /// Does `then` if all of `when` hold, else `otherwise`, at once.
+    /// Atomically executes `then` if all conditions in `when` hold, and `otherwise` if not.
     Txn {
-        /// Keys with the values they have to have; `None` for absent.
+        /// Keys with their required values. `None` requires the key to be absent.
         when: Vec<(String, Option<String>)>,
-        /// What is done if they have.
+        /// The success branch.
         then: Vec<Self>,
-        /// What is done if not.
+        /// The failure branch.
         otherwise: Vec<Self>,
     },
 }
 
-/// What is answered.
+/// A result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ret {
-    /// To a get: the value, or `None` if there is none.
+    /// The result of a get: the value, if any.
     Value(Option<String>),
-    /// To a put.
+    /// The result of a put.
     Written,
-    /// To a delete: whether there was something.
+    /// The result of a delete: true if the key existed.
     Deleted(bool),
-    /// To a cas: whether it wrote.
+    /// The result of a compare-and-swap: true if it wrote.
     Swapped(bool),
-    /// To a transaction.
+    /// The result of a transaction.
     Txn {
-        /// Whether `when` held.
+        /// True if all conditions held.
         succeeded: bool,
-        /// The answers of the branch taken, in its order.
+        /// The results of the executed branch, in order.
         results: Vec<Self>,
     },
 }
 
-/// The model: starts empty.
+/// The key-value model. It starts empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Kv;
 
@@ -98,12 +98,12 @@ impl Model for Kv {
 
     fn step(&self, state: &Map, op: &Op, ret: Option<&Ret>) -> Option<Map> {
         if let (Op::Get { key }, Some(Ret::Value(value))) = (op, ret) {
-            // The most frequent operation, without the copy.
+            // Fast path for the most frequent operation: a mismatch needs no clone.
             return (state.get(key) == value.as_ref()).then(|| state.clone());
         }
         let mut after = state.clone();
-        let answer = apply(&mut after, op);
-        ret.is_none_or(|ret| *ret == answer).then_some(after)
+        let result = apply(&mut after, op);
+        ret.is_none_or(|ret| *ret == result).then_some(after)
     }
 
     fn is_read(&self, op: &Op, ret: &Ret) -> bool {
@@ -120,7 +120,7 @@ impl Model for Kv {
     }
 }
 
-/// Carries out an operation and says what it answers.
+/// Executes an operation on `map` and returns its result.
 pub fn apply(map: &mut BTreeMap<String, String>, op: &Op) -> Ret {
     match op {
         Op::Get { key } => Ret::Value(map.get(key).cloned()),

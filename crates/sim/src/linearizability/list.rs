@@ -1,8 +1,8 @@
-//! The calls and returns of a partition in order of time, to be taken out and put back.
+//! The time-ordered linked list of calls and returns that the search backtracks over.
 
 use crate::history::{Operation, Outcome};
 
-/// When an operation is known to be over.
+/// Returns the time by which an operation has certainly taken effect.
 pub(super) fn returned<O, R>(operation: &Operation<O, R>) -> u64 {
     match operation.outcome {
         Outcome::Done(_) => operation.returned.unwrap_or(u64::MAX),
@@ -21,8 +21,8 @@ pub(super) const HEAD: usize = 0;
 /// The node after the last event.
 const END: usize = usize::MAX;
 
-/// The calls and returns that are not explained yet, by time, in a list that forgets nothing: a
-/// lifted node keeps its neighbours and goes back where it was.
+/// The calls and returns that are not linearized yet. As in Dancing Links, a lifted node keeps its
+/// pointers, so it can be put back in O(1).
 pub(super) struct List {
     events: Vec<Option<Event>>,
     next: Vec<usize>,
@@ -37,7 +37,7 @@ impl List {
         let mut order: Vec<(u64, bool, usize)> = Vec::new();
         for (id, operation) in operations.iter().enumerate() {
             order.push((operation.call, false, id));
-            if operation.answer().is_some() {
+            if operation.result().is_some() {
                 order.push((returned(operation).max(operation.call), true, id));
             }
         }
@@ -83,7 +83,8 @@ impl List {
         }
     }
 
-    /// In the opposite order of [`List::lift`], which is what makes the neighbours right.
+    /// Undoes [`List::lift`]. Nodes must be restored in reverse order for their pointers to be
+    /// valid.
     pub(super) fn unlift(&mut self, operation: usize) {
         if let Some(node) = self.returns[operation] {
             self.restore(node);

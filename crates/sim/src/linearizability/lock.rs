@@ -1,4 +1,4 @@
-//! Locks whose every grant carries a higher fencing token than the one before.
+//! Model of locks with increasing fencing tokens.
 
 use std::collections::BTreeMap;
 
@@ -6,56 +6,57 @@ use serde::{Deserialize, Serialize};
 
 use super::Model;
 
-/// What can be asked.
+/// A request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Op {
-    /// Takes a free lock.
+    /// Acquires a lock if it is free.
     Acquire {
-        /// Which.
+        /// The lock's name.
         lock: String,
-        /// For whom.
+        /// The client.
         owner: String,
     },
-    /// Gives a lock back.
+    /// Releases a lock.
     Release {
-        /// Which.
+        /// The lock's name.
         lock: String,
-        /// What the grant carried.
+        /// The token of the grant.
         token: u64,
     },
-    /// A lease that may run out. A recorder notes it with an unknown outcome, called at the
-    /// earliest moment at which that is allowed: it then happens at some later time, or never.
+    /// A possible lease expiry. Record it with an unknown outcome at the earliest time at which it
+    /// is allowed. It then happens at any later time, or never.
     Expire {
-        /// Which.
+        /// The lock's name.
         lock: String,
-        /// What the grant carried; `None` if its answer was never heard.
+        /// The token of the grant, or `None` if the grant's response was lost.
         token: Option<u64>,
     },
 }
 
-/// What is answered.
+/// A result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ret {
-    /// To an acquire: it was free and is now held under this token.
+    /// The lock was acquired with this token.
     Granted(u64),
-    /// To an acquire: somebody holds it.
+    /// The acquire failed because the lock is held.
     Busy,
-    /// To a release: it was held under that token and is free now.
+    /// The release freed the lock.
     Released,
-    /// To a release: it is not held under that token.
+    /// The release failed because the lock is not held with that token.
     NotHeld,
-    /// To a release: it is not held under that token any more, whether it was or not.
+    /// After the release, the lock is not held with that token. It is unknown whether it was
+    /// before.
     Gone,
 }
 
 /// One lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Lock {
-    /// Under which token it is held. The inner `None` is a grant whose answer nobody heard.
+    /// The holder's token. The inner `None` is a grant whose response was lost.
     held: Option<Option<u64>>,
-    /// The highest token that was heard of.
+    /// The highest known token.
     last: u64,
 }
 
@@ -84,18 +85,19 @@ impl Locks {
                 Some(if holds(held, last, *token) { free(last.max(*token)) } else { lock.clone() })
             }
             (Op::Expire { token, .. }, _) => {
-                let it = match token {
+                let is_holder = match token {
                     Some(token) => held == Some(Some(*token)),
                     None => held == Some(None),
                 };
-                Some(if it { free(last) } else { lock.clone() })
+                Some(if is_holder { free(last) } else { lock.clone() })
             }
             _ => None,
         }
     }
 }
 
-/// Whether a lock can be held under `token`: an unheard grant may carry any token above the last.
+/// Returns true if the lock may be held with `token`. A grant whose response was lost may have any
+/// token above `last`.
 fn holds(held: Option<Option<u64>>, last: u64, token: u64) -> bool {
     match held {
         Some(Some(held)) => held == token,
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_granted_again_only_after_it_was_given_back() {
+    fn lock_is_granted_again_only_after_release() {
         let granted = |token| Outcome::Done(Ret::Granted(token));
         let released = Outcome::Done(Ret::Released);
         assert!(legal(&[
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_may_run_out_but_only_once() {
+    fn lease_expires_at_most_once() {
         let granted = |token| Outcome::Done(Ret::Granted(token));
         let expire = |token| (Op::Expire { lock: "l".into(), token }, Outcome::Unknown);
         let first = (acquire("a"), granted(1));
@@ -193,13 +195,13 @@ mod tests {
     }
 
     #[test]
-    fn an_unheard_grant_may_or_may_not_hold_the_lock() {
-        let unheard = (acquire("a"), Outcome::Unknown);
+    fn unacknowledged_acquire_may_or_may_not_hold_lock() {
+        let unacknowledged = (acquire("a"), Outcome::Unknown);
         let granted = (acquire("b"), Outcome::Done(Ret::Granted(4)));
         let busy = (acquire("b"), Outcome::Done(Ret::Busy));
-        assert!(legal(&[unheard.clone(), granted.clone()]));
-        assert!(legal(&[unheard.clone(), busy.clone()]));
-        assert!(legal(&[unheard, granted, busy.clone()]));
+        assert!(legal(&[unacknowledged.clone(), granted.clone()]));
+        assert!(legal(&[unacknowledged.clone(), busy.clone()]));
+        assert!(legal(&[unacknowledged, granted, busy.clone()]));
         assert!(!legal(&[busy]));
     }
 }

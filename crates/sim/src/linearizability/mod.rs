@@ -1,22 +1,25 @@
-//! Is there one order of all operations that explains every answer and respects real time?
+//! Linearizability checker: searches for a total order of operations that explains every result and
+//! respects real time.
 //!
-//! The search is that of Wing and Gong with Lowe's memory of configurations already seen: calls and
-//! returns form a linked list; an operation is *lifted* out of it when it is tried as the next one
-//! and put back when that leads nowhere. Operations on keys that no operation connects are checked
-//! apart from each other (linearizability is local), which is what makes it fast. Two things more
-//! keep the search short:
+//! The algorithm is Wing and Gong's, with Lowe's cache of visited configurations. Calls and returns
+//! form a linked list. An operation is *lifted* out of it when it is tried next, and put back on
+//! backtracking. Linearizability is compositional, so unrelated keys are checked separately, which
+//! makes the check fast. Two further rules prune the search:
 //!
-//! - what changes nothing is placed as soon as it fits, and nothing else is tried in its stead: if
-//!   there is an order with it further back, there is one with it here;
-//! - where the system numbers its states, operations that know their number are tried in this order
-//!   only. That asks for more than linearizability: the numbers have to be true as well.
+//! - A read-only operation is linearized as soon as it fits, without trying alternatives. Any valid
+//!   order that has it later stays valid with it moved forward.
+//! - Operations with a revision are tried only in revision order. This is stricter than
+//!   linearizability, because the revisions must be correct too.
 //!
-//! **Invariant:** an operation that failed for sure is not in the search; one whose outcome is
-//! unknown may come at any time after its call, or not at all.
-//! **Invariant:** no order is found that contradicts the numbers of the states that operations made
-//! or saw ([`Operation::at`]). Across partitions, [`check_numbers`] compares them.
-//! **Invariant:** equal times count as overlapping, so that a coarse clock never accuses.
-//! **Invariant:** a search that is too long says so; it is neither a proof nor a violation.
+//! **Invariant:** a definitely failed operation is excluded. One with an unknown outcome may take
+//! effect at any time after its call, or never.
+//!
+//! **Invariant:** no accepted order contradicts the revisions ([`Operation::at`]).
+//! [`check_numbers`] compares them across partitions.
+//!
+//! **Invariant:** equal timestamps count as concurrent, so a coarse clock causes no false positive.
+//!
+//! **Invariant:** a search that exhausts its budget is reported as inconclusive.
 
 mod counterexample;
 pub mod kv;
@@ -35,25 +38,25 @@ pub use counterexample::Counterexample;
 
 use crate::history::{History, Operation};
 
-/// What a system should do, one operation at a time.
+/// The sequential specification of a system.
 pub trait Model {
-    /// What an operation may find and leave. Two that are equal behave the same from then on.
+    /// The abstract state. Equal states must behave identically.
     type State: Clone + Debug + Eq + Hash;
-    /// What is asked.
+    /// A request.
     type Op: Clone + Debug;
-    /// What is answered.
+    /// A result.
     type Ret: Clone + Debug;
-    /// Operations that share no key, directly or over others, do not influence each other.
+    /// The unit of partitioning. Operations that share no key, even transitively, are independent.
     type Key: Clone + Ord;
 
-    /// The state before the first operation.
+    /// Returns the initial state.
     fn initial(&self) -> Self::State;
 
-    /// The keys that an operation depends on or changes. None at all means all of them.
+    /// Returns the keys that an operation reads or writes. An empty list means all keys.
     fn keys(&self, op: &Self::Op) -> Vec<Self::Key>;
 
-    /// The state after `op` answered `ret` in `state`, or `None` if it cannot have answered that.
-    /// `ret` is `None` where nobody knows the answer.
+    /// Returns the state after `op`, or `None` if `op` cannot return `ret` in `state`. `ret` is
+    /// `None` for an unknown result.
     fn step(
         &self,
         state: &Self::State,
@@ -61,21 +64,21 @@ pub trait Model {
         ret: Option<&Self::Ret>,
     ) -> Option<Self::State>;
 
-    /// Whether an operation that answered this changes nothing, whatever the state is.
+    /// Returns true if an operation with this result leaves every state unchanged.
     fn is_read(&self, op: &Self::Op, ret: &Self::Ret) -> bool;
 }
 
-/// What a check found.
+/// The result of a check.
 #[derive(Clone, Debug)]
 pub enum Verdict<M: Model> {
-    /// There is an order. `steps` says how long it took to find.
+    /// A valid order exists.
     Linearizable {
         /// Operations tried, over all partitions.
         steps: u64,
     },
-    /// There is none.
+    /// No valid order exists.
     Violation(Box<Counterexample<M>>),
-    /// The search was longer than allowed. Nothing is known.
+    /// Inconclusive: the search exhausted its budget.
     GaveUp {
         /// Operations tried, over all partitions.
         steps: u64,
@@ -99,13 +102,13 @@ impl<M: Model> Verdict<M> {
         }
     }
 
-    /// True if an order was found.
+    /// Returns true if a valid order was found.
     #[must_use]
     pub fn is_linearizable(&self) -> bool {
         matches!(self, Self::Linearizable { .. })
     }
 
-    /// True if there is no order.
+    /// Returns true if no valid order exists.
     #[must_use]
     pub fn is_violation(&self) -> bool {
         matches!(self, Self::Violation(_))
@@ -115,26 +118,28 @@ impl<M: Model> Verdict<M> {
 /// Checks a history; `budget` bounds the number of operations tried over all partitions.
 #[must_use]
 pub fn check<M: Model>(model: &M, history: &History<M::Op, M::Ret>, budget: u64) -> Verdict<M> {
-    let mut left = budget;
+    let mut remaining = budget;
     let mut gave_up = false;
     for part in partition::split(model, history.operations()) {
         let part: Vec<&Operation<M::Op, M::Ret>> = part;
-        match search::search(model, &part, &mut left) {
-            search::Found::Order => (),
-            search::Found::None(counterexample) => return Verdict::Violation(counterexample),
-            search::Found::NotYet => gave_up = true,
+        match search::search(model, &part, &mut remaining) {
+            search::SearchResult::Order => (),
+            search::SearchResult::None(counterexample) => {
+                return Verdict::Violation(counterexample);
+            }
+            search::SearchResult::OutOfBudget => gave_up = true,
         }
     }
-    let steps = budget - left;
+    let steps = budget - remaining;
     if gave_up { Verdict::GaveUp { steps } } else { Verdict::Linearizable { steps } }
 }
 
-/// Compares the numbers of states with real time, over all keys: what is called after something has
-/// returned makes or sees no lower one.
+/// Checks revisions against real time, across all keys: an operation that starts after another has
+/// returned must not have a lower revision.
 ///
 /// # Errors
 ///
-/// Two operations that contradict each other, the one that returned first and the one after it.
+/// Two contradicting operations, the earlier one first.
 pub fn check_numbers<O: Clone, R: Clone>(
     history: &History<O, R>,
 ) -> Result<(), Contradiction<O, R>> {
@@ -142,12 +147,12 @@ pub fn check_numbers<O: Clone, R: Clone>(
     let mut by_call: Vec<_> = numbered().collect();
     by_call.sort_by_key(|operation| operation.call);
     let mut by_return: Vec<_> =
-        numbered().filter(|operation| operation.answer().is_some()).collect();
+        numbered().filter(|operation| operation.result().is_some()).collect();
     by_return.sort_by_key(|operation| operation.returned);
-    let mut over = by_return.into_iter().peekable();
+    let mut completed = by_return.into_iter().peekable();
     let mut highest: Option<&Operation<O, R>> = None;
     for later in by_call {
-        while let Some(earlier) = over.next_if(|earlier| earlier.returned < Some(later.call)) {
+        while let Some(earlier) = completed.next_if(|earlier| earlier.returned < Some(later.call)) {
             highest = highest.filter(|highest| earlier.at <= highest.at).or(Some(earlier));
         }
         if let Some(earlier) = highest.filter(|earlier| later.at < earlier.at) {
@@ -157,5 +162,5 @@ pub fn check_numbers<O: Clone, R: Clone>(
     Ok(())
 }
 
-/// Two operations that cannot both be true, by the time at which they happened.
+/// Two operations that contradict each other, in real-time order.
 pub type Contradiction<O, R> = (Operation<O, R>, Operation<O, R>);

@@ -1,4 +1,4 @@
-//! Which operations have to be looked at together.
+//! Partitions a history into independent groups of operations.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,11 @@ pub(super) fn split<'a, M: Model>(
     model: &M,
     operations: &'a [Operation<M::Op, M::Ret>],
 ) -> Vec<Vec<&'a Operation<M::Op, M::Ret>>> {
-    let effective: Vec<_> =
-        operations.iter().filter(|operation| operation.outcome_is_possible()).collect();
-    let mut union = Union::default();
+    let effective: Vec<_> = operations
+        .iter()
+        .filter(|operation| !matches!(operation.outcome, Outcome::Failed))
+        .collect();
+    let mut union = UnionFind::default();
     let mut owners: BTreeMap<M::Key, usize> = BTreeMap::new();
     let mut everywhere = Vec::new();
     for (id, operation) in effective.iter().enumerate() {
@@ -36,19 +38,13 @@ pub(super) fn split<'a, M: Model>(
     groups.into_values().collect()
 }
 
-impl<O, R> Operation<O, R> {
-    fn outcome_is_possible(&self) -> bool {
-        !matches!(self.outcome, Outcome::Failed)
-    }
-}
-
-/// Disjoint sets.
+/// A union-find structure.
 #[derive(Default)]
-struct Union {
+struct UnionFind {
     parents: Vec<usize>,
 }
 
-impl Union {
+impl UnionFind {
     fn root(&mut self, mut id: usize) -> usize {
         while self.parents[id] != id {
             self.parents[id] = self.parents[self.parents[id]];

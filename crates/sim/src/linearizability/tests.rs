@@ -1,4 +1,4 @@
-//! The checker against all permutations, and against systems with planted mistakes.
+//! Tests of the checker against a brute-force reference and known-bad histories.
 
 use super::kv::{Kv, Op, Ret, apply};
 use super::{Model as _, Verdict, check, check_numbers};
@@ -54,7 +54,7 @@ fn random_ret(rng: &mut Rng, op: &Op) -> Ret {
     }
 }
 
-/// Anything at all: mostly wrong.
+/// Generates a random history, which is usually not linearizable.
 fn arbitrary(rng: &mut Rng, count: usize) -> Kvs {
     let operation = |rng: &mut Rng, process| {
         let op = random_op(rng, 2);
@@ -71,9 +71,9 @@ fn arbitrary(rng: &mut Rng, count: usize) -> Kvs {
     (0..count).map(|process| operation(rng, process as u64)).collect()
 }
 
-/// What a correct map answers: every operation takes effect at one moment between call and return.
-/// Unknown ones do so at some time, or never. Some of those that took effect say which state they
-/// made or saw, all of them together, or some here and there.
+/// Generates the history of a correct map. Each operation takes effect at one instant between call
+/// and return, and unknown ones may not take effect. None, some or all of the effective operations
+/// report their revision.
 fn correct(rng: &mut Rng, count: usize, keys: u64, processes: u64) -> Kvs {
     let mut moments = Vec::new();
     let mut free = vec![0; processes as usize];
@@ -91,20 +91,20 @@ fn correct(rng: &mut Rng, count: usize, keys: u64, processes: u64) -> Kvs {
     let mut operations = Vec::new();
     for (_, _, process, call, returned) in moments {
         let op = random_op(rng, keys);
-        let mut answer = || {
+        let mut execute = || {
             let before = map.clone();
-            let answer = apply(&mut map, &op);
+            let execute = apply(&mut map, &op);
             revision += u64::from(map != before);
-            answer
+            execute
         };
         let (outcome, took_effect) = match rng.index(20) {
             0 => (Outcome::Failed, false),
             1 => (Outcome::Unknown, false),
             2 => {
-                answer();
+                execute();
                 (Outcome::Unknown, true)
             }
-            _ => (Outcome::Done(answer()), true),
+            _ => (Outcome::Done(execute()), true),
         };
         let at = (took_effect && rng.chance(numbered, 3)).then_some(revision);
         operations.push(Operation { process, call, returned: Some(returned), op, outcome, at });
@@ -112,16 +112,16 @@ fn correct(rng: &mut Rng, count: usize, keys: u64, processes: u64) -> Kvs {
     operations.into_iter().collect()
 }
 
-/// The definition: some permutation of what returned, with any of the unknown, in which nothing
-/// comes before what had returned when it was called, and numbered states are in their order. The
-/// numbers of keys that have nothing to do with each other are not compared.
+/// The brute-force reference. It searches all permutations of the completed operations and any
+/// subset of the unknown ones for an order that respects real time and revisions. Revisions of
+/// unrelated keys are not compared.
 fn by_definition(operations: &[Recorded]) -> bool {
     let parts = super::partition::split(&Kv, operations);
     parts.iter().all(|part| permute(part, &mut Vec::new()))
 }
 
 fn permute(operations: &[&Recorded], order: &mut Vec<usize>) -> bool {
-    let done = |id: &usize| operations[*id].answer().is_some() || operations[*id].at.is_some();
+    let done = |id: &usize| operations[*id].result().is_some() || operations[*id].at.is_some();
     let everything = (0..operations.len()).filter(done).all(|id| order.contains(&id));
     if everything && is_an_order(operations, order) {
         return true;
@@ -141,7 +141,7 @@ fn is_an_order(operations: &[&Recorded], order: &[usize]) -> bool {
     for (at, later) in order.iter().enumerate() {
         for earlier in &order[..at] {
             let (earlier, later) = (operations[*earlier], operations[*later]);
-            let over = later.answer().and(later.returned);
+            let over = later.result().and(later.returned);
             if later.at.is_some_and(|later| earlier.at.is_some_and(|earlier| later < earlier)) {
                 return false;
             }
@@ -150,12 +150,12 @@ fn is_an_order(operations: &[&Recorded], order: &[usize]) -> bool {
             }
         }
     }
-    let step = |state, id: &usize| Kv.step(&state, &operations[*id].op, operations[*id].answer());
+    let step = |state, id: &usize| Kv.step(&state, &operations[*id].op, operations[*id].result());
     order.iter().try_fold(Kv.initial(), step).is_some()
 }
 
 #[test]
-fn it_agrees_with_the_definition_on_small_histories() {
+fn checker_matches_brute_force_on_small_histories() {
     let (mut legal, mut illegal) = (0, 0);
     for seed in seeds(4_000) {
         let mut rng = Rng::new(seed);
@@ -175,7 +175,7 @@ fn it_agrees_with_the_definition_on_small_histories() {
     assert!(both || legal + illegal < 4_000, "{legal} legal, {illegal} illegal");
 }
 
-/// A correct history in which one answer is another one.
+/// Generates a correct history and replaces one result.
 fn mutated(rng: &mut Rng, count: usize) -> Kvs {
     let history = correct(rng, count, 2, 3);
     let mut operations = history.operations().to_vec();
@@ -187,7 +187,7 @@ fn mutated(rng: &mut Rng, count: usize) -> Kvs {
 }
 
 #[test]
-fn a_correct_system_is_never_accused() {
+fn correct_history_is_never_rejected() {
     for seed in seeds(200) {
         let mut rng = Rng::new(seed);
         let history = correct(&mut rng, 200, 6, 4);
@@ -195,21 +195,21 @@ fn a_correct_system_is_never_accused() {
     }
 }
 
-/// The counterexample's prefix has no order, whichever of the operations that are still open at
-/// its end took effect; without its last return it has one.
+/// The prefix is not linearizable with any subset of its open operations, but is linearizable
+/// without its last return.
 #[test]
-fn the_counterexample_is_the_shortest_prefix() {
+fn counterexample_is_shortest_prefix() {
     let (mut seen, mut runs) = (0, 0);
     for seed in seeds(1_000) {
         runs += 1;
         let mut rng = Rng::new(seed);
-        // A numbered operation can contradict one that comes after the prefix.
+        // An operation with a revision can contradict one after the prefix.
         let unnumbered = |operation: &Recorded| Operation { at: None, ..operation.clone() };
         let history: Kvs = mutated(&mut rng, 5).operations().iter().map(unnumbered).collect();
         let Verdict::Violation(counterexample) = check(&Kv, &history, BUDGET) else { continue };
         let culprit = counterexample.culprit().clone();
         let end = culprit.returned.unwrap();
-        // Several may return at the same time as the culprit: only the first of them counts.
+        // Skip ties: of several simultaneous returns, only the first counts.
         if history.operations().iter().filter(|other| other.returned == Some(end)).count() > 1 {
             continue;
         }
@@ -235,10 +235,10 @@ fn the_counterexample_is_the_shortest_prefix() {
     assert!(seen > 100 || runs < 1_000, "{seen} violations");
 }
 
-/// A client's run against one register that makes one mistake.
-fn sequence(answers: &[(Op, Ret)]) -> Kvs {
+/// Builds a history of non-overlapping operations.
+fn sequence(results: &[(Op, Ret)]) -> Kvs {
     let mut history = Kvs::default();
-    for (time, (op, ret)) in (0..).step_by(10).zip(answers) {
+    for (time, (op, ret)) in (0..).step_by(10).zip(results) {
         let call = history.call(time % 3, time, op.clone());
         history.end(call, time + 5, Outcome::Done(ret.clone()));
     }
@@ -246,7 +246,7 @@ fn sequence(answers: &[(Op, Ret)]) -> Kvs {
 }
 
 #[test]
-fn a_stale_read_is_found() {
+fn stale_read_is_detected() {
     let history = sequence(&[
         (put("x", "1"), Ret::Written),
         (put("x", "2"), Ret::Written),
@@ -262,41 +262,41 @@ fn a_stale_read_is_found() {
 }
 
 #[test]
-fn a_lost_write_is_found() {
+fn lost_write_is_detected() {
     let history = sequence(&[(put("x", "1"), Ret::Written), (get("x"), Ret::Value(None))]);
     assert!(check(&Kv, &history, BUDGET).is_violation());
 }
 
 #[test]
-fn a_write_applied_twice_is_found() {
-    // The put of 1 comes back after the put of 2.
+fn write_applied_twice_is_detected() {
+    // The put of 1 is applied again after the put of 2.
     let history = sequence(&[
         (put("x", "1"), Ret::Written),
         (put("x", "2"), Ret::Written),
         (get("x"), value("1")),
     ]);
     assert!(check(&Kv, &history, BUDGET).is_violation());
-    // A compare-and-swap that succeeds twice although its value came once.
+    // A compare-and-swap succeeds twice although its expected value occurred once.
     let cas = Op::Cas { key: "x".into(), expected: None, value: "1".into() };
     let history = sequence(&[(cas.clone(), Ret::Swapped(true)), (cas, Ret::Swapped(true))]);
     assert!(check(&Kv, &history, BUDGET).is_violation());
 }
 
 #[test]
-fn half_a_transaction_is_found() {
+fn partial_transaction_is_detected() {
     let both =
         Op::Txn { when: vec![], then: vec![put("x", "1"), put("y", "1")], otherwise: vec![] };
     let results = vec![Ret::Written, Ret::Written];
     let done = Ret::Txn { succeeded: true, results };
-    let whole = [(both, done), (get("x"), value("1")), (get("y"), value("1"))];
-    check(&Kv, &sequence(&whole), BUDGET).demand();
-    let mut half = whole;
+    let complete = [(both, done), (get("x"), value("1")), (get("y"), value("1"))];
+    check(&Kv, &sequence(&complete), BUDGET).demand();
+    let mut half = complete;
     half[2].1 = Ret::Value(None);
     assert!(check(&Kv, &sequence(&half), BUDGET).is_violation());
 }
 
 #[test]
-fn an_unknown_write_may_come_late_or_never_but_once() {
+fn unknown_write_takes_effect_at_most_once() {
     let mut history = Kvs::default();
     history.call(9, 0, put("x", "1"));
     let add = |history: &mut Kvs, now, ret: Ret| {
@@ -312,7 +312,7 @@ fn an_unknown_write_may_come_late_or_never_but_once() {
 }
 
 #[test]
-fn what_failed_for_sure_must_not_be_seen() {
+fn visible_failed_write_is_detected() {
     let mut history = Kvs::default();
     let call = history.call(1, 0, put("x", "1"));
     history.end(call, 5, Outcome::Failed);
@@ -322,42 +322,42 @@ fn what_failed_for_sure_must_not_be_seen() {
 }
 
 #[test]
-fn too_long_a_search_is_neither() {
+fn exhausted_budget_is_inconclusive() {
     let mut history = Kvs::default();
     for process in 0..12 {
         let call = history.call(process, 0, put("x", &process.to_string()));
         history.end(call, 100, Outcome::Done(Ret::Written));
     }
     let call = history.call(1, 200, get("x"));
-    history.end(call, 201, Outcome::Done(value("nobody's")));
+    history.end(call, 201, Outcome::Done(value("never written")));
     let verdict = check(&Kv, &history, 1_000);
     assert!(matches!(verdict, Verdict::GaveUp { steps: 1_000 }), "{verdict:?}");
 }
 
-/// Two that overlap may come in either order, unless they say which states they made.
+/// Two concurrent writes may take either order, unless they report revisions.
 #[test]
-fn numbers_that_answers_contradict_are_found() {
+fn revisions_contradicting_results_are_detected() {
     let mut history = Kvs::default();
     let calls = ["1", "2"].map(|value| history.call(1, 0, put("x", value)));
     calls.iter().for_each(|call| history.end(*call, 10, Outcome::Done(Ret::Written)));
     let read = history.call(2, 20, get("x"));
     history.end(read, 25, Outcome::Done(value("1")));
     check(&Kv, &history, BUDGET).demand();
-    history.place(calls[0], 6);
+    history.set_revision(calls[0], 6);
     check(&Kv, &history, BUDGET).demand();
-    history.place(calls[1], 7);
+    history.set_revision(calls[1], 7);
     let Verdict::Violation(counterexample) = check(&Kv, &history, BUDGET) else { panic!() };
     assert!(counterexample.to_string().contains("in state 7"), "{counterexample}");
 }
 
-/// A read cannot have seen a state that was made only after the read had returned.
+/// A read cannot see a revision that was created after it returned.
 #[test]
-fn a_number_of_the_future_is_found() {
+fn revision_from_future_is_detected() {
     let mut history = Kvs::default();
     let add = |history: &mut Kvs, now, op, ret, at| {
         let call = history.call(1, now, op);
         history.end(call, now + 1, Outcome::Done(ret));
-        history.place(call, at);
+        history.set_revision(call, at);
     };
     add(&mut history, 0, get("x"), Ret::Value(None), 3);
     add(&mut history, 10, put("x", "1"), Ret::Written, 3);
@@ -368,12 +368,12 @@ fn a_number_of_the_future_is_found() {
 }
 
 #[test]
-fn numbers_that_real_time_contradicts_are_found() {
+fn revisions_contradicting_real_time_are_detected() {
     let mut history = Kvs::default();
     let mut add = |(called, returned), key, at| {
         let call = history.call(1, called, get(key));
         history.end(call, returned, Outcome::Done(Ret::Value(None)));
-        history.place(call, at);
+        history.set_revision(call, at);
         check_numbers(&history).map_err(|(earlier, later)| (earlier.at, later.at))
     };
     assert_eq!(add((0, 10), "x", 5), Ok(()));
@@ -382,10 +382,10 @@ fn numbers_that_real_time_contradicts_are_found() {
     assert_eq!(add((31, 32), "z", 4), Err((Some(5), Some(4))));
 }
 
-/// Many at once, none of which is ever answered, all read later: too much for a search, unless it
-/// is known which states they made.
+/// Many concurrent writes without responses are all read later. The search is feasible only with
+/// their revisions.
 #[test]
-fn numbers_decide_what_is_too_long_a_search() {
+fn revisions_make_large_search_feasible() {
     let mut history = Kvs::default();
     let mut calls = Vec::new();
     for process in 0..40 {
@@ -395,37 +395,37 @@ fn numbers_decide_what_is_too_long_a_search() {
         let call = history.call(50, time, get("x"));
         history.end(call, time + 1, Outcome::Done(value(&read.to_string())));
     }
-    let nobodys = history.call(50, 200, get("x"));
+    let bad_read = history.call(50, 200, get("x"));
     let mut with_numbers = history.clone();
     for (at, call) in (2..).zip(calls.iter().rev()) {
-        with_numbers.place(*call, at);
+        with_numbers.set_revision(*call, at);
     }
     let steps = |verdict| match verdict {
         Verdict::Linearizable { steps } => steps,
         verdict => panic!("{verdict:?}"),
     };
     assert!(steps(check(&Kv, &with_numbers, BUDGET)) < 4_000);
-    with_numbers.end(nobodys, 201, Outcome::Done(value("nobody's")));
+    with_numbers.end(bad_read, 201, Outcome::Done(value("never written")));
     assert!(check(&Kv, &with_numbers, 4_000).is_violation());
 }
 
-/// Reads never make a search longer, however many overlap.
+/// Concurrent reads do not enlarge the search.
 #[test]
-fn reads_are_not_tried_in_every_order() {
+fn concurrent_reads_are_not_permuted() {
     let mut history = Kvs::default();
     for process in 0..30 {
         let call = history.call(process, 0, get("x"));
         history.end(call, 100, Outcome::Done(Ret::Value(None)));
     }
     let call = history.call(50, 50, get("x"));
-    history.end(call, 200, Outcome::Done(value("nobody's")));
+    history.end(call, 200, Outcome::Done(value("never written")));
     assert!(check(&Kv, &history, 1_000).is_violation());
 }
 
 #[test]
-fn long_histories_over_many_keys_are_quick() {
+fn long_history_over_many_keys_takes_few_steps() {
     let mut rng = Rng::new(1);
-    // Every key on its own: transactions over two of them would connect all.
+    // Keep the keys independent: transactions over two keys would connect them all.
     let parts = (0..100).map(|_| correct(&mut rng, 200, 1, 8));
     let own = |part: usize, mut operation: Recorded| {
         rename(&mut operation.op, &format!("p{part}"));
