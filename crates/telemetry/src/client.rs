@@ -1,9 +1,8 @@
-//! `http_client_request_duration_seconds`: every attempt of every call that this process makes.
+//! The HTTP client metric `http_client_request_duration_seconds`, with one observation per attempt.
 //!
-//! The metric belongs to the process, as its connections do, and shows up in every registry that
-//! [`register_client_metrics`] was called for. Its labels come from closed sets but for the
-//! peer's address; the series of an address go when the last [`Peer`] of it does, so a process
-//! that meets thousands of short-lived peers keeps the series of those it knows.
+//! The metric is process-wide and appears in every registry passed to [`register_client_metrics`].
+//! The server address is its only unbounded label. The series of an address are removed with its
+//! last [`Peer`], so short-lived peers do not accumulate.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock, Weak};
@@ -11,8 +10,8 @@ use std::time::Instant;
 
 use http::Method;
 
-use crate::metrics::{Family, Histogram, Registry, SECONDS};
-use crate::server::{known_method, now};
+use crate::method::known_method;
+use crate::metrics::{Family, Histogram, Registry, SECONDS, now};
 use crate::trace::{self, TraceContext};
 
 const NAME: &str = "http_client_request_duration_seconds";
@@ -28,12 +27,12 @@ const LABELS: &[&str] = &[
 static DURATIONS: LazyLock<Family<Histogram>> =
     LazyLock::new(|| Family::new(LABELS, || Histogram::new(SECONDS)));
 
-/// Who is known, so that two clients of one address share its series.
-static PEERS: Mutex<BTreeMap<Address, Weak<Known>>> = Mutex::new(BTreeMap::new());
+/// The live peers by address, so that clients of the same address share its series.
+static PEERS: Mutex<BTreeMap<Address, Weak<PeerState>>> = Mutex::new(BTreeMap::new());
 
 type Address = (Box<str>, u16);
 
-/// Lets `registry` show the durations of this process's calls.
+/// Adds the process-wide client metric to `registry`.
 pub fn register_client_metrics(registry: &Registry) {
     let help = "Duration of outgoing HTTP requests until the response headers arrive, per attempt.";
     registry.register_family(NAME, help, &DURATIONS);
@@ -41,84 +40,84 @@ pub fn register_client_metrics(registry: &Registry) {
 
 /// A server that this process calls. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Peer(Arc<Known>);
+pub struct Peer(Arc<PeerState>);
 
 #[derive(Debug)]
-struct Known {
+struct PeerState {
     address: Address,
-    /// A handful of combinations for each peer, so a scan beats a hash.
+    /// A peer has few series, so a scan is faster than a hash lookup.
     series: RwLock<Vec<(Key, Histogram)>>,
 }
 
-/// What differs between the series of one peer.
+/// The labels that differ between the series of one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Key {
     method: &'static str,
-    /// Zero: there was no answer.
+    /// 0 if there was no response.
     status: u16,
-    /// Empty: there was one.
+    /// Empty if there was a response.
     error: &'static str,
 }
 
 impl Peer {
-    /// The server at this host and port.
+    /// Returns the handle for this host and port.
     #[must_use]
     pub fn new(host: &str, port: u16) -> Self {
         let address = (host.into(), port);
         let mut peers = lock();
-        if let Some(known) = peers.get(&address).and_then(Weak::upgrade) {
-            return Self(known);
+        if let Some(existing) = peers.get(&address).and_then(Weak::upgrade) {
+            return Self(existing);
         }
-        let known = Arc::new(Known { address: address.clone(), series: RwLock::default() });
-        peers.insert(address, Arc::downgrade(&known));
-        Self(known)
+        let existing = Arc::new(PeerState { address: address.clone(), series: RwLock::default() });
+        peers.insert(address, Arc::downgrade(&existing));
+        Self(existing)
     }
 
-    /// An attempt begins now, for the request at hand.
+    /// Starts measuring an attempt in the current trace context.
     pub fn begin(&self, method: &Method) -> Attempt {
         let context = trace::current();
-        Attempt { peer: self.clone(), method: known_method(method), context, since: now() }
+        Attempt { peer: self.clone(), method: known_method(method), context, start: now() }
     }
 }
 
-/// An attempt in progress. One that is dropped was given up by its caller, and counts for nothing.
+/// An attempt in flight. If it is dropped, it is not recorded.
 #[derive(Debug)]
 #[must_use = "the call is measured when it ends"]
 pub struct Attempt {
     peer: Peer,
     method: &'static str,
     context: Option<TraceContext>,
-    since: Instant,
+    start: Instant,
 }
 
 impl Attempt {
-    /// An answer began.
+    /// Records that the response headers have arrived.
     pub fn answered(self, status: u16) {
         self.finish(status, "");
     }
 
-    /// None came, for a reason from a closed set.
+    /// Records a failure without a response. `error_type` must come from a closed set.
     pub fn failed(self, error_type: &'static str) {
         self.finish(0, error_type);
     }
 
     fn finish(self, status: u16, error: &'static str) {
-        let seconds = now().duration_since(self.since).as_secs_f64();
+        let seconds = now().duration_since(self.start).as_secs_f64();
         let key = Key { method: self.method, status, error };
         self.peer.0.histogram(key).observe_for(seconds, self.context);
     }
 }
 
-impl Known {
+impl PeerState {
     fn histogram(&self, key: Key) -> Histogram {
         let series = self.series.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, histogram)) = series.iter().find(|(known, _)| *known == key) {
+        if let Some((_, histogram)) = series.iter().find(|(existing, _)| *existing == key) {
             return histogram.clone();
         }
         drop(series);
         let histogram = self.with_values(key, |values| DURATIONS.with(values));
         let mut series = self.series.write().unwrap_or_else(PoisonError::into_inner);
-        if !series.iter().any(|(known, _)| *known == key) {
+        if !series.iter().any(|(existing, _)| *existing == key) {
             series.push((key, histogram.clone()));
         }
         histogram
@@ -127,19 +126,19 @@ impl Known {
     fn with_values<T>(&self, key: Key, then: impl FnOnce(&[&str]) -> T) -> T {
         let (host, port) = &self.address;
         let (port, status) = (port.to_string(), key.status.to_string());
-        let answered = key.status > 0;
-        // By the convention, a status that says of an error is its type.
+        let has_response = key.status > 0;
+        // By the semantic conventions, an error status is also the `error.type`.
         let error = if key.status >= 400 { &status } else { key.error };
-        let status = if answered { status.as_str() } else { "" };
+        let status = if has_response { status.as_str() } else { "" };
         then(&[key.method, host, &port, status, error])
     }
 }
 
-impl Drop for Known {
+impl Drop for PeerState {
     fn drop(&mut self) {
         let mut peers = lock();
-        // Somebody may have met the address again since the last handle went.
-        if peers.get(&self.address).is_some_and(|known| known.strong_count() > 0) {
+        // A new handle for the address may have been created since the last one was dropped.
+        if peers.get(&self.address).is_some_and(|existing| existing.strong_count() > 0) {
             return;
         }
         peers.remove(&self.address);
@@ -150,7 +149,7 @@ impl Drop for Known {
     }
 }
 
-fn lock() -> MutexGuard<'static, BTreeMap<Address, Weak<Known>>> {
+fn lock() -> MutexGuard<'static, BTreeMap<Address, Weak<PeerState>>> {
     PEERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_counts_by_method_peer_and_outcome() {
+    fn attempts_are_counted_by_method_peer_and_outcome() {
         let registry = Registry::default();
         register_client_metrics(&registry);
         let peer = Peer::new("outcomes.test", 7070);
@@ -193,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_series_of_a_peer_go_with_it() {
+    fn series_are_removed_with_last_peer_handle() {
         let registry = Registry::default();
         register_client_metrics(&registry);
         let (first, second) = (Peer::new("gone.test", 1), Peer::new("gone.test", 1));

@@ -1,4 +1,4 @@
-//! Start and end of a process's telemetry.
+//! Initialization and shutdown of logging and tracing.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use crate::logs;
 use crate::metrics::Registry;
 use crate::settings::{InitError, Lookup, Plan, Settings};
 
-/// The last spans get this long; a sink that hangs does not keep a process from ending.
+/// Time for exporting the last spans, so that a hanging collector cannot block the exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The running telemetry of a process. [`Telemetry::shutdown`] comes last.
+/// The running telemetry of a process. Call [`Telemetry::shutdown`] just before exiting.
 #[derive(Debug)]
 pub struct Telemetry {
     plan: Plan,
     export: Option<(SdkTracerProvider, SpanCounters)>,
-    /// Dropped last: it writes the last lines.
+    /// Dropped last, which flushes the remaining log lines.
     _logs: WorkerGuard,
 }
 
@@ -69,14 +69,14 @@ impl Telemetry {
         self.plan.to_string()
     }
 
-    /// Whether spans are made.
+    /// Returns true if an exporter is configured.
     #[must_use]
     pub fn is_tracing(&self) -> bool {
         self.export.is_some()
     }
 
-    /// Sends the last spans and lines, for at most three seconds. It blocks: call it outside the
-    /// runtime, or from a blocking thread.
+    /// Flushes the remaining spans, for at most 3 seconds, and the log lines. It blocks, so call it
+    /// outside the runtime or from a blocking thread.
     pub fn shutdown(self) {
         let Some((provider, counters)) = self.export else { return };
         if let Err(error) = provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT) {

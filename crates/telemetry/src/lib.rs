@@ -1,44 +1,50 @@
-//! Traces, metrics and logs.
+//! Traces, metrics and logs for all Quartet processes.
 //!
-//! - [`init`] starts logs and, if an endpoint is set, the export of traces;
-//! - [`trace`]: the context of the request at hand, spans, W3C propagation;
-//! - [`client::Peer`]: the duration of every call that goes out;
-//! - [`ServerLayer`]: the span, trace id and duration of every request that comes in;
-//! - [`metrics`]: counters, gauges and histograms, encoded for Prometheus.
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `init` | [`init()`] and [`Telemetry`]: starts logging and span export, and flushes them at exit |
+//! | `settings` | Resolves [`Settings`] and the `OTEL_*` variables |
+//! | [`trace`] | Trace context, spans, sampling and W3C propagation |
+//! | `export` | The span queue and the OTLP exporter |
+//! | [`metrics`] | Counters, gauges and histograms in the Prometheus formats |
+//! | `server` | [`ServerLayer`]: the span, trace ID and duration of incoming requests |
+//! | [`client`] | The duration of outgoing requests |
+//! | `method` | HTTP method names with bounded cardinality |
+//! | `process` | The `process_*` metrics |
+//! | `logs` | The `tracing` subscriber |
+//! | [`stderr`], [`escape`] | Plain messages on standard error; escaping of control characters |
+//! | [`testing`] | An in-memory span recorder |
 //!
-//! Spans are `tracing` spans, which `tracing-opentelemetry` exports. [`trace::Span`] asks the sampler
-//! first and creates a span only for a sampled request.
+//! Spans are `tracing` spans, which `tracing-opentelemetry` exports. [`trace::Span`] consults the
+//! sampler first and creates a span only for a sampled request.
 //!
-//! **Invariant:** no other crate of ours names OpenTelemetry or prometheus-client: they move often,
-//! and a bump must be one change.
+//! **Invariant:** no other Quartet crate depends on OpenTelemetry or prometheus-client. Their APIs
+//! change often, and an upgrade must touch only this crate.
+//!
 //! **Invariant:** a request that is not sampled creates no span and converts no attribute.
-//! **Invariant:** nothing that a caller sends becomes a span name or a label.
-
-mod init;
-mod settings;
-
-pub mod trace;
-
-mod server;
+//!
+//! **Invariant:** client input never becomes a span name or a label.
 
 pub mod client;
-
-pub mod metrics;
-mod process;
-pub mod stderr;
-
 pub mod escape;
 mod export;
+mod init;
 mod logs;
-
+mod method;
+pub mod metrics;
+mod process;
+mod server;
+mod settings;
+pub mod stderr;
 pub mod testing;
+pub mod trace;
 
 pub use client::register_client_metrics;
 pub use init::{Telemetry, check, init};
 pub use logs::check_level;
+pub use method::known_method;
 pub use process::register_process_metrics;
-pub use server::measurement::Undelivered;
 pub use server::{
-    Failure, Lookup, Observer, ServerFuture, ServerLayer, ServerTrace, found_route, known_method,
+    Failure, Lookup, Observer, ServerFuture, ServerLayer, ServerTrace, Undelivered, found_route,
 };
 pub use settings::{InitError, Settings, redact_url};

@@ -53,11 +53,12 @@ pub(crate) fn init(
     Ok(guard)
 }
 
-/// `Targets`, since `EnvFilter` takes a lock on every span. The SDK's own complaints are replaced
-/// by ours, which come once and say what to do; `OTEL_LOG_LEVEL` brings them back.
+/// Parses the log filter. It uses `Targets`, because `EnvFilter` takes a lock on every span. The
+/// SDK's own log lines are off unless `OTEL_LOG_LEVEL` is set; this crate logs export failures
+/// once, with a remedy.
 fn filter(level: &str, sdk_level: Option<LevelFilter>) -> Result<Targets, InitError> {
     let rejected = || InitError::LogLevel { level: level.to_owned() };
-    // A bare word that is no level would be taken for a module, and everything else be silenced.
+    // A misspelled level would be parsed as a module name and would disable all other logging.
     let mut words = level.split(',').filter(|part| !part.contains('='));
     if !words.all(|word| word.trim().parse::<LevelFilter>().is_ok()) {
         return Err(rejected());
@@ -112,7 +113,7 @@ impl<W: Write> Write for Traced<W> {
     }
 }
 
-/// Whether [`init`] would take this level.
+/// Validates a log filter as [`init`](crate::init()) does.
 pub fn check_level(level: &str) -> Result<(), InitError> {
     filter(level, None).map(drop)
 }
@@ -123,7 +124,7 @@ mod tests {
     use crate::trace::WithContext as _;
 
     #[test]
-    fn levels_are_checked_before_they_are_used() {
+    fn invalid_log_level_is_rejected() {
         check_level("info").unwrap();
         check_level("info,hyper=warn").unwrap();
         assert!(check_level("info,hyper=loud").is_err());

@@ -1,4 +1,4 @@
-//! What the process costs, read from `/proc` when somebody looks.
+//! Process metrics, read from `/proc` on each scrape.
 
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -41,7 +41,7 @@ fn field(status: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-#[expect(clippy::disallowed_methods, reason = "read once at start, shown and never decided on")]
+#[expect(clippy::disallowed_methods, reason = "read once at startup, only for a metric")]
 fn unix_now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64())
 }
@@ -52,7 +52,7 @@ mod tests {
     use crate::metrics::Format;
 
     #[test]
-    fn this_process_has_memory_threads_and_open_files() {
+    fn process_metrics_report_memory_threads_and_open_files() {
         let registry = Registry::default();
         register_process_metrics(&registry, "broker", "1.2.3");
         let text = registry.encode(Format::OpenMetrics);

@@ -1,4 +1,4 @@
-//! Spans kept in memory, for tests of any crate.
+//! An in-memory span recorder, for the tests of any crate.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -22,27 +22,27 @@ pub struct RecordedSpan {
     pub name: String,
     /// `server`, `client`, `producer`, `consumer` or `internal`.
     pub kind: &'static str,
-    /// What others named it by.
+    /// The span's own context.
     pub context: TraceContext,
-    /// The span it was started under, if any.
+    /// The parent span, if any.
     pub parent: Option<SpanId>,
     /// All attributes as text, and the status message of a failed span as `otel.status_description`.
     pub attributes: BTreeMap<String, String>,
-    /// The spans it links.
+    /// The linked spans.
     pub links: Vec<TraceContext>,
     /// Names of its events.
     pub events: Vec<String>,
-    /// Whether it was marked as failed.
+    /// The span has an error status.
     pub failed: bool,
 }
 
-/// The spans of this test process. All tests share it: look for your own trace id.
+/// The spans of this test process. All tests share it, so filter by trace ID.
 #[derive(Clone, Debug, Default)]
 pub struct Recorder {
     spans: Arc<Mutex<Vec<RecordedSpan>>>,
 }
 
-/// From now on every trace is recorded in memory. May be called by every test.
+/// Starts recording all traces in memory. Every test may call it.
 #[must_use]
 pub fn record() -> Recorder {
     static RECORDER: OnceLock<Recorder> = OnceLock::new();

@@ -28,7 +28,7 @@ use opentelemetry_sdk::trace::{
 pub(crate) use self::normalize::describe_error;
 use self::otlp::OtlpExporter;
 use self::queue::Queue;
-pub(crate) use self::queue::{MAX_QUEUE_SPANS, SpanCounters};
+pub(crate) use self::queue::SpanCounters;
 use crate::settings::{Exporters, InitError, Plan};
 use crate::trace::Ids;
 

@@ -16,13 +16,7 @@ use opentelemetry_sdk::trace::{
 
 use super::otlp::OtlpExporter;
 use crate::metrics::{Counter, Registry};
-use crate::settings::Batching;
-
-/// The memory of the spans that are queued or being exported.
-pub(super) const MAX_QUEUE_BYTES: usize = 32 * 1024 * 1024;
-
-/// The largest queue size. The SDK allocates every slot at startup, and the byte limit admits no more.
-pub(crate) const MAX_QUEUE_SPANS: usize = MAX_QUEUE_BYTES / size_of::<SpanData>();
+use crate::settings::{Batching, MAX_QUEUE_BYTES};
 
 /// A larger batch is split, because gRPC servers reject messages above 4 MiB by default.
 const MAX_REQUEST_BYTES: usize = 3 * 1024 * 1024;

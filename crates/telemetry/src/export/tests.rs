@@ -14,9 +14,9 @@ use rustls::{RootCertStore, ServerConfig};
 use tempfile::NamedTempFile;
 
 use super::collector::{Collector, Reply};
-use super::queue::MAX_QUEUE_BYTES;
 use super::*;
 use crate::metrics::Registry;
+use crate::settings::MAX_QUEUE_BYTES;
 use crate::settings::tests::plan;
 
 const PROTOCOL: &str = "EXPORTER_OTLP_PROTOCOL";

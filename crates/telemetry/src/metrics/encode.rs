@@ -1,22 +1,22 @@
-//! The two text formats that a scrape may ask for.
+//! The OpenMetrics and Prometheus text exposition formats.
 
 use std::fmt::Write as _;
 
 use prometheus_client::encoding::text;
 use prometheus_client::registry::Registry;
 
-/// How metrics are written.
+/// The exposition format of a scrape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// OpenMetrics 1.0: has exemplars.
+    /// OpenMetrics 1.0, with exemplars.
     OpenMetrics,
-    /// The classic Prometheus text format 0.0.4: no exemplars, for scrapers that ask for nothing else.
+    /// The Prometheus text format 0.0.4, without exemplars.
     Prometheus,
 }
 
 impl Format {
-    /// What an `Accept` header asks for. OpenMetrics unless only plain text is accepted, so that
-    /// a person with curl sees the exemplars too.
+    /// Negotiates the format from an `Accept` header. It is OpenMetrics unless only plain text is
+    /// accepted, so that curl shows exemplars too.
     #[must_use]
     pub fn for_accept(accept: &str) -> Self {
         let plain_only = accept.contains("text/plain")
@@ -44,8 +44,8 @@ pub(super) fn encode(registry: &Registry, format: Format) -> String {
     }
 }
 
-/// OpenMetrics names a counter without its `_total` in the metadata and knows `info`, exemplars
-/// and an end marker; the classic format has none of that.
+/// Converts OpenMetrics to the Prometheus format, which has `_total` in a counter's metadata and
+/// has no `info` type, exemplars or end marker.
 fn classic(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
     let mut help = None;
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scraper_gets_the_format_it_asks_for() {
+    fn format_is_negotiated_from_accept_header() {
         assert_eq!(Format::for_accept("*/*"), Format::OpenMetrics);
         assert_eq!(Format::for_accept(""), Format::OpenMetrics);
         assert_eq!(Format::for_accept("text/plain;version=0.0.4"), Format::Prometheus);
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_classic_format_names_counters_in_full_and_has_no_exemplars() {
+    fn prometheus_format_has_total_suffix_and_no_exemplars() {
         let open_metrics = "# HELP orders Orders.\n# TYPE orders counter\norders_total 3\n\
             # HELP wait Wait.\n# TYPE wait histogram\nwait_bucket{le=\"1.0\"} 1 # {trace_id=\"ab\"} 0.5\n# EOF\n";
         assert_eq!(

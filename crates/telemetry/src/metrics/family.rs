@@ -1,4 +1,4 @@
-//! Metrics that differ in labels, bounded in number.
+//! Labelled metric families with a cardinality limit.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -12,25 +12,25 @@ use prometheus_client::metrics::{MetricType, TypedMetric};
 use super::handle::{Counter, Gauge, Histogram};
 use super::lock;
 
-/// Series a family may have. A scrape of a family at this bound is about 100 KiB.
+/// Maximum series per family. A family of this size encodes to about 100 KiB.
 pub const MAX_SERIES: usize = 1000;
 
-/// What the labels of a series beyond the bound are set to.
+/// The label value of the series that collects everything beyond the limit.
 const OTHER: &str = "__other__";
 
 pub(super) type LabelSet = Vec<(&'static str, String)>;
 
-/// Makes the metric of a new label set.
+/// Creates the metric of a new label set.
 #[derive(Clone)]
-struct Make<M>(Arc<dyn Fn() -> M + Send + Sync>);
+struct Constructor<M>(Arc<dyn Fn() -> M + Send + Sync>);
 
-impl<M> MetricConstructor<M> for Make<M> {
+impl<M> MetricConstructor<M> for Constructor<M> {
     fn new_metric(&self) -> M {
         (self.0)()
     }
 }
 
-impl<M> fmt::Debug for Make<M> {
+impl<M> fmt::Debug for Constructor<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Make")
     }
@@ -45,8 +45,8 @@ pub struct Family<M>(Arc<Shared<M>>);
 
 struct Shared<M> {
     labels: &'static [&'static str],
-    make: Make<M>,
-    series: family::Family<LabelSet, M, Make<M>>,
+    make: Constructor<M>,
+    series: family::Family<LabelSet, M, Constructor<M>>,
     /// Every series with the number of its owners. Adding or removing a series takes this lock.
     owners: Mutex<HashMap<LabelSet, usize>>,
     /// The number of series other than `__other__`.
@@ -88,7 +88,8 @@ fn is_overflow(labels: &LabelSet) -> bool {
     labels.iter().all(|(_, value)| value == OTHER)
 }
 
-/// How [`Family::set_all`] combines the samples beyond [`MAX_SERIES`] into `__other__`.
+/// The way in which [`Family::set_all`] combines the samples beyond [`MAX_SERIES`] into
+/// `__other__`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overflow {
     /// Their sum, for counts.
@@ -143,14 +144,14 @@ impl<M: Clone> Family<M> {
         labels: &'static [&'static str],
         make: impl Fn() -> M + Send + Sync + 'static,
     ) -> Self {
-        let make = Make(Arc::new(make));
+        let make = Constructor(Arc::new(make));
         let series = family::Family::new_with_constructor(make.clone());
         let (owners, len) = (Mutex::default(), AtomicUsize::new(0));
         Self(Arc::new(Shared { labels, make, series, owners, len }))
     }
 
-    /// The metric for these label values, in the order of the labels. It allocates and takes a
-    /// lock: keep the handle where a path is hot.
+    /// Returns the metric for these label values, given in label order. It allocates and takes a
+    /// lock, so keep the handle on a hot path.
     #[must_use]
     pub fn with(&self, values: &[&str]) -> M {
         let find = |labels: LabelSet| self.get(&labels).or_else(|| self.acquire(&labels));
@@ -206,7 +207,7 @@ impl<M: Clone> Family<M> {
     }
 }
 
-/// The families encode what the handles wrap.
+/// Implements `EncodeMetric` for the handles by delegation.
 macro_rules! encoded_as_inner {
     ($($handle:ty),+) => {$(
         impl EncodeMetric for $handle {

@@ -1,4 +1,4 @@
-//! The handles that code holds on to. Cloning one is an `Arc` clone.
+//! Counter, gauge and histogram handles. Cloning one clones an `Arc`.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
@@ -6,7 +6,7 @@ use prometheus_client::metrics::{counter, exemplar, gauge};
 
 use crate::trace::{self, TraceContext};
 
-/// A count that only grows.
+/// A monotonic counter.
 #[derive(Clone, Debug, Default)]
 pub struct Counter(pub(crate) counter::Counter);
 
@@ -21,13 +21,13 @@ impl Counter {
         self.0.inc_by(count);
     }
 
-    /// The present value.
+    /// The current value.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.get()
     }
 
-    /// Takes over a count that is kept elsewhere and only grows.
+    /// Raises the counter to `total`, to mirror a counter that is maintained elsewhere.
     pub fn catch_up(&self, total: u64) {
         self.0.inc_by(total.saturating_sub(self.0.get()));
     }
@@ -53,26 +53,26 @@ impl Gauge {
         self.0.inc();
     }
 
-    /// Takes one away.
+    /// Subtracts one.
     pub fn dec(&self) {
         self.0.dec();
     }
 
-    /// The present value.
+    /// The current value.
     #[must_use]
     pub fn get(&self) -> f64 {
         self.0.get()
     }
 }
 
-/// `OTEL_METRICS_EXEMPLAR_FILTER`: which observations leave an exemplar.
+/// The exemplar filter (`OTEL_METRICS_EXEMPLAR_FILTER`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exemplars {
-    /// Those of requests whose trace is recorded.
+    /// Observations of sampled requests get an exemplar.
     Sampled,
-    /// Those of all requests.
+    /// Observations of all requests get an exemplar.
     All,
-    /// None.
+    /// No observation gets an exemplar.
     None,
 }
 
@@ -80,12 +80,12 @@ pub enum Exemplars {
 static EXEMPLARS: AtomicU8 = AtomicU8::new(Exemplars::Sampled as u8);
 
 impl Exemplars {
-    /// Makes this the process's choice.
+    /// Applies the filter to the process.
     pub(crate) fn install(self) {
         EXEMPLARS.store(self as u8, Ordering::Relaxed);
     }
 
-    fn wants(context: TraceContext) -> bool {
+    fn accepts(context: TraceContext) -> bool {
         let choice = EXEMPLARS.load(Ordering::Relaxed);
         choice == Self::All as u8 || (choice == Self::Sampled as u8 && context.sampled)
     }
@@ -94,7 +94,7 @@ impl Exemplars {
 /// The one label of an exemplar.
 type ExemplarLabels = [(&'static str, String); 1];
 
-/// A distribution. Observations of sampled requests leave their trace id as an exemplar.
+/// A histogram. Observations of sampled requests have their trace ID as an exemplar.
 #[derive(Clone, Debug)]
 pub struct Histogram(pub(crate) exemplar::HistogramWithExemplars<ExemplarLabels>);
 
@@ -103,15 +103,15 @@ impl Histogram {
         Self(exemplar::HistogramWithExemplars::new(buckets.iter().copied()))
     }
 
-    /// Counts `value` (seconds, bytes: what the name says) for the current request.
+    /// Records `value` in the current trace context.
     pub fn observe(&self, value: f64) {
         self.observe_for(value, trace::current());
     }
 
-    /// Counts `value` for the request of `context`.
+    /// Records `value`, with `context` as the source of the exemplar.
     pub fn observe_for(&self, value: f64, context: Option<TraceContext>) {
         let exemplar = context
-            .filter(|context| Exemplars::wants(*context))
+            .filter(|context| Exemplars::accepts(*context))
             .map(|context| [("trace_id", context.trace_id.to_string())]);
         self.0.observe(value, exemplar, None);
     }

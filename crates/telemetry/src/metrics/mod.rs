@@ -1,10 +1,11 @@
-//! Metrics: cheap, cloneable handles, and one registry a process encodes for `/metrics`.
+//! Prometheus metrics: cheap, cloneable handles, and the registry that encodes them for `/metrics`.
 //!
-//! Names follow what Prometheus makes of OpenTelemetry names (`http_server_request_duration_seconds`).
-//! A counter is registered without its `_total`: the encoder adds it.
+//! Names follow the Prometheus translation of OpenTelemetry names, as in
+//! `http_server_request_duration_seconds`. A counter is registered without `_total`, which the
+//! encoder adds.
 //!
-//! **Invariant:** a family never grows past [`MAX_SERIES`]: what comes later counts as `__other__`.
-//! Labels come from closed sets; ids, keys and raw paths are none. A series that is labelled with the
+//! **Invariant:** a family has at most [`MAX_SERIES`] series, and further label values count as
+//! `__other__`. Labels never contain IDs, keys or raw paths. A series that is labelled with the
 //! name of an object has an [`Owner`], which removes it when the object is deleted.
 
 mod encode;
@@ -15,6 +16,7 @@ mod owner;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use prometheus_client::registry;
 
@@ -23,8 +25,8 @@ pub use family::{Family, MAX_SERIES, Overflow};
 pub use handle::{Counter, Exemplars, Gauge, Histogram};
 pub use owner::{Owner, SeriesCache};
 
-/// Bucket bounds, in seconds, for anything a request waits for: 100 µs to 10 s. The convention's
-/// list starts at 5 ms, which is where our requests end.
+/// Latency buckets from 100 µs to 10 s. The buckets of the semantic conventions start at 5 ms, by
+/// which time most of our requests have finished.
 pub const SECONDS: &[f64] = &[
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75,
     1.0, 2.5, 5.0, 7.5, 10.0,
@@ -52,28 +54,28 @@ impl fmt::Debug for Registry {
 }
 
 impl Registry {
-    /// A count that only grows. `name` is without `_total`.
+    /// Registers a counter. `name` omits `_total`.
     pub fn counter(&self, name: &str, help: &str) -> Counter {
         let counter = Counter::default();
         self.metrics().register(name, without_dot(help), counter.0.clone());
         counter
     }
 
-    /// A value that goes up and down.
+    /// Registers a gauge.
     pub fn gauge(&self, name: &str, help: &str) -> Gauge {
         let gauge = Gauge::default();
         self.metrics().register(name, without_dot(help), gauge.0.clone());
         gauge
     }
 
-    /// A distribution over `buckets` (upper bounds, rising), with exemplars of sampled requests.
+    /// Registers a histogram with exemplars. `buckets` are ascending upper bounds.
     pub fn histogram(&self, name: &str, help: &str, buckets: &'static [f64]) -> Histogram {
         let histogram = Histogram::new(buckets);
         self.metrics().register(name, without_dot(help), histogram.0.clone());
         histogram
     }
 
-    /// Counters that differ in `labels`.
+    /// Registers a family of counters with these label names.
     pub fn counters(
         &self,
         name: &str,
@@ -85,14 +87,14 @@ impl Registry {
         family
     }
 
-    /// Gauges that differ in `labels`.
+    /// Registers a family of gauges with these label names.
     pub fn gauges(&self, name: &str, help: &str, labels: &'static [&'static str]) -> Family<Gauge> {
         let family = Family::new(labels, Gauge::default);
         self.metrics().register(name, without_dot(help), family.encoded());
         family
     }
 
-    /// Histograms that differ in `labels`.
+    /// Registers a family of histograms with these label names.
     pub fn histograms(
         &self,
         name: &str,
@@ -105,13 +107,13 @@ impl Registry {
         family
     }
 
-    /// Shows a family that is kept elsewhere.
+    /// Registers an existing family.
     pub(crate) fn register_family(&self, name: &str, help: &str, family: &Family<Histogram>) {
         self.metrics().register(name, without_dot(help), family.encoded());
     }
 
-    /// Runs `refresh` before every encoding: for gauges that are read rather than kept. It must
-    /// not block and must not register metrics.
+    /// Runs `refresh` before every encoding, for values that are sampled on demand. It must not
+    /// block or register metrics.
     pub fn before_encoding(&self, refresh: impl Fn() + Send + Sync + 'static) {
         lock(&self.shared.refreshers).push(Box::new(refresh));
     }
@@ -134,7 +136,7 @@ impl Registry {
         self.encode(format)
     }
 
-    /// Everything, as text.
+    /// Encodes all metrics.
     #[must_use]
     pub fn encode(&self, format: Format) -> String {
         for refresh in lock(&self.shared.refreshers).iter() {
@@ -148,14 +150,19 @@ impl Registry {
     }
 }
 
-/// Metrics stay usable after a panic elsewhere: each value is consistent by itself.
+/// Ignores poisoning, because each value is consistent by itself.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The encoder ends every help text with a full stop of its own.
+/// The encoder appends a full stop to every help text.
 fn without_dot(help: &str) -> &str {
     help.trim_end_matches('.')
+}
+
+#[expect(clippy::disallowed_methods, reason = "only measures durations for metrics")]
+pub(crate) fn now() -> Instant {
+    Instant::now()
 }
 
 #[cfg(test)]
@@ -183,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_family_keeps_one_series_per_label_set() {
+    fn family_keeps_one_series_per_label_set() {
         let registry = Registry::default();
         let family = registry.counters("published", "Published.", &["topic"]);
         family.with(&["orders"]).add(1);
@@ -195,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_family_is_bounded() {
+    fn family_merges_series_beyond_limit() {
         let registry = Registry::default();
         let family = registry.gauges("lag", "Lag.", &["topic"]);
         for topic in 0..MAX_SERIES + 50 {
@@ -225,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_are_read_are_refreshed_before_encoding() {
+    fn sampled_values_are_refreshed_before_encoding() {
         let registry = Registry::default();
         let gauge = registry.gauge("now", "Now.");
         registry.before_encoding(move || gauge.set(7.0));

@@ -4,9 +4,9 @@
 
 use http::{Response, StatusCode};
 
-use crate::server::metrics::InProgress;
-use crate::server::{now, record_response};
-use crate::trace::{ActiveSpan, TraceContext};
+use super::metrics::InProgress;
+use crate::metrics::now;
+use crate::trace::{self, ActiveSpan, TraceContext};
 
 /// The status and problem code of a request whose client received no response.
 const CANCELLED_STATUS: u16 = 499;
@@ -65,5 +65,40 @@ impl Measurement {
 impl Drop for Measurement {
     fn drop(&mut self) {
         self.cancel();
+    }
+}
+
+/// A response extension that tells the server span why the request failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    code: String,
+    message: String,
+}
+
+impl Failure {
+    /// `code` is the problem code, or its equivalent in a compatible API. `message` becomes the span's
+    /// status message if the response is a 5xx, so it must not contain a user's key or value.
+    pub fn new(code: impl Into<String>, message: impl Into<String>) -> Self {
+        Self { code: code.into(), message: message.into() }
+    }
+}
+
+/// Records the response on the server span. By the HTTP conventions, only a 5xx is a server error.
+pub(crate) fn record_response(
+    span: &mut ActiveSpan,
+    status: StatusCode,
+    failure: Option<&Failure>,
+) {
+    span.set("http.response.status_code", status.as_u16());
+    if let Some(failure) = failure {
+        span.set(trace::PROBLEM_CODE, &failure.code);
+    }
+    if status.as_u16() >= 500 {
+        match failure {
+            Some(Failure { code, message }) => {
+                span.fail_with(status.as_str(), format_args!("{code}: {message}"));
+            }
+            None => span.fail_with(status.as_str(), status),
+        }
     }
 }

@@ -6,17 +6,17 @@ use std::time::Instant;
 
 use http::Method;
 
+use crate::method::known_method;
 use crate::metrics::{Family, Gauge, Histogram, Registry, SECONDS};
-use crate::server::known_method;
 use crate::trace::TraceContext;
 
-/// The route label of requests that no route matched: their paths are up to the caller.
+/// The route label of requests that match no route. Their paths are unbounded.
 const UNMATCHED: &str = "unmatched";
 
-/// Series of one route that are found without a lock. A route has hardly more.
-const SERIES: usize = 16;
+/// The number of series per route that are cached without a lock. Few routes have more.
+const CACHED_SERIES: usize = 16;
 
-/// The server's request metrics. Handles are found again without allocating.
+/// The server's request metrics. Looking up an existing series does not allocate.
 #[derive(Debug)]
 pub(crate) struct HttpMetrics {
     durations: Family<Histogram>,
@@ -24,14 +24,14 @@ pub(crate) struct HttpMetrics {
     routes: RwLock<BTreeMap<Box<str>, Arc<Route>>>,
 }
 
-/// One route's histograms by method and status; a handful each, so a scan beats a hash. They fill
-/// from the front and stay: a lock that every request takes is passed around between all cores.
+/// One route's histograms by method and status. They are kept in an append-only array, because a
+/// lock that every request takes would bounce between cores.
 #[derive(Debug)]
 pub(crate) struct Route {
     name: Box<str>,
     active: Gauge,
     durations: Family<Histogram>,
-    series: [OnceLock<Series>; SERIES],
+    series: [OnceLock<Series>; CACHED_SERIES],
 }
 
 #[derive(Debug)]
@@ -56,19 +56,19 @@ impl HttpMetrics {
         }
     }
 
-    /// Counts a request from `now` on. `known` remembers the route for the next of its requests.
-    pub(crate) fn begin(
+    /// Starts measuring a request. `cache` keeps the route for subsequent requests.
+    pub(crate) fn start(
         &self,
         method: &Method,
         route: Option<&str>,
-        known: &OnceLock<Arc<Route>>,
+        cache: &OnceLock<Arc<Route>>,
         now: Instant,
     ) -> InProgress {
         let name = route.unwrap_or(UNMATCHED);
-        let known = known.get_or_init(|| self.route(name));
-        let route = if *known.name == *name { Arc::clone(known) } else { self.route(name) };
+        let cache = cache.get_or_init(|| self.route(name));
+        let route = if *cache.name == *name { Arc::clone(cache) } else { self.route(name) };
         route.active.inc();
-        InProgress { route, method: known_method(method), since: now }
+        InProgress { route, method: known_method(method), start: now }
     }
 
     /// Counts a request that was rejected before it was parsed. Its duration is recorded as 0.
@@ -88,7 +88,7 @@ impl HttpMetrics {
                 name: name.into(),
                 active: self.active.clone(),
                 durations: self.durations.clone(),
-                series: [const { OnceLock::new() }; SERIES],
+                series: [const { OnceLock::new() }; CACHED_SERIES],
             })
         });
         Arc::clone(route)
@@ -97,8 +97,8 @@ impl HttpMetrics {
 
 impl Route {
     fn observe(&self, method: &'static str, status: u16, seconds: f64, context: TraceContext) {
-        for place in &self.series {
-            let series = place.get_or_init(|| self.series(method, status));
+        for slot in &self.series {
+            let series = slot.get_or_init(|| self.series(method, status));
             if (series.method, series.status) == (method, status) {
                 return series.histogram.observe_for(seconds, Some(context));
             }
@@ -117,13 +117,13 @@ impl Route {
 pub(crate) struct InProgress {
     route: Arc<Route>,
     method: &'static str,
-    since: Instant,
+    start: Instant,
 }
 
 impl InProgress {
-    /// The answer's head is ready.
+    /// Records the duration until the response headers were ready.
     pub(crate) fn finish(self, status: u16, context: TraceContext, now: Instant) {
-        let seconds = now.duration_since(self.since).as_secs_f64();
+        let seconds = now.duration_since(self.start).as_secs_f64();
         self.route.observe(self.method, status, seconds, context);
     }
 }

@@ -1,13 +1,12 @@
-//! The server side of a request: its span, its trace id, its duration.
+//! HTTP server instrumentation: the span, the `x-trace-id` header and the duration of each request.
 
-pub(crate) mod measurement;
-pub(crate) mod metrics;
+mod measurement;
+mod metrics;
 
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
-use std::time::Instant;
 
 use http::uri::Authority;
 use http::{Extensions, HeaderName, HeaderValue, Request, Response, StatusCode, header};
@@ -15,28 +14,30 @@ use opentelemetry::trace::SpanKind;
 use pin_project_lite::pin_project;
 use tower::{Layer, Service};
 
-use crate::metrics::Registry;
-use crate::server::measurement::Measurement;
-use crate::server::metrics::{HttpMetrics, Route};
+use self::metrics::{HttpMetrics, Route};
+use crate::method::known_method;
+use crate::metrics::{Registry, now};
 use crate::trace::{self, ActiveSpan, InContext, Scope, Span, TraceContext, Value};
+pub use measurement::{Failure, Undelivered};
+use measurement::{Measurement, record_response};
 
-/// The trace id of the request, on every response.
+/// The response header with the request's trace ID.
 const X_TRACE_ID: HeaderName = HeaderName::from_static("x-trace-id");
 
-/// What the layer asks the web framework, so that it depends on none.
+/// Accessors that the web framework supplies, so that this crate does not depend on one.
 #[derive(Clone, Copy, Debug)]
 pub struct Lookup {
     /// The pattern that matched, such as `/v1/kv/{key}`.
     pub route: fn(&Extensions) -> Option<&str>,
-    /// The address of the caller.
+    /// The remote address.
     pub peer: fn(&Extensions) -> Option<SocketAddr>,
-    /// Whether the request came over TLS.
+    /// Returns true if the request arrived over TLS.
     pub is_secure: fn(&Extensions) -> bool,
-    /// Paths that are neither traced nor measured: probes and `/metrics`.
+    /// Returns true for paths that are neither traced nor measured: probes and `/metrics`.
     pub is_quiet: fn(&str) -> bool,
 }
 
-/// Puts a SERVER span around each request, counts it, and answers with `x-trace-id`.
+/// A tower layer that runs each request in a server span, measures it, and sets `x-trace-id`.
 #[derive(Clone, Debug)]
 pub struct ServerLayer {
     lookup: Lookup,
@@ -44,13 +45,13 @@ pub struct ServerLayer {
 }
 
 impl ServerLayer {
-    /// One per registry: it registers the `http_server_*` metrics.
+    /// Creates the layer and registers the `http_server_*` metrics. Call it once per registry.
     #[must_use]
     pub fn new(registry: &Registry, lookup: Lookup) -> Self {
         Self { lookup, metrics: Arc::new(HttpMetrics::new(registry)) }
     }
 
-    /// For one more route.
+    /// Creates an observer for one route.
     #[must_use]
     pub fn observer(&self) -> Observer {
         Observer { lookup: self.lookup, metrics: Arc::clone(&self.metrics), route: OnceLock::new() }
@@ -72,12 +73,12 @@ pub struct ServerTrace<S> {
     observer: Arc<Observer>,
 }
 
-/// Does for one route what [`ServerLayer`] does, where there is no service to put it around.
+/// The instrumentation of [`ServerLayer`] for one route, usable without a tower service.
 #[derive(Debug)]
 pub struct Observer {
     lookup: Lookup,
     metrics: Arc<HttpMetrics>,
-    /// Of the first request, which is that of most.
+    /// The cached metrics of the first request's route, which most requests share.
     route: OnceLock<Arc<Route>>,
 }
 
@@ -107,26 +108,26 @@ impl Observer {
         self
     }
 
-    /// Has a request answered.
+    /// Calls `handler` with the request, inside its server span.
     pub fn observe<B, F, R, E>(
         &self,
         request: Request<B>,
-        answer: impl FnOnce(Request<B>) -> F,
+        handler: impl FnOnce(Request<B>) -> F,
     ) -> ServerFuture<F>
     where
         F: Future<Output = Result<Response<R>, E>>,
     {
-        let Self { lookup, metrics, route: known } = self;
+        let Self { lookup, metrics, route: cache } = self;
         if (lookup.is_quiet)(request.uri().path()) {
             let scope = Scope::untraced();
             let context = scope.context.expect("an untraced scope has a context");
-            let inner = InContext::new(answer(request), scope);
+            let inner = InContext::new(handler(request), scope);
             return ServerFuture { inner, measurement: Measurement::disabled(context) };
         }
         let route = (lookup.route)(request.extensions());
         let span = server_span(&request, route, *lookup);
-        let progress = metrics.begin(request.method(), route, known, now());
-        let inner = InContext::start(span.scope().clone(), || answer(request));
+        let progress = metrics.start(request.method(), route, cache, now());
+        let inner = InContext::start(span.scope().clone(), || handler(request));
         ServerFuture { inner, measurement: Measurement::new(span, progress) }
     }
 
@@ -212,60 +213,12 @@ pub fn found_route(method: &http::Method, route: impl FnOnce() -> String) {
     }
 }
 
-/// A response extension that tells the server span why the request failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    code: String,
-    message: String,
-}
-
-impl Failure {
-    /// `code` is the problem code, or its equivalent in a compatible API. `message` becomes the span's
-    /// status message if the response is a 5xx, so it must not contain a user's key or value.
-    pub fn new(code: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { code: code.into(), message: message.into() }
-    }
-}
-
-/// Records the response on the server span. By the HTTP conventions, only a 5xx is a server error.
-pub(crate) fn record_response(
-    span: &mut ActiveSpan,
-    status: StatusCode,
-    failure: Option<&Failure>,
-) {
-    span.set("http.response.status_code", status.as_u16());
-    if let Some(failure) = failure {
-        span.set(trace::PROBLEM_CODE, &failure.code);
-    }
-    if status.as_u16() >= 500 {
-        match failure {
-            Some(Failure { code, message }) => {
-                span.fail_with(status.as_str(), format_args!("{code}: {message}"));
-            }
-            None => span.fail_with(status.as_str(), status),
-        }
-    }
-}
-
-/// The methods of the convention; all others are one, as they are up to the caller.
-#[must_use]
-pub fn known_method(method: &http::Method) -> &'static str {
-    const KNOWN: [&str; 9] =
-        ["GET", "PUT", "POST", "DELETE", "HEAD", "PATCH", "OPTIONS", "CONNECT", "TRACE"];
-    KNOWN.into_iter().find(|known| *known == method.as_str()).unwrap_or("_OTHER")
-}
-
 fn version(version: http::Version) -> &'static str {
     match version {
         http::Version::HTTP_2 => "2",
         http::Version::HTTP_10 => "1.0",
         _ => "1.1",
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "measures how long an answer took, decides nothing")]
-pub(crate) fn now() -> Instant {
-    Instant::now()
 }
 
 pin_project! {
@@ -350,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_is_recorded_under_its_route_and_its_callers_trace() {
+    async fn request_is_recorded_under_route_and_caller_trace() {
         let recorder = testing::record();
         let caller = TraceContext { sampled: true, ..TraceContext::random() };
         let request = get("/v1/kv/color?token=hunter2")
@@ -374,7 +327,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_callers_mistake_is_not_an_error_of_the_server() {
+    async fn client_error_does_not_fail_server_span() {
         let recorder = testing::record();
         let caller = TraceContext { sampled: true, ..TraceContext::random() };
         let request = get("/v1/kv/color").header("traceparent", caller.to_string());
@@ -418,7 +371,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_thousand_paths_without_a_route_are_one_series() {
+    async fn unmatched_paths_share_one_series() {
         let registry = Registry::default();
         for i in 0..1000 {
             let request = Request::get(format!("/random/{i}")).body(()).unwrap();
@@ -430,7 +383,7 @@ mod tests {
     }
 
     async fn send_on(registry: &Registry, request: Request<()>) {
-        // A layer per registry in real life; here the lines of one series must not double.
+        // A second layer would register the metrics again.
         static LAYER: OnceLock<ServerLayer> = OnceLock::new();
         let inner = service_fn(|_: Request<()>| async { Ok::<_, Infallible>(Response::new(())) });
         let layer = LAYER.get_or_init(|| ServerLayer::new(registry, LOOKUP));
@@ -438,7 +391,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn probes_are_neither_traced_nor_counted_but_have_a_trace_id() {
+    async fn probes_are_neither_traced_nor_counted_but_have_trace_id() {
         let registry = Registry::default();
         let response = send(&registry, Request::get("/livez").body(()).unwrap(), 200).await;
         assert_eq!(response.headers()[X_TRACE_ID].len(), 32);

@@ -19,7 +19,7 @@ use tracing_subscriber::filter::LevelFilter;
 pub(crate) use self::endpoint::Endpoint;
 pub use self::endpoint::redact_url;
 use self::env::Env;
-pub(crate) use self::otlp::{Batching, OtlpConfig, PemFile, TlsFiles};
+pub(crate) use self::otlp::{Batching, MAX_QUEUE_BYTES, OtlpConfig, PemFile, TlsFiles};
 use crate::metrics::Exemplars;
 use crate::trace::{Propagators, Sampler};
 
@@ -42,7 +42,7 @@ pub struct Settings {
     pub log_json: bool,
 }
 
-/// Looks an environment variable up. Passed in, so that only one place reads the environment.
+/// Reads an environment variable. It is injected so that only the caller touches the environment.
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The telemetry configuration is invalid. URLs in it have passed through [`redact_url`].

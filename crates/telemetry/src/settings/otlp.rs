@@ -5,11 +5,17 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use opentelemetry_otlp::Protocol;
+use opentelemetry_sdk::trace::SpanData;
 use percent_encoding::percent_decode_str;
 
 use super::env::Env;
 use super::{Endpoint, InitError};
-use crate::export::MAX_QUEUE_SPANS;
+
+/// Maximum memory of the spans that are queued or being exported.
+pub(crate) const MAX_QUEUE_BYTES: usize = 32 * 1024 * 1024;
+
+/// The largest queue size. The SDK allocates every slot at startup, and the byte limit admits no more.
+pub(super) const MAX_QUEUE_SPANS: usize = MAX_QUEUE_BYTES / size_of::<SpanData>();
 
 /// The specification's 2,048 spans would last a fully traced broker only a few dozen milliseconds.
 const DEFAULT_QUEUE_SPANS: usize = 16_384;
@@ -67,7 +73,7 @@ pub(crate) struct Batching {
 }
 
 impl OtlpConfig {
-    /// Whether a variable or the setting `configured` names a collector.
+    /// Returns true if a variable or the setting `configured` names a collector.
     pub(super) fn has_endpoint(env: &mut Env<'_>, configured: &str) -> bool {
         !configured.trim().is_empty() || env.otlp("ENDPOINT", |env, name| env.text(name)).is_some()
     }

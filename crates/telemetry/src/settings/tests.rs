@@ -136,7 +136,7 @@ fn batch_fits_into_queue_and_queue_into_memory() {
     assert_eq!(small, Batching { queue_spans: 2048, batch_spans: 512, delay });
     let huge = [("BSP_MAX_QUEUE_SIZE", "2147483647"), ("BSP_MAX_EXPORT_BATCH_SIZE", "2147483647")];
     let Batching { queue_spans, batch_spans, .. } = otlp(&huge).batching;
-    assert_eq!([queue_spans, batch_spans], [crate::export::MAX_QUEUE_SPANS; 2]);
+    assert_eq!([queue_spans, batch_spans], [otlp::MAX_QUEUE_SPANS; 2]);
 }
 
 #[test]

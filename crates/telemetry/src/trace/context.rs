@@ -19,11 +19,11 @@ pub struct SpanId(pub [u8; 8]);
 /// The identity of a span, as carried in a `traceparent` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TraceContext {
-    /// Shared by everything that one request causes.
+    /// The trace, which all spans caused by one request share.
     pub trace_id: TraceId,
-    /// The span that is the parent of what is done next.
+    /// The span that is the parent of subsequent spans.
     pub span_id: SpanId,
-    /// Whether spans of this trace are recorded.
+    /// The sampled flag: spans of this trace are recorded.
     pub sampled: bool,
 }
 
@@ -150,7 +150,7 @@ mod tests {
     const VALID: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn a_traceparent_survives_a_round_trip() {
+    fn traceparent_round_trips() {
         let context: TraceContext = VALID.parse().unwrap();
         assert!(context.sampled);
         assert_eq!(context.trace_id.to_string(), "4bf92f3577b34da6a3ce929d0e0e4736");
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_standard_calls_invalid_is_refused() {
+    fn invalid_traceparent_is_rejected() {
         for text in [
             "",
             "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-0",
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_may_append_fields() {
+    fn later_version_may_append_fields() {
         let later = format!("01{}-what-comes", &VALID[2..]);
         assert_eq!(later.parse::<TraceContext>(), VALID.parse());
     }

@@ -58,13 +58,13 @@ impl Scope {
         Self { context: Some(context), carried: Some(Arc::clone(&CARRIED)), ..Self::default() }
     }
 
-    /// Whether this process or its caller marked the work as untraced.
+    /// Returns true if this process or its caller marked the work as untraced.
     pub(crate) fn is_untraced(&self) -> bool {
         self.context.is_some_and(|context| !context.sampled)
             && self.state().is_some_and(|state| state.exported.get(UNTRACED.0) == Some(UNTRACED.1))
     }
 
-    /// Whether a `tracestate` header consists of the marker of untraced work.
+    /// Returns true if a `tracestate` header consists of the marker of untraced work.
     pub(crate) fn is_untraced_marker(tracestate: &http::HeaderValue) -> bool {
         tracestate.to_str().is_ok_and(|text| text.split_once('=') == Some(UNTRACED))
     }
@@ -113,7 +113,8 @@ pub fn current() -> Option<TraceContext> {
     CURRENT.try_with(|scope| scope.borrow().context).ok().flatten()
 }
 
-/// Whether the current span is recorded. Check it before you compute an expensive attribute.
+/// Returns true if the current span is recorded. Check it before you compute an expensive
+/// attribute.
 #[must_use]
 pub fn is_recorded() -> bool {
     CURRENT.try_with(|scope| scope.borrow().recording.is_some()).unwrap_or(false)
@@ -225,7 +226,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_context_belongs_to_its_future_alone() {
+    async fn concurrent_futures_keep_separate_contexts() {
         let (a, b) = (TraceContext::random(), TraceContext::random());
         let work = |context: TraceContext| {
             async move {
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn spawned_work_takes_the_context_along_only_when_asked() {
+    async fn spawned_task_inherits_context_only_explicitly() {
         let context = TraceContext::random();
         let (with, without) = async {
             let mut tasks = tokio::task::JoinSet::new();

@@ -1,4 +1,4 @@
-//! `traceparent`, given anything.
+//! Fuzz test of the `traceparent` parser.
 
 use sim::given_anything;
 
@@ -17,7 +17,7 @@ const PARTS: &[&str] = &[
 ];
 
 given_anything! {
-    a_context_is_read_as_it_is_written: context, PARTS;
+    parsed_traceparent_round_trips: context, PARTS;
 }
 
 fn context(text: &[u8]) {

@@ -32,7 +32,7 @@ const BAGGAGE_BIT: u8 = 2;
 /// `OTEL_PROPAGATORS`. A process-wide setting, on unless switched off.
 static PROPAGATORS: AtomicU8 = AtomicU8::new(TRACE_CONTEXT_BIT | BAGGAGE_BIT);
 
-/// Which headers are read and written.
+/// The propagation formats that are read and written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Propagators {
     /// `traceparent` and `tracestate`.

@@ -33,7 +33,7 @@ impl Sampler {
         Some(Self { parent_based, ratio })
     }
 
-    /// Whether a span with this parent in this trace is recorded.
+    /// Returns true if a span with this parent in this trace is sampled.
     #[must_use]
     pub fn decide(self, parent: Option<TraceContext>, trace_id: TraceId) -> bool {
         samples(&self.to_sdk(), parent, trace_id)
@@ -45,7 +45,7 @@ impl Sampler {
     }
 }
 
-/// Asks the SDK's sampler. None of the supported samplers reads a span's name or attributes.
+/// Calls the SDK's sampler. None of the supported samplers reads a span's name or attributes.
 pub(super) fn samples(
     sampler: &SdkSampler,
     parent: Option<TraceContext>,
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_decides_for_the_whole_trace() {
+    fn parent_based_sampler_follows_caller() {
         let sampler = Sampler { parent_based: true, ratio: 0.0 };
         let sampled = TraceContext { sampled: true, ..TraceContext::random() };
         assert!(sampler.decide(Some(sampled), sampled.trace_id));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_takes_about_its_share() {
+    fn ratio_sampler_samples_expected_fraction() {
         let sampler = Sampler { parent_based: false, ratio: 0.25 };
         let step = u64::MAX / 1000;
         let ids = (0..1000_u64).map(|i| TraceId(u128::from(i * step).to_be_bytes()));

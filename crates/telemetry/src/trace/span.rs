@@ -45,27 +45,27 @@ struct Details {
 }
 
 impl Span {
-    /// Work inside this process.
+    /// Creates a span for work inside this process.
     pub fn internal(name: impl Into<Cow<'static, str>>) -> Self {
         Self::new(name.into(), SpanKind::Internal, scope())
     }
 
-    /// Sending a message without waiting for its consumer.
+    /// Creates a span for sending a message without waiting for its consumer.
     pub fn producer(name: impl Into<Cow<'static, str>>) -> Self {
         Self::new(name.into(), SpanKind::Producer, scope())
     }
 
-    /// Processing a message.
+    /// Creates a span for processing a message.
     pub fn consumer(name: impl Into<Cow<'static, str>>) -> Self {
         Self::new(name.into(), SpanKind::Consumer, scope())
     }
 
-    /// A call to another process.
+    /// Creates a span for a call to another process.
     pub fn client(name: impl Into<Cow<'static, str>>) -> Self {
         Self::new(name.into(), SpanKind::Client, scope())
     }
 
-    /// A call from another process.
+    /// Creates a span for a call from another process.
     pub fn server(name: impl Into<Cow<'static, str>>) -> Self {
         Self::new(name.into(), SpanKind::Server, scope())
     }
@@ -92,7 +92,7 @@ impl Span {
         }
     }
 
-    /// Whether the span is recorded. Check it before you compute an expensive attribute.
+    /// Returns true if the span is recorded. Check it before you compute an expensive attribute.
     #[must_use]
     pub fn is_recorded(&self) -> bool {
         matches!(self.decision, Decision::Record(_))
@@ -199,7 +199,7 @@ impl ActiveSpan {
         propagate::format(&self.scope).expect("a started span has a context").traceparent
     }
 
-    /// Whether the span is recorded.
+    /// Returns true if the span is recorded.
     #[must_use]
     pub fn is_recorded(&self) -> bool {
         self.scope.recording.is_some()

@@ -13,7 +13,7 @@ pub fn record_keys(allowed: bool) {
     RECORDS_KEYS.store(allowed, Ordering::Relaxed);
 }
 
-/// Whether spans may contain users' keys. They never contain values or message bodies.
+/// Returns true if spans may contain users' keys. They never contain values or message bodies.
 #[must_use]
 pub fn records_keys() -> bool {
     RECORDS_KEYS.load(Ordering::Relaxed)

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_beyond_the_wires_range_are_the_largest_there_is() {
+    fn integer_beyond_i64_saturates() {
         assert_eq!(Value::from(u64::MAX).0, opentelemetry::Value::I64(i64::MAX));
         assert_eq!(Value::from("orders").0, opentelemetry::Value::from("orders"));
     }
