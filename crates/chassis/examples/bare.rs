@@ -1,15 +1,15 @@
-//! hyper and axum with nothing of ours around them: what `trial` is measured against by
-//! `scripts/bench-http`.
+//! Plain hyper and axum without the chassis: the baseline against which `scripts/bench-http`
+//! measures `trial`.
 
 use axum::Router;
 use axum::extract::Path;
 use axum::routing::get;
-// For its allocator: the same as in what is measured.
+// Links the chassis for its allocator, so that both servers use the same one.
 use chassis as _;
 use hyper_util::rt::TokioIo;
 use tower::Service as _;
 
-#[expect(clippy::disallowed_methods, reason = "a process to be measured, which ends by a signal")]
+#[expect(clippy::disallowed_methods, reason = "a benchmark process, which a signal stops")]
 async fn serve(address: String) -> std::io::Result<()> {
     let router = Router::new()
         .route("/items/{id}", get(|Path(id): Path<u64>| async move { id.to_string() }));

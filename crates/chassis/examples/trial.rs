@@ -1,4 +1,4 @@
-//! The smallest service there is, as a process: for the tests of starting and stopping.
+//! A minimal service as a process, for the startup and shutdown tests.
 
 #[path = "../tests/it/service.rs"]
 mod service;

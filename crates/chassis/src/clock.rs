@@ -1,10 +1,10 @@
-//! Where time comes from. Everything else is given `now`.
+//! The injectable clock. All other code takes the time from it or as a parameter.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The process's clock, or one that a test moves.
+/// The system clock, or a clock that a test controls.
 #[derive(Clone, Debug)]
 pub struct Clock(Source);
 
@@ -31,13 +31,13 @@ enum Source {
 }
 
 impl Clock {
-    /// The machine's clock.
+    /// The system clock.
     #[must_use]
     pub fn system() -> Self {
         Self(Source::System)
     }
 
-    /// A clock that stands at `unix_ms` until [`Clock::advance`] moves it. Clones move together.
+    /// A clock that stays at `unix_ms` until [`Clock::advance`] moves it. Clones share the time.
     #[must_use]
     pub fn manual(unix_ms: u64) -> Self {
         Self(Source::Manual {
@@ -47,28 +47,28 @@ impl Clock {
         })
     }
 
-    /// The machine's clock, whose wall time a test may set wrong: see [`Clock::shift`]. Clones are set
-    /// together.
+    /// The system clock with a wall-clock offset that a test sets with [`Clock::shift`]. Clones
+    /// share the offset.
     #[must_use]
     pub fn shifted() -> Self {
         Self(Source::Shifted { by_ms: Arc::default() })
     }
 
-    /// Sets the wall time of a shifted clock: so far ahead of the machine's. Durations stay right.
+    /// Sets the wall-clock offset of a shifted clock. Monotonic time is not affected.
     pub fn shift(&self, to_ms: i64) {
         if let Source::Shifted { by_ms } = &self.0 {
             by_ms.store(to_ms, Ordering::SeqCst);
         }
     }
 
-    /// Moves a manual clock forward. The system's clock does not care.
+    /// Moves a manual clock forward. It has no effect on other clocks.
     pub fn advance(&self, by: Duration) {
         if let Source::Manual { elapsed_ms, .. } = &self.0 {
             elapsed_ms.fetch_add(by.as_millis() as u64, Ordering::SeqCst);
         }
     }
 
-    /// For durations and deadlines: never goes back.
+    /// Monotonic time, for durations and deadlines.
     #[must_use]
     pub fn now(&self) -> Instant {
         match &self.0 {
@@ -93,8 +93,9 @@ impl Clock {
         Some(Uptime { boot_id: boot_id.trim().to_owned(), ms })
     }
 
-    /// Milliseconds since 1970: for what is stored or shown. May go back when the machine's time
-    /// is corrected; state machines take the highest they have seen.
+    /// Milliseconds since the Unix epoch, for timestamps that are stored or shown. A clock
+    /// correction can move it backwards, so state machines use the highest value that they have
+    /// seen.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
         match &self.0 {
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manual_clock_moves_only_when_told_and_with_its_clones() {
+    fn manual_clock_advances_only_explicitly_and_with_clones() {
         let clock = Clock::manual(1_000);
         let (other, before) = (clock.clone(), clock.now());
         other.advance(Duration::from_millis(250));

@@ -1,4 +1,5 @@
-//! What the chassis gives a service, and what it gets back.
+//! The interface of a service's start function, which takes a [`Context`] and returns a
+//! [`Service`].
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -16,29 +17,29 @@ use utoipa::openapi::OpenApi;
 use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::{Base, ServiceConfig};
-use crate::error_formats::Faces;
-use crate::fast_path::Front;
+use crate::error_formats::ErrorFormats;
+use crate::fast_path::FastPath;
 use crate::health::Health;
-use crate::limit_overrides::Bounds;
+use crate::limit_overrides::LimitOverrides;
 
-/// Handed to a service's start function.
+/// The settings and shared facilities that a service's start function receives.
 #[derive(Clone, Debug)]
 pub struct Context<C> {
-    /// The checked settings.
+    /// The validated settings.
     pub config: Arc<C>,
     /// This node's name.
     pub node: String,
-    /// The address that users really reach: `listen` with the port that was bound.
+    /// The bound address of the client listener, with its actual port.
     pub listen: SocketAddr,
-    /// The address that peers really reach.
+    /// The bound address of the peer listener.
     pub peer_listen: SocketAddr,
-    /// Where time comes from.
+    /// The source of time.
     pub clock: Clock,
-    /// Spawn everything here: the process waits for it after `stop`.
+    /// Tracks background tasks. The process waits for them after `stop`.
     pub tasks: TaskTracker,
-    /// Cancelled when the drain begins: long polls and event streams end, nothing else does.
+    /// Cancelled when the drain starts. Only long polls and SSE streams end on it.
     pub draining: CancellationToken,
-    /// Cancelled when no request is left: owner tasks flush and end.
+    /// Cancelled when the last request has finished. Background tasks then flush and exit.
     pub stop: CancellationToken,
     /// Readiness checks.
     pub health: Health,
@@ -46,16 +47,16 @@ pub struct Context<C> {
     pub metrics: Registry,
     /// Opens the peer listener before the service has started.
     pub peers: PeerGate,
-    /// Whose word counts for who another node is on the listener for users.
+    /// TLS settings for calls to the client listener of another node.
     pub trust: Arc<Trust>,
-    /// The same on the listener for peers, to whom this node proves who it is.
+    /// mTLS settings for calls to the peer listener of another node.
     pub peer_trust: Arc<Trust>,
-    /// Whose certificates are accepted there.
+    /// The hosts whose client certificates the peer listener accepts.
     pub members: Members,
-    /// Paths whose problems have the form of another protocol.
-    pub faces: Faces,
-    /// Paths on which the service keeps bounds itself.
-    pub bounds: Bounds,
+    /// The error formats of compatible APIs.
+    pub faces: ErrorFormats,
+    /// The paths on which the service overrides a limit.
+    pub bounds: LimitOverrides,
     /// The budget for request and response bodies in memory.
     pub budget: Budget,
 }
@@ -86,7 +87,7 @@ impl<C> Context<C> {
 }
 
 impl<C: ServiceConfig> Context<C> {
-    /// Where users reach this node.
+    /// The URL at which clients reach this node.
     #[must_use]
     pub fn url(&self) -> String {
         let Base { advertise, tls, .. } = self.config.base();
@@ -97,7 +98,7 @@ impl<C: ServiceConfig> Context<C> {
         }
     }
 
-    /// Where peers reach this node, if nobody says otherwise.
+    /// The default URL at which peers reach this node.
     #[must_use]
     pub fn peer_url(&self) -> String {
         let scheme = if self.config.base().peer_tls.is_on() { "https" } else { "http" };
@@ -105,13 +106,13 @@ impl<C: ServiceConfig> Context<C> {
     }
 }
 
-/// Says whether a test holds for the host of some member.
-type AnyHost = dyn Fn(&dyn Fn(&str) -> bool) -> bool + Send + Sync;
+/// Returns true if the predicate holds for the host of any member.
+type MembershipCheck = dyn Fn(&dyn Fn(&str) -> bool) -> bool + Send + Sync;
 
-/// The hosts that members are reached at: who connects as a peer has a certificate for one of them.
+/// The allowlist for peer mTLS: a peer needs a certificate for the host of a cluster member.
 #[derive(Clone, Default)]
 pub struct Members {
-    known: Arc<OnceLock<Box<AnyHost>>>,
+    membership: Arc<OnceLock<Box<MembershipCheck>>>,
     also: Arc<Vec<String>>,
     cluster_id: watch::Sender<Option<String>>,
 }
@@ -121,27 +122,31 @@ impl Members {
         Self { also: Arc::new(also.to_owned()), ..Self::default() }
     }
 
-    /// Says who they are, now and later. It counts once: a service says it before it lets peers in. Until then,
-    /// and for a service that never does, every certificate of the peers' authorities will do.
-    pub fn set(&self, any: impl Fn(&dyn Fn(&str) -> bool) -> bool + Send + Sync + 'static) {
-        let _ = self.known.set(Box::new(any));
+    /// Installs the membership check, which applies a predicate to each current member's host.
+    ///
+    /// Call it before opening the peer listener; only the first call has an effect. Without it, any
+    /// certificate signed by the peer CA is accepted.
+    pub fn set(&self, any_host: impl Fn(&dyn Fn(&str) -> bool) -> bool + Send + Sync + 'static) {
+        let _ = self.membership.set(Box::new(any_host));
     }
 
     /// Reports the identity of the cluster or replica group that this node belongs to. It is the
     /// same on all members and differs between unrelated clusters. Registrations carry it.
     pub fn set_cluster_id(&self, id: impl Into<String>) {
         let id = Some(id.into());
-        self.cluster_id.send_if_modified(|known| std::mem::replace(known, id.clone()) != id);
+        self.cluster_id.send_if_modified(|current| std::mem::replace(current, id.clone()) != id);
     }
 
-    /// Follows the identity of the cluster, which is `None` until the service has reported it.
+    /// Watches the identity of the cluster, which is `None` until the service has reported it.
     #[must_use]
     pub fn cluster_id(&self) -> watch::Receiver<Option<String>> {
         self.cluster_id.subscribe()
     }
 
-    pub(crate) fn any(&self, is: &dyn Fn(&str) -> bool) -> bool {
-        self.known.get().is_none_or(|any| any(is)) || self.also.iter().any(|host| is(host))
+    /// Returns true if `matches` holds for an allowed host, or if no membership check is installed.
+    pub(crate) fn any(&self, matches: &dyn Fn(&str) -> bool) -> bool {
+        self.membership.get().is_none_or(|any_host| any_host(matches))
+            || self.also.iter().any(|host| matches(host))
     }
 }
 
@@ -151,7 +156,7 @@ impl fmt::Debug for Members {
     }
 }
 
-/// For a service that has to talk to its peers before it can start.
+/// Opens the peer listener early, for a service that needs its peers in order to start.
 #[derive(Clone, Debug)]
 pub struct PeerGate(mpsc::Sender<Router>);
 
@@ -161,59 +166,25 @@ impl PeerGate {
         (Self(sender), receiver)
     }
 
-    /// Serves this on the peer listener from now on. [`Service::peer`] stays `None` then. Only
-    /// the first call counts.
+    /// Starts serving `router` on the peer listener, in place of [`Service::peer`]. Only the first
+    /// call has an effect.
     pub fn open(&self, router: Router) {
-        // Full: it is open already. Closed: the service has started without peers.
+        // A full channel means that it is already open, a closed one that startup has finished.
         let _ = self.0.try_send(router);
     }
 }
 
 /// A started service.
 pub struct Service {
-    /// What users reach.
+    /// The routes of the client listener.
     pub public: Router,
-    /// What answers some of its paths before the router is asked, if anything.
-    pub front: Option<Front>,
-    /// What peers reach, if anything.
+    /// The fast path, which is tried before `public`.
+    pub front: Option<FastPath>,
+    /// The routes of the peer listener, if the service has peers.
     pub peer: Option<Router>,
     /// Describes `public`; served as `/openapi.json` and `/docs`.
     pub openapi: OpenApi,
-    /// Resolves when the process must not go on (the log failed). The text says why.
-    /// `Box::pin(std::future::pending())` if there is no such thing.
+    /// Resolves with the cause of a fatal error, such as a failed WAL, which stops the process. A
+    /// service without such errors passes `Box::pin(std::future::pending())`.
     pub failed: BoxFuture<'static, String>,
-}
-
-/// A service could not start. The text tells the operator what to do.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct StartError(Box<dyn std::error::Error + Send + Sync>);
-
-/// What the starting service adds to a cause, or says without one.
-#[derive(Debug, thiserror::Error)]
-#[error("{message}")]
-struct Said {
-    message: String,
-    #[source]
-    source: Option<Box<dyn std::error::Error + Send + Sync>>,
-}
-
-impl StartError {
-    /// A failure without a cause of its own.
-    pub fn new(message: impl Into<String>) -> Self {
-        Self(Box::new(Said { message: message.into(), source: None }))
-    }
-
-    /// A failure whose own text tells what to do.
-    pub fn from_error(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
-        Self(error.into())
-    }
-
-    /// A failure with its cause.
-    pub fn with_source(
-        message: impl Into<String>,
-        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
-    ) -> Self {
-        Self(Box::new(Said { message: message.into(), source: Some(source.into()) }))
-    }
 }

@@ -1,4 +1,4 @@
-//! How long a caller will wait, and what is left of it for the next hop.
+//! Deadline propagation: parses the client's timeout headers.
 
 use std::time::{Duration, Instant};
 
@@ -8,20 +8,21 @@ use http::HeaderMap;
 
 use crate::problem::Problem;
 
-/// The moment after which nobody waits for the answer. Handlers get it as an extractor
-/// (`Option<Deadline>`). Calls made with `client` inside a handler end no later without being told,
-/// and pass on what is left.
+/// The time after which the client no longer waits for the response.
+///
+/// Handlers extract it as `Option<Deadline>`. Calls that a handler makes with `client` inherit it
+/// automatically and forward the remaining time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline(pub Instant);
 
 impl Deadline {
-    /// What is left at `now`; `None` when it has passed.
+    /// Returns the time left at `now`, or `None` if the deadline has passed.
     #[must_use]
     pub fn remaining(self, now: Instant) -> Option<Duration> {
         self.0.checked_duration_since(now).filter(|left| !left.is_zero())
     }
 
-    /// Reads `x-deadline-ms`, `x-request-timeout` and `grpc-timeout`. The shortest of them counts.
+    /// Reads `x-deadline-ms`, `x-request-timeout` and `grpc-timeout`. The shortest one applies.
     pub fn from_headers(headers: &HeaderMap, now: Instant) -> Result<Option<Self>, Problem> {
         let mut shortest: Option<Duration> = None;
         for (name, value) in headers {
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_of_a_time_limit_is_read() {
+    fn each_timeout_header_format_is_parsed() {
         check(headers::DEADLINE_MS, "1500", Some(1500));
         check(headers::REQUEST_TIMEOUT, "2", Some(2000));
         check(headers::REQUEST_TIMEOUT, "0.25", Some(250));
@@ -108,11 +109,11 @@ mod tests {
         check(headers::REQUEST_TIMEOUT, "500ms", Some(500));
         check(headers::GRPC_TIMEOUT, "2M", Some(120_000));
         check(headers::GRPC_TIMEOUT, "70m", Some(70));
-        for wrong in ["", "soon", "-1", "NaN", "inf", "1e300", "12 parsecs"] {
-            check(headers::REQUEST_TIMEOUT, wrong, None);
+        for invalid in ["", "soon", "-1", "NaN", "inf", "1e300", "12 parsecs"] {
+            check(headers::REQUEST_TIMEOUT, invalid, None);
         }
-        for wrong in ["", "m", "123456789m", "5x", "5é"] {
-            check(headers::GRPC_TIMEOUT, wrong, None);
+        for invalid in ["", "m", "123456789m", "5x", "5é"] {
+            check(headers::GRPC_TIMEOUT, invalid, None);
         }
     }
 }

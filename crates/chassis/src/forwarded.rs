@@ -8,7 +8,8 @@ use http::header::{HOST, LOCATION};
 use http::uri::Authority;
 use http::{Extensions, HeaderMap, HeaderValue, Uri};
 
-use crate::header_lookup;
+use crate::header_lookup::find_header;
+use crate::request_info;
 
 /// The header with the path prefix that a proxy removed from the request.
 pub const PREFIX: &str = "x-forwarded-prefix";
@@ -19,7 +20,7 @@ pub const PREFIX: &str = "x-forwarded-prefix";
 /// attribute, and that a browser cannot take for a host name.
 #[must_use]
 pub fn prefix(headers: &HeaderMap) -> Option<&str> {
-    valid_prefix(field(headers, PREFIX)?)
+    valid_prefix(find_header(headers, PREFIX)?)
 }
 
 fn valid_prefix(value: &HeaderValue) -> Option<&str> {
@@ -35,9 +36,9 @@ fn valid_prefix(value: &HeaderValue) -> Option<&str> {
 #[must_use]
 pub fn base_url(uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> Option<String> {
     // Each proxy may append a value. The first one is closest to the client.
-    let first = |name| field(headers, name)?.to_str().ok()?.split(',').next().map(str::trim);
+    let first = |name| find_header(headers, name)?.to_str().ok()?.split(',').next().map(str::trim);
     let is_secure = first("x-forwarded-proto").map_or_else(
-        || crate::is_secure(extensions),
+        || request_info::is_secure(extensions),
         |scheme| scheme.eq_ignore_ascii_case("https"),
     );
     let scheme = if is_secure { "https" } else { "http" };

@@ -1,4 +1,4 @@
-//! Deadlines of callers, given anything.
+//! Fuzz test of the deadline header parser.
 
 use http::{HeaderMap, HeaderValue};
 use sim::given_anything;
@@ -24,7 +24,7 @@ const TIMES: &[&str] = &[
 ];
 
 given_anything! {
-    a_deadline_is_not_in_the_past: deadline, TIMES;
+    parsed_deadline_is_never_in_past: deadline, TIMES;
 }
 
 fn deadline(text: &str) {

@@ -1,14 +1,14 @@
-//! Header fields by name, for those that are asked for with every request.
+//! Header lookup by linear scan, for headers that are read on every request.
 
 use http::{HeaderMap, HeaderValue};
 
-/// The first value of a field. `name` is in lower case.
+/// Returns the first value of the header `name`, which must be in lower case.
 ///
-/// Requests have a handful of fields, and to look at each costs less than what [`HeaderMap::get`] does with
-/// text: take it apart, check it and hash it.
+/// A request has few headers, so a scan is cheaper than [`HeaderMap::get`], which parses, validates
+/// and hashes a string key.
 #[must_use]
-pub fn field<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
-    headers.iter().find(|(known, _)| known.as_str() == name).map(|(_, value)| value)
+pub fn find_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
+    headers.iter().find(|(candidate, _)| candidate.as_str() == name).map(|(_, value)| value)
 }
 
 #[cfg(test)]
@@ -16,13 +16,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_value_counts_as_it_does_in_the_map() {
+    fn lookup_returns_first_value_like_header_map() {
         let mut headers = HeaderMap::new();
         for (name, value) in [("host", "a"), ("x-key", "1"), ("x-key", "2"), ("x-keys", "3")] {
             headers.append(name, HeaderValue::from_static(value));
         }
         for name in ["host", "x-key", "x-keys", "x", "accept"] {
-            assert_eq!(field(&headers, name), headers.get(name));
+            assert_eq!(find_header(&headers, name), headers.get(name));
         }
     }
 }

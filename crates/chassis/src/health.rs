@@ -1,55 +1,57 @@
-//! Health: `/livez` says the process answers, `/readyz` that it can serve.
+//! Readiness checks, which `/readyz` reports. Liveness (`/livez`) has no checks.
 //!
-//! **Invariant:** liveness depends on nothing but this process. A check that needs a quorum, a
-//! leader or a disk belongs to readiness: a restart would not bring any of them back.
+//! **Invariant:** liveness depends only on this process. A check that needs a quorum, a leader or a
+//! disk belongs to readiness, because a restart would not restore any of them.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use crate::mutex::lock;
 
 /// The named readiness checks of a server. Clones share them.
 #[derive(Clone, Default)]
 pub struct Health {
-    checks: Arc<Mutex<BTreeMap<String, Listed>>>,
+    checks: Arc<Mutex<BTreeMap<String, RegisteredCheck>>>,
 }
 
 #[derive(Clone)]
-struct Listed {
+struct RegisteredCheck {
     probe: Probe,
     is_notice: bool,
 }
 
-/// Looks and answers at once; the error says what is missing.
+/// Evaluates a check without blocking. The error is the reason for the failure.
 type Probe = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// One named check whose owner reports its state.
+/// A handle through which a component sets the state of its check.
 #[derive(Clone, Debug)]
 pub struct Check {
     state: Arc<Mutex<Result<(), String>>>,
 }
 
-/// A check and what it found.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The check's name.
     pub name: String,
-    /// Why it fails, if it does.
+    /// The reason for the failure, or `None` if the check passes.
     pub failure: Option<String>,
-    /// The server is ready all the same: somebody should know, but sending requests elsewhere would
-    /// help nobody.
+    /// The check is informational: its failure does not affect readiness, because routing requests
+    /// to another node would not help.
     pub is_notice: bool,
 }
 
 impl Finding {
-    /// The server cannot serve for this.
+    /// Returns true if this result makes the node not ready.
     #[must_use]
-    pub fn is_in_the_way(&self) -> bool {
+    pub fn blocks_readiness(&self) -> bool {
         self.failure.is_some() && !self.is_notice
     }
 }
 
 impl Health {
-    /// A check that fails with `reason` until its owner says otherwise.
+    /// Adds a check that fails with `reason` until its handle changes the state.
     pub fn check(&self, name: impl Into<String>, reason: impl Into<String>) -> Check {
         let check = Check { state: Arc::new(Mutex::new(Err(reason.into()))) };
         let state = Arc::clone(&check.state);
@@ -57,43 +59,41 @@ impl Health {
         check
     }
 
-    /// A check that looks each time it is asked. It must answer at once and never block.
+    /// Adds a check that calls `probe` on every evaluation. It must not block.
     pub fn probe(
         &self,
         name: impl Into<String>,
         probe: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        lock(&self.checks).insert(name.into(), Listed { probe: Arc::new(probe), is_notice: false });
+        lock(&self.checks)
+            .insert(name.into(), RegisteredCheck { probe: Arc::new(probe), is_notice: false });
     }
 
-    /// Looks as a [probe](Self::probe) does, but only to inform: the server is ready whatever is found.
+    /// Adds an informational [probe](Self::probe), which never affects readiness.
     pub fn notice(
         &self,
         name: impl Into<String>,
         probe: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        lock(&self.checks).insert(name.into(), Listed { probe: Arc::new(probe), is_notice: true });
+        lock(&self.checks)
+            .insert(name.into(), RegisteredCheck { probe: Arc::new(probe), is_notice: true });
     }
 
-    /// Asks every check, in the order of their names.
+    /// Evaluates all checks, in name order.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
-        let listed: Vec<_> = lock(&self.checks)
-            .iter()
-            .map(|(name, listed)| (name.clone(), listed.clone()))
-            .collect();
-        let ask = |(name, Listed { probe, is_notice }): (String, Listed)| Finding {
-            name,
-            failure: probe().err(),
-            is_notice,
+        let checks: Vec<_> =
+            lock(&self.checks).iter().map(|(name, check)| (name.clone(), check.clone())).collect();
+        let evaluate = |(name, RegisteredCheck { probe, is_notice }): (String, RegisteredCheck)| {
+            Finding { name, failure: probe().err(), is_notice }
         };
-        listed.into_iter().map(ask).collect()
+        checks.into_iter().map(evaluate).collect()
     }
 
-    /// Whether every check passes, notices aside.
+    /// Returns true if all checks other than notices pass.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        !self.findings().iter().any(Finding::is_in_the_way)
+        !self.findings().iter().any(Finding::blocks_readiness)
     }
 }
 
@@ -104,12 +104,12 @@ impl fmt::Debug for Health {
 }
 
 impl Check {
-    /// From now on it passes.
+    /// Marks the check as passing.
     pub fn pass(&self) {
         *lock(&self.state) = Ok(());
     }
 
-    /// From now on it fails; `reason` is shown to whoever asks.
+    /// Marks the check as failing. `/readyz` shows `reason`.
     pub fn fail(&self, reason: impl Into<String>) {
         *lock(&self.state) = Err(reason.into());
     }
@@ -120,16 +120,12 @@ impl Check {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_ready_when_every_check_passes() {
+    fn node_is_ready_when_all_checks_pass() {
         let health = Health::default();
         assert!(health.is_ready());
         let leader = health.check("leader", "no leader yet");

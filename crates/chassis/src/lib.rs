@@ -1,30 +1,34 @@
-//! What every service shares: settings, listener, middleware, problems, health, drain.
+//! The HTTP server framework that all four Quartet services share.
 //!
-//! A service is a start function: it gets a [`Context`], opens what it owns, and returns a
-//! [`Service`], which is routers, their OpenAPI document and a future that says when the process
-//! must end.
+//! A service is a start function that it passes to [`run`]. The function takes a [`Context`], opens
+//! the service's state, and returns a [`Service`]: its routers, their OpenAPI document and a future
+//! that reports fatal errors. A request passes through `listen`, then the router or the
+//! [`fast_path`], then the middleware in `layers`, to its handler.
 //!
-//! **Invariant:** axum appears in here and in `services/*/src/handlers`, nowhere else.
-//! **Invariant:** every error answer of ours is a [`problem::Problem`]; only a compatible face
-//! shows it in another form ([`faces`]).
-//! **Invariant:** what a path needs of its caller stands in a table of the service, and what is not there is
-//! closed ([`auth`]).
-//! **Invariant:** nothing waits without a bound: heads, bodies, idle connections, requests, drains.
-//! A service names the paths on which it keeps one of its own ([`bounds`]).
-
-#[cfg(test)]
-mod fuzz;
-
-pub mod config;
-mod context;
-mod listen;
-mod process;
-mod server;
-mod text_file;
-mod write_batching;
-
-mod layers;
-mod system_routes;
+//! | Area | Modules |
+//! | --- | --- |
+//! | Process | `process` (`main`, flags, signals), [`config`], `text_file` |
+//! | Lifecycle | `server` (startup, registration, drain), `context`, `start_error`, [`health`] |
+//! | Connections | `listen` (accept loop, TLS, timeouts), `per_ip_limit`, `write_batching` |
+//! | Routing | [`fast_path`], `system_routes` (probes, metrics, API reference) |
+//! | Middleware | `layers`, [`budget`] (body memory), [`deadline`], [`limit_overrides`] |
+//! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
+//! | Requests | [`extract`], `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
+//! | Responses | [`problem`], [`error_formats`], [`sse`], [`long_poll`] |
+//! | Observability | [`access_log`], [`operation_span`], [`wal_metrics`] |
+//! | Time | [`clock`], [`clock_file`] (service time across restarts) |
+//! | Support | [`testing`], `mutex`, `compat` (deprecated names) |
+//!
+//! **Invariant:** only this crate and the services' HTTP layers depend on axum.
+//!
+//! **Invariant:** every error response is a [`problem::Problem`]. Only a compatible API renders it
+//! in another format ([`error_formats`]).
+//!
+//! **Invariant:** access is denied by default. Each service lists the permissions that its routes
+//! require ([`auth`]).
+//!
+//! **Invariant:** every wait has a timeout: headers, bodies, idle connections, requests and the
+//! drain. A service lists the paths on which it enforces a limit itself ([`limit_overrides`]).
 
 pub mod access_log;
 pub mod auth;
@@ -32,38 +36,51 @@ pub mod browser;
 pub mod budget;
 pub mod clock;
 pub mod clock_file;
+mod compat;
+pub mod config;
+mod context;
 pub mod cors;
 pub mod deadline;
 pub mod error_formats;
 pub mod extract;
 pub mod fast_path;
 pub mod forwarded;
+#[cfg(test)]
+mod fuzz;
 mod header_lookup;
 pub mod health;
+mod layers;
 pub mod limit_overrides;
+mod listen;
 pub mod long_poll;
+mod mutex;
 pub mod operation_span;
 mod per_ip_limit;
 pub mod problem;
+mod process;
+mod request_info;
+mod server;
 pub mod sse;
+mod start_error;
+mod system_routes;
 pub mod testing;
+mod text_file;
 pub mod wal_metrics;
+mod write_batching;
 
 pub use auth::Caller;
+#[allow(deprecated, reason = "keeps the old paths")]
+pub use compat::{Front, Given, bounds, faces, field, front, log, quietly, run_given};
 pub use config::{Base, ServiceConfig, milliseconds, seconds};
-pub use context::{Context, Members, PeerGate, Service, StartError};
-pub use fast_path::Front;
-pub use fast_path::route_table::RouteTable;
-pub use header_lookup::field;
-pub use layers::route;
-pub use listen::{is_body_received, is_secure, peer_address, quietly};
-pub use process::{Given, run, run_given};
+pub use context::{Context, Members, PeerGate, Service};
+pub use fast_path::{FastPath, RouteTable};
+pub use header_lookup::find_header;
+pub use listen::without_self_wake;
+pub use process::{ProcessArgs, run, run_with_args};
+pub use request_info::{is_body_received, is_secure, peer_address, route};
 pub use server::registration::{bearer, coordinator, is_registration_rejected};
+pub use start_error::StartError;
 pub use write_batching::join_burst;
 
-/// The version of everything in this workspace.
+/// The version of all crates in this workspace.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-pub use {
-    error_formats as faces, fast_path as front, limit_overrides as bounds, wal_metrics as log,
-};

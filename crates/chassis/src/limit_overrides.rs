@@ -1,5 +1,7 @@
-//! Bounds that a service keeps itself, on paths where those of the chassis would be wrong: a body
-//! that is a conversation has no length, and whoever waits in line waits for others.
+//! Per-path overrides of the request timeout and the body size limit.
+//!
+//! The default limits do not suit a bidirectional stream, which has no length, or a request that
+//! waits for a lock. On such paths the service enforces the limit itself.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,33 +12,31 @@ use http::{HeaderMap, HeaderValue};
 /// is not cut off, but a client cannot hold a request open by sending single bytes.
 pub const UPLOAD_STEP_BYTES: usize = 256;
 
-/// What of a path the service bounds itself.
+/// The limit that the service enforces itself on a path, in place of the middleware.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Own {
-    /// How long an answer takes. A deadline of the caller's own counts all the same.
+pub enum LimitOverride {
+    /// The request timeout. A deadline that the client sends still applies.
     Time,
-    /// How long the body is, piece by piece.
+    /// The body size limit. The service limits each message of the stream instead.
     Length,
 }
 
-/// Paths with their own bounds. Clones share them.
+/// The paths that override a limit. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Bounds(Arc<OnceLock<&'static [(&'static str, Own)]>>);
+pub struct LimitOverrides(Arc<OnceLock<&'static [(&'static str, LimitOverride)]>>);
 
-impl Bounds {
-    /// From now on the service keeps these itself. It counts once per process: a service says it
-    /// before it serves.
-    pub fn set(&self, own: &'static [(&'static str, Own)]) {
-        let _ = self.0.set(own);
+impl LimitOverrides {
+    /// Sets the overrides. Call it before serving; only the first call has an effect.
+    pub fn set(&self, overrides: &'static [(&'static str, LimitOverride)]) {
+        let _ = self.0.set(overrides);
     }
 
-    /// What the service bounds itself at `path`.
-    pub(crate) fn at(&self, path: &str) -> Option<Own> {
-        self.0.get()?.iter().find(|(own, _)| *own == path).map(|(_, own)| *own)
+    pub(crate) fn for_path(&self, path: &str) -> Option<LimitOverride> {
+        self.0.get()?.iter().find(|(listed, _)| *listed == path).map(|(_, limit)| *limit)
     }
 }
 
-/// Whether this is a call of gRPC, whose body is a conversation.
+/// Returns true for a gRPC request, whose body may be an unbounded stream.
 #[must_use]
 pub fn is_grpc(headers: &HeaderMap) -> bool {
     let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_of_grpc_are_known_by_their_content_type() {
+    fn grpc_is_detected_by_content_type() {
         let is_grpc = |content_type| {
             is_grpc(&HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]))
         };

@@ -1,8 +1,9 @@
-//! Answers that wait for something to happen.
+//! Long polling.
 //!
-//! A request that waits is no work: it has a place among those that wait, not among those in progress
-//! (`limits.max_waiting`). Whoever waits says so whenever it is asked ([`noted`]), and the layers hear it. So no
-//! handler has to know who asked, nor what to say when there is no place.
+//! A waiting request uses no CPU, so it counts against `limits.max_waiting` instead of
+//! `limits.max_in_flight`. A future wrapped in [`mark`] sets a thread-local flag whenever it is
+//! pending, and the middleware reads the flag after each poll. Handlers therefore need neither the
+//! client's address nor code for an exhausted limit.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -14,14 +15,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::deadline::Deadline;
 
-/// The longest a long poll waits, whatever it asks for: proxies in between cut longer silences.
+/// The maximum wait of a long poll. Proxies close connections that are idle for longer.
 pub const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// Kept back from a caller's deadline, so that the empty answer still arrives in time.
-const MARGIN: Duration = Duration::from_millis(50);
+/// Subtracted from the client's deadline, so that an empty response still arrives in time.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
 
-/// Waits for `event`, but not past `wait`, not past the caller's deadline, and not into a drain.
-/// `None` means that nothing happened: answer with what there is.
+/// Waits for `event` until `wait` elapses, the client's deadline approaches or the drain starts.
+/// Returns `None` if the event did not occur.
 pub async fn wait<T>(
     event: impl Future<Output = T>,
     wait: Duration,
@@ -30,56 +31,68 @@ pub async fn wait<T>(
 ) -> Option<T> {
     tokio::select! {
         biased;
-        value = noted(event) => Some(value),
+        value = mark(event) => Some(value),
         () = draining.cancelled() => None,
-        () = Box::pin(tokio::time::sleep_until(until(wait, deadline))) => None,
+        () = Box::pin(tokio::time::sleep_until(wait_deadline(wait, deadline))) => None,
     }
 }
 
 thread_local! {
-    /// Whether what is being polled waits for something to happen.
-    static WAITS: Cell<bool> = const { Cell::new(false) };
+    /// Set if a long poll was pending during the current poll.
+    static IS_LONG_POLLING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Polls what answers a request. Says whether it waits for something to happen.
+/// Polls a handler, and also returns whether it is blocked in a long poll.
 pub(crate) fn poll<T>(work: impl FnOnce() -> Poll<T>) -> (Poll<T>, bool) {
-    WAITS.set(false);
+    IS_LONG_POLLING.set(false);
     let polled = work();
-    let waits = polled.is_pending() && WAITS.get();
-    (polled, waits)
+    let is_long_poll = polled.is_pending() && IS_LONG_POLLING.get();
+    (polled, is_long_poll)
 }
 
-/// Waits for something to happen: a request that does so counts as a long poll from then on.
-pub fn noted<F: Future>(event: F) -> Noted<F> {
-    Noted { event }
+/// Marks `event` as a long poll. Once it is pending, its request counts against
+/// `limits.max_waiting`.
+pub fn mark<F: Future>(event: F) -> Marked<F> {
+    Marked { event }
 }
 
 pin_project! {
-    /// See [`noted`].
+    /// The future of [`mark`].
     #[derive(Debug)]
-    pub struct Noted<F> {
+    pub struct Marked<F> {
         #[pin]
         event: F,
     }
 }
 
-impl<F: Future> Future for Noted<F> {
+impl<F: Future> Future for Marked<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let polled = self.project().event.poll(cx);
         if polled.is_pending() {
-            WAITS.set(true);
+            IS_LONG_POLLING.set(true);
         }
         polled
     }
 }
 
-fn until(wait: Duration, deadline: Option<Deadline>) -> tokio::time::Instant {
+fn wait_deadline(wait: Duration, deadline: Option<Deadline>) -> tokio::time::Instant {
     let end = tokio::time::Instant::now() + wait.min(MAX_WAIT);
-    let answer_by =
-        |deadline: Deadline| -> Instant { deadline.0.checked_sub(MARGIN).unwrap_or(deadline.0) };
-    deadline.map_or(end, |deadline| end.min(answer_by(deadline).into()))
+    let respond_by = |deadline: Deadline| -> Instant {
+        deadline.0.checked_sub(DEADLINE_MARGIN).unwrap_or(deadline.0)
+    };
+    deadline.map_or(end, |deadline| end.min(respond_by(deadline).into()))
+}
+
+/// The former name of [`Marked`].
+#[deprecated(note = "use `Marked`")]
+pub type Noted<F> = Marked<F>;
+
+/// The former name of [`mark`].
+#[deprecated(note = "use `mark`")]
+pub fn noted<F: Future>(event: F) -> Marked<F> {
+    mark(event)
 }
 
 #[cfg(test)]
@@ -87,7 +100,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_ends_with_the_event_the_wait_or_the_drain() {
+    async fn wait_ends_on_event_timeout_or_drain() {
         let draining = CancellationToken::new();
         let minute = Duration::from_secs(60);
         assert_eq!(wait(async { 7 }, minute, None, &draining).await, Some(7));

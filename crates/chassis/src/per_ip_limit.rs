@@ -1,65 +1,62 @@
-//! How many places each address holds, so that no single one takes them all.
+//! Per-IP concurrency limit, which keeps one client from using all connections or long polls.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-/// Of an IPv6 address: what a provider gives to one customer, who may use all that is in it.
-const NETWORK: u128 = !0 << 64;
+use crate::mutex::lock;
 
-/// Whoever is behind an address, as far as it tells.
+/// The /64 mask. A provider assigns one customer at least that much of the IPv6 address space.
+const IPV6_NETWORK_MASK: u128 = !0 << 64;
+
+/// Returns the key that identifies a client: its IPv4 address or its IPv6 /64 network.
 pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & NETWORK).into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & IPV6_NETWORK_MASK).into(),
         address => address,
     }
 }
 
-/// Connections, or whatever else there is a bound on, counted by address.
+/// Counts the permits that each client address holds.
 #[derive(Debug)]
-pub(crate) struct Addresses {
-    /// Of one address.
+pub(crate) struct PerIpLimit {
+    /// Maximum permits per address.
     max: usize,
-    held: Mutex<HashMap<IpAddr, usize>>,
+    counts: Mutex<HashMap<IpAddr, usize>>,
 }
 
-/// One place of an address, until it is dropped.
+/// One permit of an address, released on drop.
 #[derive(Debug)]
-pub(crate) struct Held {
-    addresses: Arc<Addresses>,
+pub(crate) struct IpPermit {
+    limit: Arc<PerIpLimit>,
     address: IpAddr,
 }
 
-impl Addresses {
+impl PerIpLimit {
     pub(crate) fn new(max: usize) -> Arc<Self> {
-        Arc::new(Self { max, held: Mutex::default() })
+        Arc::new(Self { max, counts: Mutex::default() })
     }
 
-    /// `None`: it has as many as it may.
-    pub(crate) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Held> {
+    /// Takes a permit, or returns `None` if the address is at its limit.
+    pub(crate) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<IpPermit> {
         let address = network(address);
-        let mut held = self.held();
-        let count = held.entry(address).or_default();
+        let mut counts = lock(&self.counts);
+        let count = counts.entry(address).or_default();
         if *count >= self.max {
             return None;
         }
         *count += 1;
-        Some(Held { addresses: Arc::clone(self), address })
-    }
-
-    fn held(&self) -> std::sync::MutexGuard<'_, HashMap<IpAddr, usize>> {
-        // A count is changed in one step.
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        Some(IpPermit { limit: Arc::clone(self), address })
     }
 }
 
-impl Drop for Held {
+impl Drop for IpPermit {
     fn drop(&mut self) {
-        let mut held = self.addresses.held();
-        if let Some(count) = held.get_mut(&self.address) {
+        let mut counts = lock(&self.limit.counts);
+        if let Some(count) = counts.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
-                held.remove(&self.address);
+                counts.remove(&self.address);
             }
         }
     }
@@ -70,20 +67,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_address_has_its_share_and_leaves_nothing_behind() {
-        let addresses = Addresses::new(2);
-        let admit = |address: &str| addresses.admit(address.parse().unwrap());
+    fn limit_applies_per_address_and_released_entries_are_removed() {
+        let limit = PerIpLimit::new(2);
+        let admit = |address: &str| limit.admit(address.parse().unwrap());
         let (first, second) = (admit("10.0.0.1").unwrap(), admit("::ffff:10.0.0.1").unwrap());
         assert!(admit("10.0.0.1").is_none());
         let other = admit("10.0.0.2").unwrap();
         drop(first);
         let third = admit("10.0.0.1").unwrap();
         drop((second, third, other));
-        assert!(addresses.held().is_empty());
+        assert!(lock(&limit.counts).is_empty());
     }
 
     #[test]
-    fn who_has_a_network_of_ipv6_is_one() {
+    fn ipv6_addresses_are_grouped_by_network() {
         let of = |address: &str| network(address.parse().unwrap()).to_string();
         assert_eq!(of("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::");
         assert_eq!(of("::ffff:10.0.0.1"), "10.0.0.1");

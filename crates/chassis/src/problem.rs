@@ -1,4 +1,4 @@
-//! Errors as answers: `application/problem+json`, made in one place.
+//! Error responses as problem details (RFC 9457, `application/problem+json`).
 
 use std::error::Error;
 use std::fmt;
@@ -14,10 +14,10 @@ use serde_json::Value;
 
 use crate::error_formats::{self, Render};
 
-/// What `Retry-After` says when nobody knows better, in seconds.
+/// The default value of `Retry-After`, in seconds.
 const DEFAULT_RETRY_AFTER: u64 = 1;
 
-/// An error answer. Every 429 and 503 gets a `Retry-After`, and the layers add the `trace_id`.
+/// An error response. Every 429 and 503 has `Retry-After`, and the middleware adds the `trace_id`.
 #[derive(Debug)]
 pub struct Problem(Box<Inner>);
 
@@ -28,18 +28,18 @@ struct Inner {
     headers: HeaderMap,
 }
 
-/// Rides on the response as an extension until the layers know the trace id.
+/// A response extension that carries the problem until the middleware adds the trace ID.
 #[derive(Clone, Debug)]
-pub(crate) struct Unfinished(Box<ProblemDetails>);
+pub(crate) struct PendingProblem(Box<ProblemDetails>);
 
 impl Problem {
-    /// `detail` is read by the caller: it says what to do.
+    /// Creates a problem. `detail` is sent to the client, and should say how to fix the request.
     pub fn new(code: Code, detail: impl fmt::Display) -> Self {
         let details = ProblemDetails::new(code, detail.to_string());
         Self(Box::new(Inner { code, details, headers: HeaderMap::new() }))
     }
 
-    /// The caller gets the text of `error`; its causes, if any, go to the log, once.
+    /// Creates a problem with the message of `error`. Its causes, if any, are logged once.
     pub fn from_error(code: Code, error: &(dyn Error + 'static)) -> Self {
         if code == Code::Internal {
             return Self::internal(error);
@@ -50,7 +50,7 @@ impl Problem {
         Self::new(code, error)
     }
 
-    /// A mistake of ours: the caller learns only the trace id, the log has the rest.
+    /// Creates a 500 and logs `error`. The client receives only the trace ID.
     pub fn internal(error: &(dyn Error + 'static)) -> Self {
         tracing::error!(error = chain(error), "request failed");
         Self::new(
@@ -59,15 +59,15 @@ impl Problem {
         )
     }
 
-    /// No route takes this path: for services that look at paths themselves.
+    /// Creates the 404 for an unknown path, for services that match paths themselves.
     #[must_use]
-    pub fn nothing_at(path: &str) -> Self {
+    pub fn no_such_path(path: &str) -> Self {
         let path: String = path.chars().take(200).collect();
         let detail = format!("no such path `{path}`; see /docs for the API reference");
         Self::new(Code::NotFound, detail)
     }
 
-    /// What went wrong, for programs.
+    /// The machine-readable problem code.
     #[must_use]
     pub fn code(&self) -> Code {
         self.0.code
@@ -79,14 +79,14 @@ impl Problem {
         &self.0.details
     }
 
-    /// Adds a member that belongs to the code, such as `oldest_revision`.
+    /// Adds an extension member, such as `oldest_revision`.
     #[must_use]
     pub fn with(mut self, member: &str, value: impl Into<Value>) -> Self {
         self.0.details.extensions.insert(member.to_owned(), value.into());
         self
     }
 
-    /// Adds a response header. A value that cannot be one is left out.
+    /// Adds a response header. An invalid header value is ignored.
     #[must_use]
     pub fn with_header(mut self, name: HeaderName, value: impl fmt::Display) -> Self {
         if let Ok(value) = HeaderValue::try_from(value.to_string()) {
@@ -95,7 +95,7 @@ impl Problem {
         self
     }
 
-    /// When a repeat makes sense; rounded up to whole seconds, as the header has no fractions.
+    /// Sets `Retry-After`, rounded up to whole seconds.
     #[must_use]
     pub fn retry_after(self, wait: Duration) -> Self {
         let seconds = wait.as_millis().div_ceil(1000).max(1);
@@ -104,15 +104,14 @@ impl Problem {
 }
 
 impl From<ProblemDetails> for Problem {
-    /// A problem that another of our nodes answered, passed on as it is.
+    /// Forwards another node's problem unchanged.
     fn from(details: ProblemDetails) -> Self {
         let code = details.known_code().unwrap_or(Code::BadGateway);
         Self(Box::new(Inner { code, details, headers: HeaderMap::new() }))
     }
 }
 
-/// What another of our nodes answered, or why it did not. Whether it was done decides: an unknown
-/// outcome stays unknown, whatever the reason was.
+/// Converts a failed call to another node. An unknown outcome always becomes `indeterminate`.
 impl From<client::Error> for Problem {
     fn from(error: client::Error) -> Self {
         let code = match (error.outcome, error.known_code()) {
@@ -155,22 +154,23 @@ impl IntoResponse for Problem {
             let retry_after = response.headers_mut().entry(header::RETRY_AFTER);
             retry_after.or_insert(HeaderValue::from(DEFAULT_RETRY_AFTER));
         }
-        response.extensions_mut().insert(Unfinished(Box::new(details)));
+        response.extensions_mut().insert(PendingProblem(Box::new(details)));
         response
     }
 }
 
 /// Adds the trace ID to a problem response, renders it in the format of the API that was called, and
 /// reports it to the server span and the access log.
-pub(crate) fn finish(response: &mut Response, face: Option<Render>) {
-    let Some(Unfinished(mut details)) = response.extensions_mut().remove::<Unfinished>() else {
+pub(crate) fn finish(response: &mut Response, error_format: Option<Render>) {
+    let Some(PendingProblem(mut details)) = response.extensions_mut().remove::<PendingProblem>()
+    else {
         return;
     };
     if let (None, Some(context)) = (&details.trace_id, telemetry::trace::current()) {
         details.trace_id = Some(context.trace_id.to_string());
     }
-    if let Some(render) = face {
-        error_formats::present(response, &details, render);
+    if let Some(render) = error_format {
+        error_formats::render_in_place(response, &details, render);
     } else {
         *response.body_mut() = encode(&details);
         response.headers_mut().remove(header::CONTENT_LENGTH);
@@ -187,7 +187,7 @@ fn encode(details: &ProblemDetails) -> Body {
     Body::from(serde_json::to_vec(details).expect("strings and JSON values always encode"))
 }
 
-/// An error with its causes, in one line.
+/// Formats an error and its causes as one line.
 pub fn chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_429_and_503_says_when_to_come_back() {
+    fn every_429_and_503_has_retry_after() {
         for code in Code::ALL.iter().filter(|code| matches!(code.status(), 429 | 503)) {
             let response = Problem::new(*code, "wait").into_response();
             assert_eq!(response.headers()[header::RETRY_AFTER], "1", "{code}");
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_peer_left_unknown_stays_unknown() {
+    fn unknown_outcome_of_peer_call_stays_indeterminate() {
         let error = |code, outcome| client::Error::local(code, outcome, "the connection broke");
         let code = |error| Problem::from(error).code();
         assert_eq!(code(error(Code::BadGateway, Outcome::Unknown)), Code::Indeterminate);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn an_internal_error_tells_the_caller_nothing_of_its_cause() {
+    fn internal_error_hides_its_cause() {
         let cause = std::io::Error::other("password=hunter2");
         let problem = Problem::internal(&cause);
         assert!(!problem.details().detail.contains("hunter2"));

@@ -1,4 +1,4 @@
-//! Real servers for tests: the whole chassis on port 0, in the test's own runtime.
+//! Test support: runs a service with the full chassis inside the test's runtime.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -7,25 +7,27 @@ use telemetry::metrics::Registry;
 
 use crate::clock::Clock;
 use crate::config::{self, ServiceConfig, ServiceInfo};
-use crate::context::{Context, Service, StartError};
+use crate::context::{Context, Service};
 use crate::server::{self, Server, Sockets};
+use crate::start_error::StartError;
 
-/// A server under test. Dropping it leaves it running until its runtime ends; [`Running::stop`]
-/// ends it as SIGTERM would.
+/// A server under test. If dropped, it runs until its runtime ends; use [`Running::stop`] to stop
+/// it.
 pub struct Running<C: ServiceConfig> {
     /// `http://127.0.0.1:<port>` of the public listener, without a trailing slash.
     pub url: String,
-    /// The same of the peer listener.
+    /// The URL of the peer listener.
     pub peer_url: String,
-    /// What the service was given.
+    /// The context that the service received.
     pub context: Context<C>,
     server: Server,
 }
 
-/// Starts a service on free ports of 127.0.0.1. What `config` says about addresses is not used.
+/// Starts a service on free ports of 127.0.0.1, ignoring the addresses in `config`.
 ///
 /// # Panics
-/// If it does not start.
+///
+/// If startup fails.
 pub async fn start<C, F, Fut>(config: C, start: F) -> Running<C>
 where
     C: ServiceConfig,
@@ -35,7 +37,7 @@ where
     try_start(config, Clock::system(), start).await.expect("the service under test starts")
 }
 
-/// As [`start`], with a clock of the test's and the error if it fails.
+/// Like [`start`], but takes a clock and returns a startup error.
 pub async fn try_start<C, F, Fut>(
     config: C,
     clock: Clock,
@@ -47,14 +49,14 @@ where
     Fut: Future<Output = Result<Service, StartError>>,
 {
     let free_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    start_on(config, clock, (free_port, free_port), start).await
+    start_on(config, clock, free_port, free_port, start).await
 }
 
-/// As [`start`], on the addresses that `config` names and by this clock: for nodes that have to find
-/// each other.
+/// Like [`start`], but takes a clock and uses the addresses in `config`, for nodes of a cluster.
 ///
 /// # Panics
-/// If it does not start.
+///
+/// If startup fails.
 pub async fn start_where_configured<C, F, Fut>(config: C, clock: Clock, start: F) -> Running<C>
 where
     C: ServiceConfig,
@@ -62,15 +64,16 @@ where
     Fut: Future<Output = Result<Service, StartError>>,
 {
     let base = config.base();
-    let addresses = (base.listen, base.peer_listen);
-    let started = start_on(config, clock, addresses, start).await;
+    let (listen, peer_listen) = (base.listen, base.peer_listen);
+    let started = start_on(config, clock, listen, peer_listen, start).await;
     started.expect("the service under test starts")
 }
 
 async fn start_on<C, F, Fut>(
     config: C,
     clock: Clock,
-    (listen, peer_listen): (SocketAddr, SocketAddr),
+    listen: SocketAddr,
+    peer_listen: SocketAddr,
     start: F,
 ) -> Result<Running<C>, StartError>
 where
@@ -96,13 +99,14 @@ where
     })
 }
 
-/// Checks a file of default settings, as under `deploy/config/`: it names every key, commented out
-/// or not, and what it sets is the default.
+/// Asserts that a default configuration file, as in `deploy/config/`, lists every key, possibly
+/// commented out, and sets only default values.
 ///
 /// # Panics
-/// If it does not.
+///
+/// If a key is missing or a value differs.
 pub fn assert_default_file<C: ServiceConfig>(toml: &str) {
-    config::check_default_file::<C>(toml).unwrap_or_else(|complaint| panic!("{complaint}"));
+    config::check_default_file::<C>(toml).unwrap_or_else(|error| panic!("{error}"));
 }
 
 impl<C: ServiceConfig> Running<C> {
@@ -111,12 +115,12 @@ impl<C: ServiceConfig> Running<C> {
         self.server.drain().await;
     }
 
-    /// Cuts connections and stops without draining.
+    /// Closes connections and stops without draining.
     pub async fn abort(self) {
         self.server.stop().await;
     }
 
-    /// Resolves when the service says that the process must end.
+    /// Resolves when the service reports a fatal error.
     pub async fn failed(&mut self) -> String {
         (&mut self.server.failed).await
     }

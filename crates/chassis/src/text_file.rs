@@ -3,7 +3,11 @@
 use std::io;
 use std::path::Path;
 
-use crate::extract::strip_bom;
+/// Returns `bytes` without a leading UTF-8 byte order mark.
+#[must_use]
+pub fn strip_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes)
+}
 
 /// Reads a file as text. Fails with the line number if it is neither UTF-8 nor UTF-16.
 pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {

@@ -1,10 +1,10 @@
-//! Writes in bursts, for a service whose time goes into its sockets.
+//! Write batching (cohort scheduling), for services that spend most of their time in socket calls.
 //!
-//! A thread that reads, thinks and writes for one request after the other changes between its own code and the
-//! kernel's all the time, and wakes a reader for every write. So on a busy thread a task lets the others that
-//! are ready go first, once, before it writes. They do the same, and the writes follow each other (Larus and
-//! Parkes, *Using Cohort Scheduling to Enhance Server Performance*, 2002). Nobody waits for a timer or for a
-//! request that has not come, and a thread with little to do writes at once.
+//! A thread that reads, handles and writes one request at a time keeps switching between user space
+//! and the kernel, and wakes a reader with every write. On a busy thread, a task therefore yields
+//! once to the other ready tasks before it writes. They do the same, so the writes run back to back
+//! (Larus and Parkes, *Using Cohort Scheduling to Enhance Server Performance*, 2002). No task waits
+//! for a timer or for a future request, and a lightly loaded thread writes immediately.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -12,74 +12,77 @@ use std::task::{Context, Poll};
 
 use tokio::runtime::Builder;
 
-/// A thread is busy when it has so many writes in a round: from running out of work to the next time.
+/// A thread is busy if it makes this many writes in a round, the time between two parks.
 const BUSY_WRITES: u8 = 4;
-/// Sockets that are taken up at once. Their requests stay in the processor's cache from reading to writing;
-/// the others wait in the kernel, in the order in which they came.
-const SOCKETS_MAX: usize = 64;
-/// Polls after which a thread that never runs out of work looks at sockets and timers: enough for a burst.
-const POLLS_MAX: u32 = 256;
-/// A thread has room for 256 tasks, which streams of HTTP/2 can exceed. The rest wait in a shared queue, and
-/// would do so many times as long if it did not look there after so many polls.
-const SHARED_QUEUE_POLLS: u32 = 2;
+/// Socket events per poll of the I/O driver. Their requests stay in the CPU cache from read to
+/// write, while other sockets wait in the kernel in arrival order.
+const MAX_IO_EVENTS: usize = 64;
+/// Task polls after which a thread that never parks checks sockets and timers. One batch fits.
+const EVENT_POLLS: u32 = 256;
+/// Task polls between checks of tokio's global queue. HTTP/2 streams can overflow a worker's local
+/// queue of 256 tasks, and with the default interval the overflow would wait many times longer.
+const GLOBAL_QUEUE_POLLS: u32 = 2;
 
-/// Writes of a thread in this round and in the one before.
+/// A thread's write counts in the current and the previous round.
 #[derive(Clone, Copy, Default)]
-struct Writes {
-    now: u8,
-    before: u8,
+struct WriteCounts {
+    current: u8,
+    previous: u8,
 }
 
 thread_local! {
-    /// None on threads that make no bursts.
-    static WRITES: Cell<Option<Writes>> = const { Cell::new(None) };
+    /// `None` on threads that do not batch writes.
+    static WRITES: Cell<Option<WriteCounts>> = const { Cell::new(None) };
 }
 
-/// Has the workers of a runtime make bursts.
+/// Enables write batching on the workers of a runtime.
 pub(crate) fn configure(runtime: &mut Builder) {
     runtime
-        .max_io_events_per_tick(SOCKETS_MAX)
-        .event_interval(POLLS_MAX)
-        .global_queue_interval(SHARED_QUEUE_POLLS)
+        .max_io_events_per_tick(MAX_IO_EVENTS)
+        .event_interval(EVENT_POLLS)
+        .global_queue_interval(GLOBAL_QUEUE_POLLS)
         .on_thread_park(end_round);
 }
 
-/// This thread counts as busy, so that tests with one request meet what others meet under load.
+/// Marks this thread as busy, so that tests with a single request exercise batching.
 pub(crate) fn pretend_busy() {
-    WRITES.set(Some(Writes { now: 0, before: BUSY_WRITES }));
+    WRITES.set(Some(WriteCounts { current: 0, previous: BUSY_WRITES }));
 }
 
 fn end_round() {
-    WRITES.set(Some(Writes { now: 0, before: WRITES.get().unwrap_or_default().now }));
+    WRITES
+        .set(Some(WriteCounts { current: 0, previous: WRITES.get().unwrap_or_default().current }));
 }
 
-/// Counts a write. Whether the thread is busy.
+/// Counts a write and returns true if the thread is busy.
 fn count_write() -> bool {
-    let Some(Writes { now, before }) = WRITES.get() else { return false };
-    WRITES.set(Some(Writes { now: now.saturating_add(1), before }));
-    now.max(before) >= BUSY_WRITES
+    let Some(WriteCounts { current, previous }) = WRITES.get() else { return false };
+    WRITES.set(Some(WriteCounts { current: current.saturating_add(1), previous }));
+    current.max(previous) >= BUSY_WRITES
 }
 
-/// Call it right before a write: on a busy thread, the tasks that are ready go first. Does nothing without
+/// Yields once to the other ready tasks if the thread is busy. Call it right before a write.
+///
+/// It does nothing without
 /// [`ServiceConfig::WRITES_IN_BURSTS`](crate::config::ServiceConfig::WRITES_IN_BURSTS).
 pub fn join_burst() -> impl Future<Output = ()> {
-    let mut turn = Turn::default();
-    poll_fn(move |cx| turn.poll(cx))
+    let mut batch_yield = BatchYield::default();
+    poll_fn(move |cx| batch_yield.poll(cx))
 }
 
-/// [`join_burst`] for one write after the other.
+/// The poll-based form of [`join_burst`], reusable for successive writes.
 #[derive(Default)]
-pub(crate) struct Turn {
-    has_waited: bool,
+pub(crate) struct BatchYield {
+    has_yielded: bool,
 }
 
-impl Turn {
+impl BatchYield {
     pub(crate) fn poll(&mut self, cx: &Context<'_>) -> Poll<()> {
-        self.has_waited = !self.has_waited && count_write();
-        if !self.has_waited {
+        self.has_yielded = !self.has_yielded && count_write();
+        if !self.has_yielded {
             return Poll::Ready(());
         }
-        // Not `yield_now`, which first takes up more sockets.
+        // `yield_now` would first poll more sockets.
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -93,7 +96,7 @@ mod tests {
 
     use super::*;
 
-    /// In which order so many requests that are ready together read and write.
+    /// Returns the order of reads and writes for `requests` that are ready together.
     async fn round(requests: usize) -> String {
         let order = RefCell::new(String::new());
         join_all((0..requests).map(async |_| {
@@ -107,7 +110,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bursts_come_and_go_with_the_load() {
+    async fn batching_starts_and_stops_with_load() {
         end_round();
         assert_eq!(round(2).await, "rwrw");
         assert_eq!(round(7).await, "rwrwrwrwrrrwww");
@@ -116,7 +119,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_threads_write_at_once() {
+    async fn unconfigured_thread_writes_immediately() {
         assert_eq!(round(7).await, "rw".repeat(7));
     }
 }

@@ -8,22 +8,23 @@ use http::{Method, Request, StatusCode};
 /// The pending audit record of an administrative request.
 ///
 /// If the client disconnects, the request's future is dropped although the change may still be
-/// applied. A record that is dropped before [`Act::log`] is therefore logged with status 499.
+/// applied. A record that is dropped before [`AuditRecord::log`] is therefore logged with status 499.
 #[derive(Debug)]
-pub struct Act {
-    who: String,
+pub struct AuditRecord {
+    principal: String,
     method: Method,
     path: String,
     action: Option<String>,
     is_pending: AtomicBool,
 }
 
-impl Act {
-    /// `who` is the name of the token, or of the user in a service that has its own users.
-    pub fn new<B>(who: &str, request: &Request<B>) -> Self {
+impl AuditRecord {
+    /// Starts a record. `principal` is the name of the token, or of the user in a service with its own
+    /// users.
+    pub fn new<B>(principal: &str, request: &Request<B>) -> Self {
         let method = request.method().clone();
         Self {
-            who: who.to_owned(),
+            principal: principal.to_owned(),
             path: request.uri().path().chars().take(500).collect(),
             action: None,
             is_pending: AtomicBool::new(method != Method::GET && method != Method::HEAD),
@@ -50,14 +51,14 @@ impl Act {
 
     fn write(&self, status: u16) {
         if self.is_pending.swap(false, Ordering::Relaxed) {
-            let (who, method, path) = (&self.who, self.method.as_str(), &self.path);
+            let (who, method, path) = (&self.principal, self.method.as_str(), &self.path);
             let action = self.action.as_deref();
             tracing::info!(target: "audit", who, method, path, action, status, "admin request");
         }
     }
 }
 
-impl Drop for Act {
+impl Drop for AuditRecord {
     fn drop(&mut self) {
         self.write(Code::Cancelled.status());
     }
@@ -100,14 +101,14 @@ mod tests {
     #[test]
     fn change_is_logged_once_even_if_its_request_is_dropped() {
         let log = Arc::new(Mutex::new(String::new()));
-        let act = |method, path| {
-            Act::new("ops", &Request::builder().method(method).uri(path).body(()).unwrap())
+        let record = |method, path| {
+            AuditRecord::new("ops", &Request::builder().method(method).uri(path).body(()).unwrap())
         };
         tracing::subscriber::with_default(Recorder(Arc::clone(&log)), || {
-            act("PUT", "/completed").log(StatusCode::CREATED);
-            drop(act("DELETE", "/dropped"));
-            drop(act("GET", "/read"));
-            act("POST", "/discarded").discard();
+            record("PUT", "/completed").log(StatusCode::CREATED);
+            drop(record("DELETE", "/dropped"));
+            drop(record("GET", "/read"));
+            record("POST", "/discarded").discard();
         });
         assert_eq!(*log.lock().unwrap(), r#""/completed" 201 "/dropped" 499 "#);
     }

@@ -1,4 +1,4 @@
-//! Whoever sent a request, for handlers that have to ask.
+//! The authenticated caller, for authorization checks in handlers.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::idempotency::Principal;
 use super::tokens::Grant;
 use crate::problem::Problem;
 
-/// The bearer of a token. Where nobody is asked for one: anybody, who may do everything.
+/// The permissions of a request's token. Without authentication, it has all permissions.
 #[derive(Clone, Debug, Default)]
 pub struct Caller(Option<Arc<Grant>>);
 
@@ -24,19 +24,19 @@ impl From<Arc<Grant>> for Caller {
 }
 
 impl Caller {
-    /// Who sent the request with these extensions.
+    /// Returns the caller of the request with these extensions.
     #[must_use]
     pub fn of(extensions: &Extensions) -> Self {
         extensions.get().cloned().unwrap_or_default()
     }
 
-    /// Whether a token said who it is.
+    /// Returns true if the caller presented a valid token.
     #[must_use]
     pub fn is_known(&self) -> bool {
         self.0.is_some()
     }
 
-    /// The name of its token.
+    /// The name of the caller's token.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         self.0.as_ref().map(|grant| grant.name.as_str())
@@ -48,23 +48,23 @@ impl Caller {
         self.name().map(Principal::Token)
     }
 
-    /// Whether it has this role, for whichever names.
+    /// Returns true if the caller has `role`, regardless of its prefixes.
     #[must_use]
     pub fn has(&self, role: Role) -> bool {
         self.0.as_ref().is_none_or(|grant| grant.has(role))
     }
 
-    /// Names that begin so are its part; none: all.
+    /// The name prefixes to which the token is limited. An empty list allows all names.
     #[must_use]
     pub fn prefixes(&self) -> &[String] {
         self.0.as_ref().map_or(&[], |grant| &grant.prefixes)
     }
 
-    /// Fails unless it has this role for a name; or, of a name's beginning, for all names that begin so.
+    /// Requires `role` for `name`, and thereby for all names that start with it.
     ///
     /// # Errors
     ///
-    /// 403, with what is missing.
+    /// 403, naming the missing permission.
     pub fn may(&self, role: Role, name: impl AsRef<[u8]>) -> Result<(), Problem> {
         let Some(grant) = &self.0 else { return Ok(()) };
         let name = name.as_ref();
@@ -76,11 +76,12 @@ impl Caller {
     }
 
     /// Authorizes access to a resource that Quartet itself uses on behalf of all clients. Besides
-    /// `role`, the token needs the role `admin` or a matching [internal prefix](is_internal_prefix).
+    /// `role`, the token needs the role `admin` or a matching [internal
+    /// prefix](is_internal_prefix).
     ///
     /// # Errors
     ///
-    /// 403, with what is missing.
+    /// 403, naming the missing permission.
     pub fn may_use_internal(&self, role: Role, name: impl AsRef<[u8]>) -> Result<(), Problem> {
         let name = name.as_ref();
         self.may(role, name)?;
@@ -95,11 +96,11 @@ impl Caller {
         )))
     }
 
-    /// Fails unless it has this role for all names.
+    /// Requires `role` for all names.
     ///
     /// # Errors
     ///
-    /// 403, with what is missing.
+    /// 403, naming the missing permission.
     pub fn may_all(&self, role: Role) -> Result<(), Problem> {
         match &self.0 {
             Some(grant) if !(grant.has(role) && grant.prefixes.is_empty()) => {
@@ -112,7 +113,7 @@ impl Caller {
         }
     }
 
-    /// Whether it has any role for a name.
+    /// Returns true if the caller has any role for `name`.
     #[must_use]
     pub fn knows(&self, name: impl AsRef<[u8]>) -> bool {
         self.0.as_ref().is_none_or(|grant| !grant.roles.is_empty() && grant.covers(name.as_ref()))

@@ -1,4 +1,4 @@
-//! Whoever guesses is slowed down, by the address that it comes from.
+//! Per-IP rate limit on failed authentication attempts: a burst of 20, then 1 per second.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -7,53 +7,53 @@ use api::problem::Code;
 use resilience::rate::{KeyedLimit, Limited, Quota};
 
 use crate::clock::Clock;
-use crate::listen::network;
+use crate::per_ip_limit::network;
 use crate::problem::Problem;
 
-/// Wrong credentials of one address that are looked at: so many at once, then one every second.
-const WRONG_MAX: Quota = Quota { permits: 1, per: Duration::from_secs(1), burst: 20 };
-/// Addresses that are counted at the same time.
-const ADDRESSES: usize = 4096;
+const QUOTA: Quota = Quota { permits: 1, per: Duration::from_secs(1), burst: 20 };
+/// Maximum number of addresses that are tracked.
+const MAX_ADDRESSES: usize = 4096;
 
-/// Wrong tokens or passwords, counted.
+/// Counts invalid tokens and passwords per client address.
 #[derive(Debug)]
-pub struct Guesses {
-    wrong: KeyedLimit,
+pub struct AuthFailureLimit {
+    failures: KeyedLimit,
     clock: Clock,
 }
 
-impl Guesses {
-    /// None so far.
+impl AuthFailureLimit {
+    /// Creates a limiter with no recorded failures.
     #[must_use]
     pub fn new(clock: Clock) -> Self {
-        Self { wrong: KeyedLimit::new(WRONG_MAX, ADDRESSES, clock.now()), clock }
+        Self { failures: KeyedLimit::new(QUOTA, MAX_ADDRESSES, clock.now()), clock }
     }
 
-    /// For what is right by chance sooner or later: a look at one more of this address.
+    /// Checks the limit without counting an attempt. Call it before verifying a guessable secret,
+    /// such as a password.
     ///
     /// # Errors
     ///
-    /// 429, if too many were wrong.
+    /// 429 if the address has exhausted its limit.
     pub fn admit(&self, address: Option<IpAddr>) -> Result<(), Problem> {
         let now = self.clock.now();
         address
-            .map_or(Ok(()), |address| self.wrong.check(&network(address), 1, now))
-            .map_err(slower)
+            .map_or(Ok(()), |address| self.failures.check(&network(address), 1, now))
+            .map_err(rate_limited)
     }
 
-    /// Counts a wrong one.
+    /// Counts a failed attempt.
     ///
     /// # Errors
     ///
-    /// 429, if it is one too many.
+    /// 429 if the address has exhausted its limit.
     pub fn count(&self, address: Option<IpAddr>) -> Result<(), Problem> {
         let Some(address) = address else { return Ok(()) };
-        let taken = self.wrong.try_take(&network(address), 1, self.clock.now());
-        taken.map(|_| ()).map_err(slower)
+        let taken = self.failures.try_take(&network(address), 1, self.clock.now());
+        taken.map(|_| ()).map_err(rate_limited)
     }
 }
 
-fn slower(limited: Limited) -> Problem {
+fn rate_limited(limited: Limited) -> Problem {
     let detail = "too many failed authentication attempts from this IP address; check the \
          credentials and retry later";
     Problem::new(Code::RateLimited, detail).retry_after(limited.retry_after)

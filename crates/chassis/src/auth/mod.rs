@@ -1,13 +1,13 @@
-//! Who may do what: bearer tokens with roles, for all names or for those that begin with a prefix.
+//! Authentication and authorization: bearer tokens with roles, optionally limited to name prefixes.
 //!
-//! A service says in a table of [`Rule`]s what each of its paths needs. What is not in the table needs a
-//! token without prefixes that has the role `admin`: a path that nobody thought of is closed. Where names are
-//! not in the path or the query but in the body, the path needs [`Need::Known`] only, and its handler asks
-//! the [`Caller`] for each of them.
+//! A service declares the requirement of each route in a table of [`Rule`]s. Access is denied by
+//! default: a route without a rule needs an `admin` token without prefixes. If the resource names
+//! are in the request body, the route requires only [`Need::Known`], and its handler checks each
+//! name with the [`Caller`].
 //!
-//! Without a file of tokens nobody is asked who they are.
+//! Without a tokens file, authentication is disabled.
 //!
-//! **Invariant:** only hashes of tokens are in memory and in files, and no token is in a log.
+//! **Invariant:** only hashes of tokens are stored, in memory and in files, and no token is logged.
 
 mod audit;
 mod caller;
@@ -25,126 +25,133 @@ use http::header::{self, AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Method, Request};
 
 use crate::clock::Clock;
-use crate::config::Auth;
-use crate::listen::peer_address;
 use crate::problem::Problem;
+use crate::request_info::peer_address;
+use rules::Requirement;
 
-pub use audit::Act;
+pub use audit::AuditRecord;
 pub use caller::{Caller, is_internal_prefix};
-pub use failure_limit::Guesses;
+pub use failure_limit::AuthFailureLimit;
 pub use idempotency::Principal;
 pub use rules::{Need, Rule, rule};
-pub use tokens::is_same;
+pub use tokens::constant_time_eq;
 pub(crate) use tokens::{Tokens, TokensError};
 
-/// The cookie in which browsers keep a token, for pages that a service has for people.
+/// The cookie in which a browser keeps its token for a service's web pages.
 pub const COOKIE: &str = "quartet-token";
 
-/// Asks whoever comes who they are.
+/// Authenticates and authorizes the requests of the client listener.
 #[derive(Debug)]
-pub(crate) struct Guard {
+pub(crate) struct Authenticator {
     rules: &'static [Rule],
     pub(crate) tokens: Tokens,
-    guesses: Guesses,
+    failures: AuthFailureLimit,
     clock: Clock,
 }
 
-/// What is left to do about a request once it is answered.
+/// An action to take once the status of the response is known.
 #[derive(Debug)]
-pub(crate) enum After {
-    /// An administrator made it: it is written down.
-    Note(Box<Act>),
-    /// The file does not know its credentials. If the service does not know them either, it was a guess.
-    Count(Option<IpAddr>),
+pub(crate) enum PostAuth {
+    /// Write the audit record of an administrative request.
+    Audit(Box<AuditRecord>),
+    /// The credentials are not in the tokens file. Count a failed attempt if the service also
+    /// rejects them.
+    CountFailure(Option<IpAddr>),
 }
 
-impl Guard {
-    /// Nothing, if no file of tokens is named.
+impl Authenticator {
+    /// Loads the tokens file. Returns `None` if the path is empty, which disables authentication.
     pub(crate) fn open(
-        config: &Auth,
+        tokens_file: &str,
         rules: &'static [Rule],
         clock: Clock,
     ) -> Result<Option<Arc<Self>>, TokensError> {
-        if !config.is_on() {
+        if tokens_file.is_empty() {
             return Ok(None);
         }
-        let tokens = Tokens::open(&config.tokens_file)?;
-        let guesses = Guesses::new(clock.clone());
-        Ok(Some(Arc::new(Self { rules, tokens, guesses, clock })))
+        let tokens = Tokens::open(tokens_file)?;
+        let failures = AuthFailureLimit::new(clock.clone());
+        Ok(Some(Arc::new(Self { rules, tokens, failures, clock })))
     }
 
-    /// Lets a request pass or not. What its handler may want to know of the caller goes with it.
-    pub(crate) fn judge<B>(&self, request: &mut Request<B>) -> Result<Option<After>, Problem> {
-        // A browser asks with it what it may ask, and sends no credentials.
+    /// Checks a request against the rules, and adds its [`Caller`] to the extensions.
+    pub(crate) fn authorize<B>(
+        &self,
+        request: &mut Request<B>,
+    ) -> Result<Option<PostAuth>, Problem> {
+        // A CORS preflight carries no credentials.
         if request.method() == Method::OPTIONS {
             return Ok(None);
         }
-        let need = rules::need(self.rules, request);
-        if need == rules::Asked::Nothing {
+        let requirement = rules::requirement(self.rules, request);
+        if requirement == Requirement::Open {
             return Ok(None);
         }
-        let is_own = need == rules::Asked::Own;
+        let is_service_auth = requirement == Requirement::ServiceAuth;
         let headers = request.headers();
-        let token = token(headers).or_else(|| bare_token(headers).filter(|_| is_own));
-        let token = token.or_else(|| kept(headers));
+        let token = token(headers).or_else(|| bare_token(headers).filter(|_| is_service_auth));
+        let token = token.or_else(|| cookie_token(headers));
         let Some(grant) = token.and_then(|token| self.tokens.find(token, self.clock.unix_ms()))
         else {
             let address = peer_address(request.extensions()).map(|peer| peer.ip());
-            if is_own {
-                let is_shown = token.is_some() || headers.contains_key(AUTHORIZATION);
-                return Ok(is_shown.then_some(After::Count(address)));
+            if is_service_auth {
+                let has_credentials = token.is_some() || headers.contains_key(AUTHORIZATION);
+                return Ok(has_credentials.then_some(PostAuth::CountFailure(address)));
             }
             return Err(match token {
                 None => {
                     unauthenticated("authentication required: send `Authorization: Bearer TOKEN`")
                 }
-                Some(_) => self.refuse(address),
+                Some(_) => self.reject_token(address),
             });
         };
         let caller = Caller::from(grant);
-        let after = match need {
-            rules::Asked::Nothing | rules::Asked::Known | rules::Asked::Own => None,
-            rules::Asked::Internal(role, name) => {
+        let post_auth = match requirement {
+            Requirement::Open | Requirement::AnyToken | Requirement::ServiceAuth => None,
+            Requirement::Internal(role, name) => {
                 caller.may_use_internal(role, &name)?;
                 None
             }
-            rules::Asked::Role(role, names) => {
+            Requirement::Role(role, names) => {
                 match &names {
                     None => caller.may_all(role)?,
                     Some(name) => caller.may(role, name)?,
                 }
-                let who = caller.name().unwrap_or_default();
-                (role == Role::Admin).then(|| After::Note(Box::new(Act::new(who, request))))
+                let token_name = caller.name().unwrap_or_default();
+                (role == Role::Admin)
+                    .then(|| PostAuth::Audit(Box::new(AuditRecord::new(token_name, request))))
             }
         };
         request.extensions_mut().insert(caller);
-        Ok(after)
+        Ok(post_auth)
     }
 
-    /// Whoever guesses is slowed down. A right token is never refused for the wrong ones of others.
-    fn refuse(&self, address: Option<IpAddr>) -> Problem {
+    /// Rejects an unknown token with 401, or 429 after too many failures. Valid tokens never get
+    /// here, so other clients' failures cannot lock them out.
+    fn reject_token(&self, address: Option<IpAddr>) -> Problem {
         match self.count(address) {
             Ok(()) => unauthenticated("the token is unknown or has expired"),
             Err(problem) => problem,
         }
     }
 
-    /// Fails if one unknown token more is too many.
+    /// Counts a failed attempt. Returns 429 if the address exceeds its limit.
     pub(crate) fn count(&self, address: Option<IpAddr>) -> Result<(), Problem> {
-        self.guesses.count(address)?;
+        self.failures.count(address)?;
         tracing::warn!(?address, "authentication failed: unknown or expired token");
         Ok(())
     }
 }
 
-/// 401, with the way to prove who one is.
+/// Creates a 401 with a `WWW-Authenticate` challenge.
 pub fn unauthenticated(detail: impl std::fmt::Display) -> Problem {
     Problem::new(Code::Unauthenticated, detail)
         .with_header(WWW_AUTHENTICATE, "Bearer realm=\"quartet\"")
 }
 
-/// RFC 6750 §2.1. Clients of SQS sign with a secret that a server has to know; they have the token as the
-/// name of their key, and what they sign with it is not looked at.
+/// Extracts a bearer token (RFC 6750 §2.1), or the access key ID of an AWS SigV4 header. SQS
+/// clients send the token as that ID. The signature is not verified, which would need a stored
+/// secret.
 fn token(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, rest) = value.trim().split_once(' ')?;
@@ -162,24 +169,45 @@ fn bare_token(headers: &HeaderMap) -> Option<&str> {
     (!value.is_empty() && !value.contains(' ')).then_some(value)
 }
 
-/// What a browser has in its [`COOKIE`].
-fn kept(headers: &HeaderMap) -> Option<&str> {
+/// Extracts the token from the [`COOKIE`].
+fn cookie_token(headers: &HeaderMap) -> Option<&str> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = cookies.flat_map(|value| value.split(';'));
     let token = pairs.find_map(|pair| pair.trim().strip_prefix(COOKIE)?.strip_prefix('='));
     token.filter(|token| !token.is_empty())
 }
 
-/// What a request shows of whoever sent it, in the form of `Authorization`: for a service that asks others on
-/// its behalf.
+/// Returns the request's credentials as an `Authorization` value, for calls on the client's behalf.
 #[must_use]
-pub fn shown(headers: &HeaderMap) -> Option<HeaderValue> {
+pub fn credentials(headers: &HeaderMap) -> Option<HeaderValue> {
     if let Some(value) = headers.get(AUTHORIZATION) {
         return Some(value.clone());
     }
-    let mut value = HeaderValue::try_from(format!("Bearer {}", kept(headers)?)).ok()?;
+    let mut value = HeaderValue::try_from(format!("Bearer {}", cookie_token(headers)?)).ok()?;
     value.set_sensitive(true);
     Some(value)
+}
+
+/// The former name of [`AuditRecord`].
+#[deprecated(note = "use `AuditRecord`")]
+pub type Act = AuditRecord;
+
+/// The former name of [`AuthFailureLimit`].
+#[deprecated(note = "use `AuthFailureLimit`")]
+pub type Guesses = AuthFailureLimit;
+
+/// The former name of [`credentials`].
+#[deprecated(note = "use `credentials`")]
+#[must_use]
+pub fn shown(headers: &HeaderMap) -> Option<HeaderValue> {
+    credentials(headers)
+}
+
+/// The former name of [`constant_time_eq`].
+#[deprecated(note = "use `constant_time_eq`")]
+#[must_use]
+pub fn is_same(one: &[u8; 32], other: &[u8; 32]) -> bool {
+    constant_time_eq(one, other)
 }
 
 #[cfg(test)]

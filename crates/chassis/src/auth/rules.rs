@@ -1,4 +1,4 @@
-//! What each path needs.
+//! Authorization rules: the permission that each route requires.
 
 use std::borrow::Cow;
 
@@ -7,45 +7,47 @@ use http::{Method, Request};
 use percent_encoding::percent_decode_str;
 
 use crate::fast_path;
-use crate::layers::route;
+use crate::request_info::route;
 
-/// What a path asks of whoever comes.
+/// The permission that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// Nothing.
+    /// No authentication.
     Open,
-    /// Some token that is known. The handler asks further.
+    /// Any valid token. The handler makes further checks.
     Known,
-    /// The service has ways of its own to know its callers: it learns of a token if there is a known one.
+    /// The service authenticates callers itself. It receives a [`Caller`](super::Caller) if the
+    /// token is in the tokens file.
     Own,
-    /// A role for everything.
+    /// A role without a prefix restriction.
     All(Role),
-    /// A role for the name that is the path's first variable part.
+    /// A role for the name in the first path parameter.
     Named(Role),
-    /// A role for all names that begin as this parameter of the query says; for everything without it.
+    /// A role for the prefix in this query parameter, or for all names if the parameter is absent.
     Below(Role, &'static str),
-    /// The same for a pattern, of which what stands before the first `*` or `>` counts.
+    /// Like `Below`, for a subject pattern. Its prefix is the text before the first `*` or `>`.
     Matching(Role, &'static str),
 }
 
-/// What the methods of one path need.
+/// The requirements of one route, by method.
 #[derive(Clone, Copy, Debug)]
 pub struct Rule {
     pattern: &'static str,
-    look: Need,
-    change: Need,
+    read: Need,
+    write: Need,
     delete: Need,
     internal: &'static [&'static str],
 }
 
-/// `look`: for GET and HEAD; `change`: for all other methods. The pattern `*` is for every path that is left.
+/// Creates a rule. `read` applies to GET and HEAD, and `write` to all other methods. The pattern
+/// `*` matches every remaining route.
 #[must_use]
-pub const fn rule(pattern: &'static str, look: Need, change: Need) -> Rule {
-    Rule { pattern, look, change, delete: change, internal: &[] }
+pub const fn rule(pattern: &'static str, read: Need, write: Need) -> Rule {
+    Rule { pattern, read, write, delete: write, internal: &[] }
 }
 
 impl Rule {
-    /// What DELETE needs, where that is something else.
+    /// Sets a different requirement for DELETE.
     #[must_use]
     pub const fn delete(self, delete: Need) -> Self {
         Self { delete, ..self }
@@ -60,15 +62,15 @@ impl Rule {
 
     fn of(&self, method: &Method) -> Need {
         match *method {
-            Method::GET | Method::HEAD => self.look,
+            Method::GET | Method::HEAD => self.read,
             Method::DELETE => self.delete,
-            _ => self.change,
+            _ => self.write,
         }
     }
 }
 
-/// What every service has. Its metrics tell what things are called.
-const OPERATIONS: &[Rule] = &[
+/// The rules of the system routes. Metrics need a role because their labels reveal resource names.
+const SYSTEM_ROUTES: &[Rule] = &[
     rule("/livez", Need::Open, Need::Open),
     rule("/readyz", Need::Open, Need::Open),
     rule("/readyz/{check}", Need::Open, Need::Open),
@@ -80,69 +82,68 @@ const OPERATIONS: &[Rule] = &[
     rule("/metrics", Need::All(Role::Read), Need::All(Role::Read)),
 ];
 
-/// What a service has that starts: whoever is known is told so.
+/// The rules of the placeholder routes during startup: any authenticated client receives the 503.
 const STARTING: &[Rule] =
     &[rule("/", Need::Known, Need::Known), rule("/{*path}", Need::Known, Need::Known)];
 
-/// What one request needs.
+/// The requirement of one request, with its resource name resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Asked<'a> {
-    Nothing,
-    Known,
-    Own,
-    /// `None`: for everything.
+pub(super) enum Requirement<'a> {
+    Open,
+    AnyToken,
+    ServiceAuth,
+    /// A role for a name, or for all names if it is `None`.
     Role(Role, Option<Cow<'a, [u8]>>),
     /// A role for a name that Quartet itself uses.
     Internal(Role, Cow<'a, [u8]>),
 }
 
-/// Looks the request's path up. One that nothing serves tells only whoever is known that it is not there.
-pub(super) fn need<'a, B>(rules: &'static [Rule], request: &'a Request<B>) -> Asked<'a> {
+/// Resolves the requirement of a request. An unknown path needs authentication before it gets 404.
+pub(super) fn requirement<'a, B>(
+    rules: &'static [Rule],
+    request: &'a Request<B>,
+) -> Requirement<'a> {
     let Some(pattern) = route(request.extensions()) else {
-        let is_own = rules.iter().any(|rule| rule.pattern == "*");
-        return if is_own { Asked::Own } else { Asked::Known };
+        let is_service_auth = rules.iter().any(|rule| rule.pattern == "*");
+        return if is_service_auth { Requirement::ServiceAuth } else { Requirement::AnyToken };
     };
     let (uri, method) = (request.uri(), request.method());
-    let mut all = OPERATIONS.iter().chain(rules).chain(STARTING);
+    let mut all = SYSTEM_ROUTES.iter().chain(rules).chain(STARTING);
     let rule = all.find(|rule| rule.pattern == pattern || rule.pattern == "*");
-    let Some(rule) = rule else { return Asked::Role(Role::Admin, None) };
-    let names = |role, parameter| (role, parameter_of(uri.query().unwrap_or_default(), parameter));
+    let Some(rule) = rule else { return Requirement::Role(Role::Admin, None) };
+    let query_value = |parameter| parameter_of(uri.query().unwrap_or_default(), parameter);
     match rule.of(method) {
-        Need::Open => Asked::Nothing,
-        Need::Known => Asked::Known,
-        Need::Own => Asked::Own,
-        Need::All(role) => Asked::Role(role, None),
+        Need::Open => Requirement::Open,
+        Need::Known => Requirement::AnyToken,
+        Need::Own => Requirement::ServiceAuth,
+        Need::All(role) => Requirement::Role(role, None),
         Need::Named(role) => {
             let mut name: Option<Cow<'a, [u8]>> = None;
-            fast_path::walk(pattern, uri.path(), |value| {
+            fast_path::match_path(pattern, uri.path(), |value| {
                 name.get_or_insert_with(|| Cow::from(percent_decode_str(value)));
             });
             match name {
                 Some(name) if rule.internal.iter().any(|it| it.as_bytes() == &*name) => {
-                    Asked::Internal(role, name)
+                    Requirement::Internal(role, name)
                 }
-                name => Asked::Role(role, name),
+                name => Requirement::Role(role, name),
             }
         }
-        Need::Below(role, parameter) => {
-            let (role, prefix) = names(role, parameter);
-            Asked::Role(role, prefix)
-        }
+        Need::Below(role, parameter) => Requirement::Role(role, query_value(parameter)),
         Need::Matching(role, parameter) => {
-            let (role, pattern) = names(role, parameter);
             let literal = |pattern: Cow<'a, [u8]>| {
                 let end = pattern.iter().position(|byte| matches!(byte, b'*' | b'>'));
                 Cow::from(pattern[..end.unwrap_or(pattern.len())].to_vec())
             };
-            Asked::Role(role, pattern.map(literal))
+            Requirement::Role(role, query_value(parameter).map(literal))
         }
     }
 }
 
-/// A parameter of the query, if all handlers take it for the same.
+/// Returns a query parameter as far as all handlers agree on its value.
 ///
-/// One whose name is encoded, or that is there twice, counts as absent. A plus means a space to some and
-/// itself to others: what stands before it counts.
+/// A parameter that is repeated, or whose name is percent-encoded, counts as absent. Some parsers
+/// read `+` as a space and others literally, so the value ends at the first `+`.
 fn parameter_of<'a>(query: &'a str, parameter: &str) -> Option<Cow<'a, [u8]>> {
     let mut values = query
         .split('&')

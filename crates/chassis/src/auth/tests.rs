@@ -1,3 +1,5 @@
+//! Tests of token extraction.
+
 use http::HeaderValue;
 
 use super::*;
@@ -10,7 +12,7 @@ fn check(value: &str, expected: Option<&str>) {
 }
 
 #[test]
-fn a_token_comes_as_a_bearers_or_as_the_name_of_a_key() {
+fn token_is_read_from_bearer_scheme_or_sigv4_key_id() {
     check("Bearer qt_a", Some("qt_a"));
     check("bearer  qt_a ", Some("qt_a"));
     check("qt_a", None);

@@ -7,10 +7,11 @@ use http::{HeaderName, Method, Request};
 
 use super::hosts::{AllowedHosts, host_of, is_loopback};
 use super::request::{Initiator, authority, is_from_browser, loads_script, may_be_link};
+use super::settings::Browser;
 use super::{Checked, Client, Rules, Scope};
-use crate::config::ServiceInfo;
 use crate::cors::{self, ANY, Policy, Preflight, normalize};
 use crate::problem::Problem;
+use crate::request_info::{self, RequestInfo};
 
 /// The pages of every service, in addition to the index.
 const PAGES: [&str; 7] =
@@ -29,11 +30,16 @@ pub(crate) enum Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(config: &ServiceInfo) -> Self {
-        let (settings, rules) = (&config.base.browser, &config.browser);
-        let hosts = settings.hosts.iter().chain(&rules.hosts).chain([&config.base.advertise]);
+    pub(crate) fn new(
+        service: &'static str,
+        advertise: &str,
+        settings: &Browser,
+        rules: &Rules,
+    ) -> Self {
+        let hosts =
+            settings.hosts.iter().chain(&rules.hosts).map(String::as_str).chain([advertise]);
         Self::Configured(Box::new(Access {
-            service: config.service,
+            service,
             hosts: AllowedHosts::new(hosts),
             origins: settings.origins.clone(),
             cors: Policy::new(cors::Rules {
@@ -88,7 +94,7 @@ pub(crate) struct Access {
 impl Access {
     /// Only the fast path proxies to users' applications. The router may have the same pattern.
     fn is_exempt<B>(&self, request: &Request<B>) -> bool {
-        let route = || request.extensions().get::<crate::listen::Peer>()?.route;
+        let route = || request.extensions().get::<RequestInfo>()?.route;
         self.rules.exempt_route.is_some_and(|exempt| route() == Some(exempt))
     }
 
@@ -112,7 +118,7 @@ impl Access {
             }
         }
         let host = host_of(authority(request));
-        let is_secure = crate::is_secure(request.extensions());
+        let is_secure = request_info::is_secure(request.extensions());
         if !(checked.is_some() || is_secure || self.hosts.contains(&host)) {
             return Err(self.reject_host(&host));
         }

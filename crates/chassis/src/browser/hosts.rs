@@ -10,8 +10,8 @@ pub(super) struct AllowedHosts(Vec<String>);
 
 impl AllowedHosts {
     /// Ports and empty entries are ignored.
-    pub(super) fn new<'a>(hosts: impl Iterator<Item = &'a String>) -> Self {
-        Self(hosts.map(|host| host_of(host)).filter(|host| !host.is_empty()).collect())
+    pub(super) fn new<'a>(hosts: impl Iterator<Item = &'a str>) -> Self {
+        Self(hosts.map(host_of).filter(|host| !host.is_empty()).collect())
     }
 
     /// `host` is a result of [`host_of`]. A browser needs no DNS for an IP address or for `localhost`.
@@ -36,7 +36,7 @@ pub(super) fn is_loopback(host: &str) -> bool {
     is_localhost(host) || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// RFC 6761 §6.3.
+/// Returns true for `localhost` and its subdomains (RFC 6761 §6.3).
 fn is_localhost(host: &str) -> bool {
     host.rsplit('.').next() == Some("localhost")
 }

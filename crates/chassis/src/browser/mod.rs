@@ -17,6 +17,7 @@ mod guard;
 mod hosts;
 mod request;
 mod response;
+pub(crate) mod settings;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn large_bodies_leave_a_quarter_of_the_budget_to_smaller_ones() {
+    fn large_bodies_leave_quarter_of_budget_to_smaller_ones() {
         let budget = Budget::new(4 * MIB, &Registry::default());
         let large = charge(&budget, 3 * MIB).unwrap();
         assert!(charge(&budget, MIB / 2).is_none());
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn body_larger_than_the_budget_is_admitted_alone() {
+    fn body_larger_than_budget_is_admitted_alone() {
         let budget = Budget::new(MIB, &Registry::default());
         let mut first = charge(&budget, 2 * MIB).unwrap();
         assert!(first.resize(3 * MIB).is_ok());
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiter_succeeds_after_a_release_and_fails_without_one() {
+    async fn waiter_succeeds_after_release_and_fails_without_one() {
         let budget = Budget::new(MIB, &Registry::default());
         let holder = charge(&budget, MIB);
         let mut waiter = Charge::new(budget.clone());

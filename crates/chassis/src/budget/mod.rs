@@ -15,12 +15,13 @@ mod scope;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use api::problem::Code;
 use telemetry::metrics::{Counter, Registry};
 use tokio::sync::Notify;
 
+use crate::mutex::lock;
 use crate::problem::Problem;
 
 pub use charge::Charge;
@@ -130,21 +131,22 @@ impl Budget {
         std::future::poll_fn(|cx| scope.enter(|| work.as_mut().poll(cx))).await
     }
 
-    /// Returns whether a new charge of `bytes` would currently succeed.
+    /// Returns true if a new charge of `bytes` would currently succeed.
     pub(crate) fn has_capacity(&self, bytes: u64, tier: Tier) -> bool {
         self.admits(self.used(), 0, bytes, tier)
     }
 
     /// A body that exceeds its tier by itself is admitted while little else is charged. Otherwise
     /// no retry could ever succeed.
-    fn admits(&self, used: u64, held: u64, more: u64, tier: Tier) -> bool {
+    fn admits(&self, used: u64, charged: u64, more: u64, tier: Tier) -> bool {
         let limit = self.0.limit;
-        used.saturating_add(more) <= tier.ceiling(limit) || used.saturating_sub(held) <= limit / 8
+        used.saturating_add(more) <= tier.ceiling(limit)
+            || used.saturating_sub(charged) <= limit / 8
     }
 
     /// Adds `more` bytes to a charge of `held` bytes, if its tier allows that.
-    fn acquire(&self, held: u64, more: u64, tier: Tier) -> bool {
-        let add = |used: u64| self.admits(used, held, more, tier).then(|| used + more);
+    fn acquire(&self, charged: u64, more: u64, tier: Tier) -> bool {
+        let add = |used: u64| self.admits(used, charged, more, tier).then(|| used + more);
         self.0.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
@@ -177,9 +179,4 @@ impl Budget {
              the current state";
         Problem::new(Code::Indeterminate, detail)
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Every critical section leaves the value consistent.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,7 +15,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 
-use super::{Budget, Charge, SMALL_BYTES, Scope, Tier, lock};
+use super::{Budget, Charge, SMALL_BYTES, Scope, Tier};
+use crate::mutex::lock;
 use crate::problem::Problem;
 
 /// A buffered response is sent in frames of this size, so that its progress is visible.
@@ -313,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn response_to_write_overdraws_the_budget_and_is_never_503() {
+    fn response_to_write_overdraws_budget_and_is_never_503() {
         let budget = Budget::new(2 * MIB, &Registry::default());
         let write = Effect::Write { route: 7 };
         let first = respond(&budget, Effect::None).unwrap();
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stalled_response_closes_its_connection_only_if_the_budget_is_short() {
+    async fn stalled_response_closes_connection_only_if_budget_is_short() {
         let second = Duration::from_secs(1);
         for (limit, expected) in [(MIB, true), (4 * MIB, false)] {
             let budget = Budget::new(limit, &Registry::default());

@@ -1,4 +1,4 @@
-//! Listen addresses in the forms that people write them.
+//! Parsing of listen addresses, such as `localhost:7070`, `:7070` and `7070`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_forms_name_the_cause() {
+    fn invalid_form_error_names_cause() {
         for (text, cause) in [
             ("localhost", "has no port"),
             ("[::1]", "has no port"),

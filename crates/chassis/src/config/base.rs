@@ -10,41 +10,42 @@ use serde::{Deserialize, Serialize};
 
 use super::Browser;
 
-/// Flattened into each service's settings: these are top-level keys.
+/// The shared top-level settings, which each service flattens into its own.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Base {
-    /// This node's name: in `x-quartet-node`, traces, registrations. Unique among nodes of a kind.
+    /// The node's name in `x-quartet-node`, traces and registrations. It is unique within a
+    /// service.
     pub node: String,
-    /// Where users are served.
+    /// The address of the client listener.
     pub listen: SocketAddr,
-    /// Where other nodes of the same service connect.
+    /// The address of the listener for other nodes of the same service.
     pub peer_listen: SocketAddr,
-    /// `host:port` under which others reach `listen`; empty: `listen` itself.
+    /// The `host:port` at which others reach `listen`. If empty, `listen` is used.
     pub advertise: String,
-    /// What this node fails together with, such as a rack or a data centre; empty: nothing in particular.
-    /// Brokers keep copies in different zones where there are some; gateways prefer endpoints of their own.
+    /// The node's failure domain, such as a rack or a data centre; may be empty. Brokers spread
+    /// replicas across zones, and gateways prefer endpoints in their own zone.
     pub zone: String,
-    /// Where everything durable is kept. One process at a time may use it.
+    /// The directory for all durable state. Only one process may use it at a time.
     pub data_dir: PathBuf,
     /// Allow listening beyond loopback without authentication.
     pub insecure: bool,
-    /// Worker threads; 0: one per core.
+    /// The number of worker threads, or 0 for one per core.
     pub threads: usize,
-    /// Where services register and find each other.
+    /// The coordinator for service registration and discovery.
     pub coordinator: Coordinator,
-    /// Who it is over TLS. Without the two files it speaks plain HTTP.
+    /// TLS for the client listener.
     pub tls: Tls,
-    /// Who this node is to others of its service. Without the files they speak plain HTTP with each other.
+    /// mTLS between the nodes of a service.
     pub peer_tls: PeerTls,
     /// Host names and origins that web browsers may use.
     pub browser: Browser,
-    /// What a caller may ask of this node.
+    /// Limits on connections and requests.
     pub limits: Limits,
-    /// How the node stops.
+    /// Graceful shutdown.
     pub drain: Drain,
-    /// What is written to standard error.
+    /// Logging to standard error.
     pub log: Log,
-    /// Where traces go.
+    /// Trace export.
     pub telemetry: Telemetry,
 }
 
@@ -52,29 +53,28 @@ pub struct Base {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Coordinator {
-    /// URLs such as `http://127.0.0.1:2379`; empty: run alone.
+    /// URLs such as `http://127.0.0.1:2379`. If empty, the node runs without a coordinator.
     pub endpoints: Vec<String>,
-    /// File with certificates of further authorities that endpoints on `https` may have theirs from, in
-    /// PEM; empty: those of the system only.
+    /// PEM file with CA certificates to trust for `https` endpoints, in addition to the system's.
     pub ca_file: String,
-    /// File with a token for it, if it has an `auth.tokens_file`; empty: this node shows none.
+    /// File with a bearer token, for a coordinator that has `auth.tokens_file` set.
     pub token_file: String,
-    /// Who this node is there, if authentication is on; empty: nobody.
+    /// The user name, for a coordinator with etcd authentication enabled.
     pub user: String,
-    /// File with the password of `user`; a line end at its end is not part of it.
+    /// File with the password of `user`. A trailing newline is ignored.
     pub password_file: String,
-    /// The password itself, for the variable QUARTET_COORDINATOR__PASSWORD: a file here may be
-    /// read by more people than should know it.
+    /// The password itself. Set it through `QUARTET_COORDINATOR__PASSWORD`, because configuration
+    /// files are often widely readable.
     pub password: Secret,
 }
 
-/// A text that nobody should see.
+/// A string that `Debug` masks.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);
 
 impl Secret {
-    /// The text itself: for whoever needs it, never for a log.
+    /// Returns the value, which must never be logged.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
@@ -93,13 +93,13 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Who this node is over TLS. Without the two files it speaks plain HTTP.
+/// TLS settings of the client listener. Without them it serves plain HTTP.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tls {
-    /// File with the certificate, and those between it and its authority, in PEM; empty: plain HTTP.
+    /// PEM file with the server certificate and its intermediates.
     pub certificate_file: String,
-    /// File with its private key, in PEM. Both are read again when they change.
+    /// PEM file with the private key. Both files are reloaded when they change.
     pub key_file: String,
 }
 
@@ -116,19 +116,19 @@ impl Tls {
     }
 }
 
-/// Who nodes of a service are to each other. Their URLs for peers begin with `https` then.
+/// mTLS settings for peer traffic. With them peer URLs use `https`, otherwise plain HTTP.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PeerTls {
-    /// File with this node's certificate for the host of its peer URL, and those between it and its authority,
-    /// in PEM; empty: plain HTTP. It is shown when it connects as well as when it is connected to.
+    /// PEM file with the certificate for the host of this node's peer URL, and its intermediates.
+    /// It serves as both the server and the client certificate.
     pub certificate_file: String,
-    /// File with its private key, in PEM.
+    /// PEM file with the private key.
     pub key_file: String,
-    /// File with the certificates of the authorities that peers have theirs from, in PEM. All three are read
-    /// again when they change.
+    /// PEM file with the CA certificates that sign peers' certificates. All three files are
+    /// reloaded when they change.
     pub ca_file: String,
-    /// Hosts besides those of the members whose certificates are accepted, such as that of a replica that
+    /// Hosts whose certificates are accepted in addition to the members', such as a replica that
     /// follows without being a member.
     pub also: Vec<String>,
 }
@@ -147,8 +147,8 @@ impl PeerTls {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        let named = [&self.certificate_file, &self.key_file, &self.ca_file];
-        if named.iter().all(|file| file.is_empty()) || named.iter().all(|file| !file.is_empty()) {
+        let files = [&self.certificate_file, &self.key_file, &self.ca_file];
+        if files.iter().all(|file| file.is_empty()) || files.iter().all(|file| !file.is_empty()) {
             return Ok(());
         }
         let detail = "peer_tls.certificate_file, key_file and ca_file must be set together";
@@ -156,12 +156,12 @@ impl PeerTls {
     }
 }
 
-/// Who may do what.
+/// Authentication settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Auth {
-    /// File with tokens and what each is good for, which `quartet token` writes; read again when it changes.
-    /// Empty: nobody is asked who they are.
+    /// The tokens file that `quartet token` writes, which is reloaded when it changes. If empty,
+    /// authentication is disabled.
     pub tokens_file: String,
 }
 
@@ -171,45 +171,46 @@ impl Auth {
     }
 }
 
-/// Every limit that a connection or request meets.
+/// Limits on connections and requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Largest request body.
+    /// Maximum size of a request body.
     pub max_body_bytes: u64,
     /// Budget for all request and response bodies in memory; see [`crate::budget`].
     pub max_buffered_bytes: u64,
-    /// Connections a listener holds; the next one waits in the kernel's queue.
+    /// Maximum connections per listener. Further ones wait in the kernel's accept queue.
     pub max_connections: usize,
-    /// Share of them, and of `max_waiting`, that one address may hold, up to 1; the next one is answered 429.
-    /// Behind a balancer, from which all come, take 1.
+    /// The fraction of `max_connections` and of `max_waiting` that one IP address may use before it
+    /// gets 429. Use 1 behind a load balancer.
     pub address_share: f64,
-    /// Requests in progress; the next one is answered 503 `overloaded`.
+    /// Maximum requests in flight. Further ones get 503 `overloaded`.
     pub max_in_flight: usize,
-    /// Long polls and event streams, which do not count as requests in progress; the next one is answered 503
+    /// Maximum long polls and SSE streams, which do not count as in flight. Further ones get 503
     /// `overloaded`.
     pub max_waiting: usize,
-    /// Time for a request's head to arrive.
+    /// Timeout for receiving the request line and headers.
     pub header_timeout_seconds: u64,
-    /// Longest silence inside a request body.
+    /// Idle timeout within a request body.
     pub body_timeout_seconds: u64,
     /// A connection without a request for this long is closed.
     pub idle_timeout_seconds: u64,
-    /// A request without an answer after this long is given up; callers may ask for less.
+    /// Timeout for producing a response. A client may set a shorter deadline.
     pub request_timeout_seconds: u64,
 }
 
-/// Stopping without losing a request.
+/// Graceful shutdown settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Drain {
-    /// Between failing `/readyz` and refusing connections, so that balancers notice first.
+    /// Delay between failing `/readyz` and closing the listeners, so that load balancers notice
+    /// first.
     pub delay_ms: u64,
-    /// How long requests in progress may take to finish.
+    /// Time for requests in flight to finish.
     pub timeout_seconds: u64,
 }
 
-/// Log lines.
+/// Logging settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Log {
@@ -219,18 +220,18 @@ pub struct Log {
     pub format: LogFormat,
 }
 
-/// How a log line looks.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// One line for a person.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Tracing. `OTEL_*` variables win over these.
+/// Tracing settings. `OTEL_*` variables override them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Telemetry {
@@ -238,15 +239,16 @@ pub struct Telemetry {
     pub otlp_endpoint: String,
     /// `http/protobuf`, `http/json` or `grpc`.
     pub otlp_protocol: String,
-    /// Share of new traces that are recorded, 0 to 1. A caller's decision wins.
+    /// The fraction of new traces that are sampled, from 0 to 1. A caller's decision takes
+    /// precedence.
     pub sample_ratio: f64,
     /// Include users' keys, lock names and election names in spans.
     pub record_keys: bool,
-    /// How spans of messages are tied together.
+    /// Tracing of messages.
     pub messaging: Messaging,
 }
 
-/// Spans of messages.
+/// Tracing settings for messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Messaging {
@@ -254,19 +256,19 @@ pub struct Messaging {
     pub correlation: Correlation,
 }
 
-/// How a delivery is tied to the trace of its publisher.
+/// The relation between a delivery's span and the publisher's trace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Correlation {
-    /// By a link: each keeps its own trace.
+    /// A span link between separate traces.
     #[default]
     Link,
-    /// By a link, and by a span in the publisher's trace.
+    /// A span link, and also a span in the publisher's trace.
     Parent,
 }
 
 impl Base {
-    /// The defaults of `service`, which serves users on `port` and peers on `peer_port`.
+    /// Returns the defaults of `service`, with its client port and peer port.
     #[must_use]
     pub fn new(service: &str, port: u16, peer_port: u16) -> Self {
         let loopback = |port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
@@ -309,9 +311,9 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// What one address may hold of `all`.
-    pub(crate) fn share_of(&self, all: usize) -> usize {
-        (all as f64 * self.address_share).ceil() as usize
+    /// Returns the part of `total` that one IP address may use.
+    pub(crate) fn share_of(&self, total: usize) -> usize {
+        (total as f64 * self.address_share).ceil() as usize
     }
 
     pub(crate) fn header_timeout(&self) -> Duration {

@@ -1,9 +1,9 @@
-//! What types cannot say about the shared settings.
+//! Validation of the shared settings.
 
 use super::base::Coordinator;
 use super::{Base, ConfigError, ServiceConfig};
 
-/// A node's name ends up in headers, metrics and paths.
+/// Node names appear in headers, metrics and paths.
 const MAX_NODE_LEN: usize = 64;
 const MAX_ZONE_LEN: usize = 256;
 const MAX_THREADS: u64 = 4096;
@@ -46,13 +46,14 @@ fn check_zone(base: &Base) -> Result<(), String> {
 
 fn check_listeners(base: &Base, has_tokens: bool) -> Result<(), String> {
     let (public, peer) = (("listen", base.listen), ("peer_listen", base.peer_listen));
-    for ((key, address), asks) in [(public, has_tokens), (peer, base.peer_tls.is_on())] {
-        if !asks && !base.insecure && !address.ip().is_loopback() {
-            let ask = if key == "listen" { "auth.tokens_file" } else { "peer_tls" };
+    for ((key, address), is_authenticated) in [(public, has_tokens), (peer, base.peer_tls.is_on())]
+    {
+        if !is_authenticated && !base.insecure && !address.ip().is_loopback() {
+            let remedy = if key == "listen" { "auth.tokens_file" } else { "peer_tls" };
             let port = address.port();
             return Err(format!(
                 "{key} = {address} is reachable from other machines but has no \
-                     authentication; listen on 127.0.0.1:{port}, configure {ask}, or pass \
+                     authentication; listen on 127.0.0.1:{port}, configure {remedy}, or pass \
                      --insecure"
             ));
         }
@@ -82,7 +83,7 @@ fn check_limits(base: &Base) -> Result<(), String> {
         return Err(format!("{key} must be greater than 0; this limit cannot be disabled"));
     }
     let share = limits.address_share;
-    if 0.0 < share && share <= 1.0 {
+    if share > 0.0 && share <= 1.0 {
         return Ok(());
     }
     Err(format!("limits.address_share = {share} must be greater than 0 and at most 1"))
@@ -107,8 +108,8 @@ fn check_endpoints(base: &Base) -> Result<(), String> {
                     coordinator.user and coordinator.password_file instead"
             .to_owned());
     }
-    let wrong = |url: &&String| !url.starts_with("http://") && !url.starts_with("https://");
-    match base.coordinator.endpoints.iter().find(wrong) {
+    let is_invalid = |url: &&String| !url.starts_with("http://") && !url.starts_with("https://");
+    match base.coordinator.endpoints.iter().find(is_invalid) {
         Some(url) => {
             Err(format!("coordinator.endpoints: `{url}` must start with http:// or https://"))
         }
@@ -121,8 +122,8 @@ fn check_user(coordinator: &Coordinator) -> Result<(), String> {
     if !user.is_empty() && !token_file.is_empty() {
         return Err("coordinator.user and coordinator.token_file are both set; use only one".into());
     }
-    let (in_file, in_place) = (!password_file.is_empty(), !password.reveal().is_empty());
-    match (user.is_empty(), in_file, in_place) {
+    let (in_file, inline) = (!password_file.is_empty(), !password.reveal().is_empty());
+    match (user.is_empty(), in_file, inline) {
         (true, false, false) | (false, true, false) | (false, false, true) => Ok(()),
         (true, ..) => Err("a coordinator password is set without coordinator.user".into()),
         (false, true, true) => {

@@ -1,9 +1,9 @@
-//! Whether a file of default settings says what the defaults are.
+//! Checks a default configuration file against the defaults in the code.
 
 use super::keys::Keys;
 use super::{ServiceConfig, file};
 
-/// What is missing or different, in words.
+/// Returns an error that describes the first differing value or missing key.
 pub(crate) fn check_default_file<C: ServiceConfig>(toml: &str) -> Result<(), String> {
     let defaults = C::default();
     let keys = Keys::of(&defaults);
@@ -24,7 +24,7 @@ pub(crate) fn check_default_file<C: ServiceConfig>(toml: &str) -> Result<(), Str
     missing.map_or(Ok(()), |key| Err(format!("the file does not name `{key}`")))
 }
 
-/// A line such as `# advertise = "broker:7070"`, in whatever table.
+/// Returns true if `key` appears commented out, as in `# advertise = "broker:7070"`, in any table.
 fn is_commented(toml: &str, key: &str) -> bool {
     let leaf = key.rsplit('.').next().unwrap_or(key);
     toml.lines().filter_map(|line| line.trim_start().strip_prefix('#')).any(|line| {

@@ -34,7 +34,7 @@ fn pairs(text: &str) -> Option<Value> {
     items.map(pair).collect::<Option<_>>().map(Value::Object)
 }
 
-/// How a path segment is matched against the names that a map already has.
+/// The rule for matching a path segment against the existing keys of a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Spelling {
     Exact,
@@ -54,7 +54,7 @@ pub(super) fn slot<'a>(
     }
     let child = match root {
         Value::Object(map) => {
-            let is_alias = |known: &&String| known.to_lowercase().replace('-', "_") == *name;
+            let is_alias = |existing: &&String| existing.to_lowercase().replace('-', "_") == *name;
             let may_alias = spelling == Spelling::Variable && !map.contains_key(name);
             let name = map.keys().find(is_alias).filter(|_| may_alias).unwrap_or(name).clone();
             map.entry(name).or_insert(Value::Null)

@@ -1,18 +1,18 @@
-//! What is wrong with the settings, where, and what to write instead.
+//! Configuration errors, each with its location and remedy.
 
 use std::path::PathBuf;
 
 use super::keys::Keys;
 
-/// The settings cannot be used. The text is for the person who wrote them.
+/// The settings are invalid. The message is written for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file is not there, or not readable.
+    /// The file is missing or unreadable.
     #[error("cannot read the configuration file {}", path.display())]
     Unreadable {
         /// As given with `--config`.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
@@ -21,35 +21,35 @@ pub enum ConfigError {
     Malformed {
         /// File and line.
         origin: String,
-        /// What the parser said.
+        /// The parser's message.
         message: String,
     },
     /// No setting has this name.
     #[error("{origin}: unknown setting `{key}`{}", did_you_mean(meant.as_deref(), origin))]
     Unknown {
-        /// Dotted.
+        /// The dotted key.
         key: String,
         /// File and line, variable or flag.
         origin: String,
-        /// The known key that is spelled most alike.
+        /// The most similar known key.
         meant: Option<String>,
     },
-    /// The value is of another type.
+    /// The value has the wrong type.
     #[error("{origin}: `{key}` must be {wanted}, not {text}")]
     WrongKind {
-        /// Dotted.
+        /// The dotted key.
         key: String,
         /// File and line, variable or flag.
         origin: String,
-        /// For people.
+        /// A description of the expected type.
         wanted: &'static str,
-        /// As written.
+        /// The value as written.
         text: String,
     },
     /// A table was given a value.
     #[error("{origin}: `{key}` is a table, not a value; set its keys under [{key}]")]
     NotATable {
-        /// Dotted.
+        /// The dotted key.
         key: String,
         /// File and line.
         origin: String,
@@ -57,7 +57,7 @@ pub enum ConfigError {
     /// A variable or flag names a table.
     #[error("{origin}: `{key}` is a table; set one of its keys, as in {key}.NAME")]
     NotALeaf {
-        /// Dotted.
+        /// The dotted key.
         key: String,
         /// Variable or flag.
         origin: String,
@@ -65,23 +65,23 @@ pub enum ConfigError {
     /// `--set` without `=`.
     #[error("--set {text}: expected KEY=VALUE")]
     NoAssignment {
-        /// As given.
+        /// The argument as given.
         text: String,
     },
-    /// The value is of the right type but not one that the setting takes.
+    /// The value has the right type but is invalid.
     #[error("{origin}: invalid `{key}`: {message}")]
     Rejected {
-        /// Dotted.
+        /// The dotted key.
         key: String,
         /// File and line, variable or flag.
         origin: String,
-        /// What its type said.
+        /// The deserializer's message.
         message: String,
     },
-    /// Settings that do not go together.
+    /// Validation failed, for example because settings conflict.
     #[error("{message}")]
     Invalid {
-        /// Says which, and what to do.
+        /// The offending settings and the remedy.
         message: String,
     },
 }
@@ -93,7 +93,7 @@ impl ConfigError {
     }
 }
 
-/// In the spelling of the place where the mistake was made.
+/// Formats a suggestion, as a variable name if the error is in a variable.
 fn did_you_mean(meant: Option<&str>, origin: &str) -> String {
     let Some(meant) = meant else { return "; `check-config` lists all settings".to_owned() };
     if origin.starts_with(super::sources::PREFIX) {

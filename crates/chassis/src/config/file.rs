@@ -1,4 +1,4 @@
-//! The TOML file, with the line of every key.
+//! Parses the TOML file, keeping the line number of every key.
 
 use std::ops::Range;
 use std::path::Path;
@@ -7,7 +7,7 @@ use serde_json::{Map, Number, Value};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::keys::{Found, Keys};
+use super::keys::{KeyLookup, Keys};
 use super::{ConfigError, Setting};
 use crate::text_file::read_text;
 
@@ -55,17 +55,17 @@ impl Reader<'_> {
         origin: String,
     ) -> Result<(), ConfigError> {
         match (self.keys.find(&key), value.get_ref()) {
-            (Found::Table, DeValue::Table(table)) => self.table(&key, table),
-            (Found::Table, _) => Err(ConfigError::NotATable { key, origin }),
-            (Found::Unknown, _) => Err(ConfigError::unknown(key, origin, self.keys)),
-            (Found::Leaf(kind), value) => {
+            (KeyLookup::Table, DeValue::Table(table)) => self.table(&key, table),
+            (KeyLookup::Table, _) => Err(ConfigError::NotATable { key, origin }),
+            (KeyLookup::Unknown, _) => Err(ConfigError::unknown(key, origin, self.keys)),
+            (KeyLookup::Leaf(kind), value) => {
                 let value = plain(value);
                 if !kind.fits(&value) {
                     let text = value.to_string();
                     return Err(ConfigError::WrongKind {
                         key,
                         origin,
-                        wanted: kind.wanted(),
+                        wanted: kind.description(),
                         text,
                     });
                 }
@@ -76,13 +76,13 @@ impl Reader<'_> {
     }
 }
 
-/// `file:line`, counted from one.
+/// Formats `file:line`. Lines start at 1.
 fn origin(name: &str, text: &str, span: Range<usize>) -> String {
     let before = text.get(..span.start).unwrap_or(text);
     format!("{name}:{}", before.matches('\n').count() + 1)
 }
 
-/// A TOML value as JSON. Dates become text.
+/// Converts a TOML value to JSON. Dates become strings.
 pub(super) fn plain(value: &DeValue<'_>) -> Value {
     match value {
         DeValue::String(text) => Value::from(text.as_ref()),

@@ -1,4 +1,4 @@
-//! The keys that a service knows, taken from its default settings.
+//! The schema of a service's settings, derived from its default values.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use serde_json::Value;
 
 use super::file;
 
-/// Every leaf key, dotted, with what its default looks like.
+/// Every dotted leaf key, with the type of its default value.
 #[derive(Clone, Debug)]
 pub(super) struct Keys(BTreeMap<String, Kind>);
 
-/// The form of a value. Values are never guessed: `123` for a text is the text `123`.
+/// The type of a setting. It decides how text is parsed: `123` for a string setting stays a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Bool,
@@ -23,12 +23,12 @@ pub(super) enum Kind {
     Open,
 }
 
-/// From here on (of 1) two keys count as the same one with a word left out.
-const ALIKE: f64 = 0.88;
+/// The Jaro-Winkler similarity above which a key is suggested as missing a word.
+const MIN_SIMILARITY: f64 = 0.88;
 
-/// What a dotted path means.
+/// The result of looking up a dotted path.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum KeyLookup {
     Leaf(Kind),
     Table,
     Unknown,
@@ -46,13 +46,13 @@ impl Keys {
         self.0.keys().map(String::as_str)
     }
 
-    pub(super) fn find(&self, path: &str) -> Found {
+    pub(super) fn find(&self, path: &str) -> KeyLookup {
         if let Some(kind) = self.0.get(path) {
-            return Found::Leaf(*kind);
+            return KeyLookup::Leaf(*kind);
         }
         let below = format!("{path}.");
         let is_table = self.0.keys().any(|key| key.starts_with(&below));
-        if is_table { Found::Table } else { Found::Unknown }
+        if is_table { KeyLookup::Table } else { KeyLookup::Unknown }
     }
 
     /// Splits the key of an entry into the map or list that it belongs to and the path below that.
@@ -61,11 +61,11 @@ impl Keys {
         splits.find(|(key, _)| matches!(self.0.get(*key), Some(Kind::Open | Kind::List)))
     }
 
-    /// The known key (or table) that is spelled most alike.
+    /// Returns the most similar known key or table, to suggest for a typo.
     pub(super) fn nearest(&self, path: &str) -> Option<&str> {
         // A table such as `routes` may belong in a file of its own, such as `routes_file`.
         if let Some((table, _)) = path.split_once('.')
-            && self.find(table) == Found::Unknown
+            && self.find(table) == KeyLookup::Unknown
             && let Some(key) = self.leaves().find(|key| *key == format!("{table}_file"))
         {
             return Some(key);
@@ -73,12 +73,12 @@ impl Keys {
         let tables = self.0.keys().filter_map(|key| key.rsplit_once('.').map(|(table, _)| table));
         let candidates = self.0.keys().map(String::as_str).chain(tables);
         let distance = |key: &str| {
-            // A key at the wrong level, or cut short, is as likely as a typo.
+            // A key at the wrong level, or a truncated one, is as likely as a typo.
             let leaf = key.rsplit('.').next().unwrap_or(key);
-            let wanted = path.rsplit('.').next().unwrap_or(path);
-            match leaf.strip_prefix(wanted) {
+            let name_ = path.rsplit('.').next().unwrap_or(path);
+            match leaf.strip_prefix(name_) {
                 Some("") => 1,
-                Some(_) if wanted.len() > 3 => 2,
+                Some(_) if name_.len() > 3 => 2,
                 _ => strsim::damerau_levenshtein(key, path),
             }
         };
@@ -86,10 +86,10 @@ impl Keys {
         if distance(nearest) <= (2 + path.len() / 4).min(path.len() / 2) {
             return Some(nearest);
         }
-        // Far in letters, but alike from the start: a word was left out.
-        let likeness = |key: &str| strsim::jaro_winkler(key, path);
-        let alike = candidates.max_by(|a, b| likeness(a).total_cmp(&likeness(b)))?;
-        (likeness(alike) > ALIKE).then_some(alike)
+        // A large edit distance with a similar start suggests an omitted word.
+        let similarity = |key: &str| strsim::jaro_winkler(key, path);
+        let most_similar = candidates.max_by(|a, b| similarity(a).total_cmp(&similarity(b)))?;
+        (similarity(most_similar) > MIN_SIMILARITY).then_some(most_similar)
     }
 }
 
@@ -137,7 +137,7 @@ fn parse_list(text: &str) -> Option<Value> {
 }
 
 impl Kind {
-    /// Whether a value from a file fits. Where it does not, [`Kind::wanted`] says what would.
+    /// Returns true if a value from a file has this type.
     pub(super) fn fits(self, value: &Value) -> bool {
         match (self, value) {
             (Self::Open, _)
@@ -150,7 +150,7 @@ impl Kind {
         }
     }
 
-    /// Reads a value that is text because variables and flags are.
+    /// Parses the text of a variable or flag as this type.
     pub(super) fn parse(self, text: &str) -> Option<Value> {
         match self {
             Self::Bool => match text.trim().to_lowercase().as_str() {
@@ -171,8 +171,8 @@ impl Kind {
         }
     }
 
-    /// For people.
-    pub(super) fn wanted(self) -> &'static str {
+    /// Describes the type for error messages.
+    pub(super) fn description(self) -> &'static str {
         match self {
             Self::Bool => "true or false",
             Self::Integer => "an integer",
@@ -196,16 +196,16 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_a_leaf_a_table_or_unknown() {
+    fn lookup_distinguishes_leaf_table_and_unknown() {
         let keys = keys();
-        assert_eq!(keys.find("limits.max_body_bytes"), Found::Leaf(Kind::Integer));
-        assert_eq!(keys.find("limits"), Found::Table);
-        assert_eq!(keys.find("routes"), Found::Leaf(Kind::Open));
-        assert_eq!(keys.find("limit"), Found::Unknown);
+        assert_eq!(keys.find("limits.max_body_bytes"), KeyLookup::Leaf(Kind::Integer));
+        assert_eq!(keys.find("limits"), KeyLookup::Table);
+        assert_eq!(keys.find("routes"), KeyLookup::Leaf(Kind::Open));
+        assert_eq!(keys.find("limit"), KeyLookup::Unknown);
     }
 
     #[test]
-    fn a_typo_and_a_wrong_level_find_the_key_that_was_meant() {
+    fn typo_or_wrong_level_suggests_intended_key() {
         let keys = keys();
         assert_eq!(keys.nearest("limits.max_body_byte"), Some("limits.max_body_bytes"));
         assert_eq!(keys.nearest("max_body_bytes"), Some("limits.max_body_bytes"));
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn text_becomes_what_the_key_wants_and_nothing_else() {
+    fn text_is_parsed_only_as_type_of_its_key() {
         assert_eq!(Kind::Text.parse("123"), Some(json!("123")));
         assert_eq!(Kind::Integer.parse("123"), Some(json!(123)));
         assert_eq!(Kind::Integer.parse("1e3"), None);

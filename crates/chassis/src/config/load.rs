@@ -1,4 +1,4 @@
-//! The layers, one over the other.
+//! Merges the configuration sources in order of precedence.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use config::builder::DefaultState;
 use config::{Config, ConfigBuilder, ConfigError as Rejected, Map, Source, Value, ValueKind};
 use serde::de::DeserializeOwned;
 
-use super::keys::{Found, Keys, Kind};
+use super::keys::{KeyLookup, Keys, Kind};
 use super::sources::{self, Override};
 use super::{ConfigError, Setting, address, check, entry, file};
 use crate::config::ServiceConfig;
@@ -16,7 +16,7 @@ use crate::extract::readable;
 /// The origin of a setting that has its default value.
 const DEFAULT_ORIGIN: &str = "default";
 
-/// Where settings come from, besides the defaults; later ones win.
+/// The sources of settings other than the defaults. Later fields take precedence.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sources {
     pub(crate) file: Option<PathBuf>,
@@ -27,7 +27,7 @@ pub(crate) struct Sources {
     pub(crate) assignments: Vec<String>,
 }
 
-/// Checked settings, with where each of them comes from.
+/// Validated settings, with the origin of each value.
 #[derive(Clone, Debug)]
 pub(crate) struct Loaded<C> {
     pub(crate) config: C,
@@ -103,13 +103,13 @@ impl Layers {
         }
         let Override { key, text, origin, .. } = given;
         let kind = match self.keys.find(&key) {
-            Found::Leaf(kind) => kind,
-            Found::Table => return Err(ConfigError::NotALeaf { key, origin }),
-            Found::Unknown => return Err(ConfigError::unknown(key, origin, &self.keys)),
+            KeyLookup::Leaf(kind) => kind,
+            KeyLookup::Table => return Err(ConfigError::NotALeaf { key, origin }),
+            KeyLookup::Unknown => return Err(ConfigError::unknown(key, origin, &self.keys)),
         };
         let Some(value) = kind.parse(&text) else {
             let text = format!("`{text}`");
-            return Err(ConfigError::WrongKind { key, origin, wanted: kind.wanted(), text });
+            return Err(ConfigError::WrongKind { key, origin, wanted: kind.description(), text });
         };
         let setting = Setting { key, value, origin };
         if kind != Kind::Open {
@@ -150,7 +150,8 @@ impl Layers {
         Ok(readings.swap_remove(fitting.unwrap_or(0)))
     }
 
-    /// Other errors, such as a missing field, may still be resolved by a later setting.
+    /// Checks only for a type error. A later setting may still resolve others, such as a missing
+    /// field.
     fn has_right_type(&self, setting: &Setting) -> bool {
         self.rejection_of(setting).is_none_or(|error| !error.to_string().contains("invalid type"))
     }
@@ -212,7 +213,7 @@ fn build(settings: &[Setting]) -> Result<Config, Rejected> {
     settings.iter().fold(Config::builder(), add).build()
 }
 
-/// The sentence without the library's own words about origin and key.
+/// Returns the error message without the origin and key that the `config` crate adds.
 fn innermost(error: &Rejected) -> String {
     match error {
         Rejected::At { error, .. } => innermost(error),

@@ -1,16 +1,16 @@
 //! Configuration: defaults < TOML file < `QUARTET_*` variables < flags.
 //!
-//! A service's settings are one struct that flattens [`Base`] and explains and defaults every field
-//! of its own, so an empty file is a working node. Its default value is also the list of known
-//! keys: `deny_unknown_fields` does not work with flattened structs.
+//! A service's settings are one struct that flattens [`Base`] and has a default for every field, so
+//! an empty file is valid. The default value also defines the known keys, because
+//! `deny_unknown_fields` does not work with flattened structs.
 //!
-//! **Invariant:** an unknown key in a file or flag is an error. An unknown `QUARTET_*` variable is a
-//! warning, because other programs share the environment.
-//! **Invariant:** a value is read as what its key wants; nothing is guessed from how it looks.
+//! **Invariant:** an unknown key in a file or flag is an error. An unknown `QUARTET_*` variable is
+//! a warning, because other programs share the environment.
+//!
+//! **Invariant:** a value is parsed as the type of its key. Types are never inferred from the text.
 
 mod address;
 mod base;
-mod browser;
 mod check;
 mod default_file;
 mod duration;
@@ -31,7 +31,6 @@ pub use base::{
     Auth, Base, Coordinator, Correlation, Drain, Limits, Log, LogFormat, Messaging, PeerTls,
     Secret, Telemetry, Tls,
 };
-pub use browser::Browser;
 pub(crate) use default_file::check_default_file;
 pub use duration::{milliseconds, seconds};
 pub use error::ConfigError;
@@ -42,7 +41,8 @@ pub(crate) use load::{Loaded, Sources, load, variable_warnings};
 pub(crate) use show::show;
 
 use crate::auth::Rule;
-use crate::context::StartError;
+pub use crate::browser::settings::Browser;
+use crate::start_error::StartError;
 
 /// A service's settings.
 pub trait ServiceConfig:
@@ -51,14 +51,14 @@ pub trait ServiceConfig:
     /// `coordinator`, `broker`, `replica` or `gateway`.
     const SERVICE: &'static str;
 
-    /// What `--help` says about this service besides, if anything.
+    /// Additional text for `--help`.
     const HELP: &'static str = "";
 
-    /// A line for the log once it serves, for those who wait for one.
+    /// A message to log when the service is ready, for tools that wait for it.
     const READY: &'static str = "";
 
-    /// Under load, requests that are ready together are all read before any is written for. It pays where
-    /// sockets take most of the time: see [`crate::join_burst`].
+    /// Enables write batching, which helps a service that spends most of its time in socket calls.
+    /// See [`crate::join_burst`].
     const WRITES_IN_BURSTS: bool = false;
 
     /// The service needs `peer_listen` and a writable `data_dir` to start.
@@ -67,7 +67,7 @@ pub trait ServiceConfig:
     /// The service has the top-level setting `force_new_cluster`, which `--force-new-cluster` sets.
     const FORCE_NEW_CLUSTER: bool = false;
 
-    /// Subcommands that the service handles before it calls [`crate::run_given`]. They are listed in
+    /// Subcommands that the service handles before it calls [`crate::run_with_args`]. They are listed in
     /// `--help`, the man page and the shell completions.
     #[must_use]
     fn subcommands() -> Vec<clap::Command> {
@@ -77,12 +77,12 @@ pub trait ServiceConfig:
     /// The settings that all services share.
     fn base(&self) -> &Base;
 
-    /// Who may do what on `listen`.
+    /// The authentication settings of the client listener.
     fn auth(&self) -> Auth {
         Auth::default()
     }
 
-    /// What each of its paths needs, once callers are asked who they are.
+    /// The authorization rules, which apply if authentication is enabled.
     const RULES: &'static [Rule] = &[];
 
     /// The service's additions to the `[browser]` settings.
@@ -90,7 +90,7 @@ pub trait ServiceConfig:
         crate::browser::Rules::default()
     }
 
-    /// What is registered in the coordinator besides the address, such as a node's role.
+    /// Metadata for the node's registration in the coordinator, such as its role.
     fn meta(&self) -> std::collections::BTreeMap<String, String> {
         std::collections::BTreeMap::new()
     }
@@ -100,7 +100,7 @@ pub trait ServiceConfig:
         self.base().ineffective_without_coordinator(&["coordinator"])
     }
 
-    /// What types cannot say. The error names the key and what to write instead.
+    /// Checks the constraints that types cannot express. The error names the key and the remedy.
     fn validate(&self) -> Result<(), String> {
         Ok(())
     }
@@ -121,7 +121,7 @@ pub(crate) struct Setting {
     pub(crate) origin: String,
 }
 
-/// Reads settings from TOML text as a file would be read, for tests of a service's own settings.
+/// Parses and validates settings from TOML text, for tests.
 pub fn parse<C: ServiceConfig>(toml: &str) -> Result<C, ConfigError> {
     load::from_text(toml)
 }

@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use super::Setting;
 
-/// Parts of a key whose value nobody should see.
+/// The value of a key that contains one of these words is masked.
 const SECRET_WORDS: [&str; 4] = ["secret", "token", "password", "private_key"];
 
-/// TOML with dotted keys, the origin of each value behind it, secrets masked.
+/// Formats the settings as TOML with dotted keys, with origins as comments and secrets masked.
 pub(crate) fn show(settings: &[Setting]) -> String {
     let lines: Vec<_> = settings.iter().map(|setting| (line(setting), &setting.origin)).collect();
     let width = lines.iter().map(|(line, _)| line.chars().count()).max().unwrap_or(0).min(64);
@@ -21,7 +21,7 @@ pub(crate) fn show(settings: &[Setting]) -> String {
 }
 
 fn line(Setting { key, value, .. }: &Setting) -> String {
-    // Where a secret lies is none.
+    // The path of a secret's file is not secret.
     let is_secret = SECRET_WORDS.iter().any(|word| key.contains(word)) && !key.ends_with("_file");
     match value {
         Value::Null => format!("# {key} is not set"),
@@ -33,7 +33,7 @@ fn line(Setting { key, value, .. }: &Setting) -> String {
     }
 }
 
-/// JSON's forms are TOML's, except for tables.
+/// Formats a value as TOML, whose syntax differs from JSON only for tables.
 fn toml(value: &Value) -> String {
     match value {
         Value::Object(table) => {

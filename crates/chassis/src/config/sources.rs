@@ -2,7 +2,7 @@
 
 use super::ConfigError;
 use super::entry::Spelling;
-use super::keys::{Found, Keys};
+use super::keys::{KeyLookup, Keys};
 
 /// The prefix of all Quartet environment variables.
 pub(super) const PREFIX: &str = "QUARTET_";
@@ -48,18 +48,18 @@ impl Override {
 /// The variables that name a setting: `QUARTET_LIMITS__MAX_BODY_BYTES` sets
 /// `limits.max_body_bytes`. A map or list comes before its entries, and list entries are in order.
 pub(super) fn variables(environment: &[(String, String)], keys: &Keys) -> Vec<Override> {
-    let mut known: Vec<_> = candidates(environment).filter(|it| is_setting(it, keys)).collect();
-    known.sort_by_cached_key(|variable| {
+    let mut existing: Vec<_> = candidates(environment).filter(|it| is_setting(it, keys)).collect();
+    existing.sort_by_cached_key(|variable| {
         variable.key.split('.').map(|name| (name.len(), name.to_owned())).collect::<Vec<_>>()
     });
-    known
+    existing
 }
 
 /// One warning for each `QUARTET_*` variable that names no setting. Values are never shown.
 pub(super) fn warnings(environment: &[(String, String)], keys: &Keys) -> Vec<String> {
     let unknown = candidates(environment).filter(|it| !is_setting(it, keys));
     let warning = |Override { key, origin, .. }| match keys.find(&key) {
-        Found::Table => ConfigError::NotALeaf { key, origin }.to_string(),
+        KeyLookup::Table => ConfigError::NotALeaf { key, origin }.to_string(),
         _ => ConfigError::unknown(key, origin, keys).to_string(),
     };
     unknown.filter(|variable| !is_service_link(variable)).map(warning).collect()
@@ -76,7 +76,7 @@ fn candidates(environment: &[(String, String)]) -> impl Iterator<Item = Override
 }
 
 fn is_setting(variable: &Override, keys: &Keys) -> bool {
-    matches!(keys.find(&variable.key), Found::Leaf(_))
+    matches!(keys.find(&variable.key), KeyLookup::Leaf(_))
         || keys.collection_of(&variable.key).is_some()
 }
 

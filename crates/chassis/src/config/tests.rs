@@ -1,4 +1,4 @@
-//! Precedence, typos and types, over a service's settings with everything that settings can have.
+//! Tests of precedence, typos and types, on a configuration with every kind of setting.
 
 use std::collections::BTreeMap;
 
@@ -95,17 +95,17 @@ fn file_fails(toml: &str, texts: &[&str]) {
 }
 
 #[test]
-fn an_empty_file_is_the_default() {
+fn empty_file_yields_defaults() {
     assert_eq!(parse::<Config>("").unwrap(), Config::default());
 }
 
 #[test]
-fn the_defaults_of_a_service_pass_its_own_check() {
+fn defaults_pass_validation() {
     assert_eq!(load::<Config>(Sources::default()).unwrap().config, Config::default());
 }
 
 #[test]
-fn a_later_layer_wins_key_by_key() {
+fn later_source_overrides_key_by_key() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("trial.toml");
     std::fs::write(&file, "topic = 'a'\nnode = 'n1'\n[retry]\ninitial_ms = 1\n").unwrap();
@@ -131,7 +131,7 @@ fn a_later_layer_wins_key_by_key() {
 }
 
 #[test]
-fn a_password_is_not_shown_and_belongs_to_a_user() {
+fn password_is_masked_and_requires_user() {
     let sources = variables(&[
         ("QUARTET_COORDINATOR__USER", "trial"),
         ("QUARTET_COORDINATOR__PASSWORD", "hunter2"),
@@ -159,7 +159,7 @@ fn a_password_is_not_shown_and_belongs_to_a_user() {
 }
 
 #[test]
-fn a_typo_names_its_place_and_the_key_it_meant() {
+fn typo_error_names_origin_and_suggests_key() {
     file_fails("\nmax_deliverys = 5", &["toml:2", "did you mean `max_deliveries`?"]);
     file_fails("[limits]\nmax_body = 5", &["toml:2", "`limits.max_body_bytes`"]);
     file_fails("[limit]\nx = 5", &["toml:1", "did you mean `limits`?"]);
@@ -168,7 +168,7 @@ fn a_typo_names_its_place_and_the_key_it_meant() {
 }
 
 #[test]
-fn a_text_that_looks_like_a_number_stays_a_text() {
+fn numeric_text_for_string_setting_stays_string() {
     let config = load::<Config>(variables(&[("QUARTET_TOPIC", "123")])).unwrap().config;
     assert_eq!(config.topic, "123");
     let config = load::<Config>(variables(&[("QUARTET_SIGNING_SECRET", "1e9")])).unwrap().config;
@@ -176,7 +176,7 @@ fn a_text_that_looks_like_a_number_stays_a_text() {
 }
 
 #[test]
-fn a_value_of_another_type_says_which_key_and_which_type() {
+fn wrong_type_error_names_key_and_type() {
     file_fails("max_deliveries = 'five'", &["toml:1", "`max_deliveries`", "an integer"]);
     file_fails("limits = 5", &["`limits` is a table"]);
     fails(variables(&[("QUARTET_INSECURE", "yes")]), &["QUARTET_INSECURE", "true or false"]);
@@ -187,7 +187,7 @@ fn a_value_of_another_type_says_which_key_and_which_type() {
 }
 
 #[test]
-fn lists_and_free_tables_can_be_set_from_everywhere() {
+fn lists_and_maps_are_set_from_variables_and_files() {
     let endpoints = ("QUARTET_COORDINATOR__ENDPOINTS", "http://a:1, http://b:1");
     let labels = ("QUARTET_LABELS", r#"{"zone":"a"}"#);
     let config = load::<Config>(variables(&[endpoints, labels])).unwrap().config;
@@ -198,7 +198,7 @@ fn lists_and_free_tables_can_be_set_from_everywhere() {
 }
 
 #[test]
-fn an_empty_variable_and_the_variables_of_others_set_nothing() {
+fn empty_and_unrelated_variables_set_nothing() {
     let none = [
         ("QUARTET_NODE", ""),
         ("QUARTET_SIM_SEED", "7"),
@@ -209,14 +209,14 @@ fn an_empty_variable_and_the_variables_of_others_set_nothing() {
 }
 
 #[test]
-fn listening_beyond_this_machine_must_be_asked_for() {
+fn non_loopback_listener_without_auth_requires_insecure() {
     file_fails("listen = '0.0.0.0:7070'", &["listen = 0.0.0.0:7070", "--insecure"]);
     let config = parse::<Config>("listen = '0.0.0.0:7070'\ninsecure = true").unwrap();
     assert!(config.base.insecure);
 }
 
 #[test]
-fn what_types_cannot_say_is_checked() {
+fn invalid_values_fail_validation() {
     file_fails("max_deliveries = 0", &["allow at least one"]);
     file_fails("limits.max_in_flight = 0", &["limits.max_in_flight"]);
     file_fails("node = 'a b'", &["node"]);
@@ -236,7 +236,7 @@ fn secrets_are_not_shown() {
 }
 
 #[test]
-fn a_file_of_defaults_names_every_key_with_its_default() {
+fn default_file_must_list_every_key_with_its_default() {
     let settings = load::<Config>(Sources::default()).unwrap().effective;
     let complete = show(&settings).replace("# signing_secret is not set", "# signing_secret = ''");
     check_default_file::<Config>(&complete).unwrap();
@@ -254,7 +254,7 @@ fn assignments(assignments: &[&str]) -> Sources {
 }
 
 #[test]
-fn unknown_variable_is_a_warning_with_a_suggestion() {
+fn unknown_variable_warns_with_suggestion() {
     let sources = variables(&[
         // One underscore where two belong is the usual mistake.
         ("QUARTET_LIMITS_MAX_BODY_BYTES", "5"),
@@ -317,7 +317,7 @@ fn invalid_entry_names_its_key() {
 }
 
 #[test]
-fn listen_address_is_resolved_before_the_authentication_guard() {
+fn listen_address_is_resolved_before_authentication_check() {
     let config = parse::<Config>("listen = 'localhost:1'\npeer_listen = 'localhost:2'").unwrap();
     assert_eq!(config.base.peer_listen.to_string(), "127.0.0.1:2");
     fails(variables(&[("QUARTET_LISTEN", ":1")]), &["listen = 0.0.0.0:1", "--insecure"]);

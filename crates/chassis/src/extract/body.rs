@@ -1,6 +1,7 @@
-//! The raw body, as it came.
+//! Extractors for the raw request body, and the errors of reading it.
 
 use std::error::Error;
+use std::time::Duration;
 
 use api::problem::Code;
 use axum::extract::{FromRequest, Request};
@@ -9,10 +10,9 @@ use http::HeaderMap;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 
-use crate::layers::body::{BodyError, MaxBody};
 use crate::problem::Problem;
 
-/// All bytes of the body. Opaque: not parsed, not re-encoded.
+/// The complete request body, unparsed.
 #[derive(Clone, Debug)]
 pub struct Body(pub Bytes);
 
@@ -39,17 +39,17 @@ impl<S: Send + Sync> FromRequest<S> for Body {
     }
 }
 
-/// The headers and all bytes of the body, taken out of the request. Extracting a `HeaderMap` beside
-/// a [`Body`] copies every header.
+/// The headers and the complete body, moved out of the request. Extracting a `HeaderMap` next to a
+/// [`Body`] would copy every header.
 #[derive(Clone, Debug)]
-pub struct Whole {
-    /// As they came.
+pub struct HeadersAndBody {
+    /// The request headers.
     pub headers: HeaderMap,
-    /// Opaque: not parsed, not re-encoded.
+    /// The body, unparsed.
     pub body: Bytes,
 }
 
-impl<S: Send + Sync> FromRequest<S> for Whole {
+impl<S: Send + Sync> FromRequest<S> for HeadersAndBody {
     type Rejection = Problem;
 
     async fn from_request(mut request: Request, _state: &S) -> Result<Self, Problem> {
@@ -59,7 +59,7 @@ impl<S: Send + Sync> FromRequest<S> for Whole {
     }
 }
 
-/// Reads a body to its end. The layers have bounded it.
+/// Reads a body to its end. The middleware enforces the size limit.
 pub(crate) fn read(request: Request) -> impl Future<Output = Result<Bytes, Problem>> {
     read_body(request.into_body(), u64::MAX)
 }
@@ -73,7 +73,7 @@ pub(crate) async fn read_body(
         true => Err(too_large(MaxBody(max_bytes))),
         false => Ok(()),
     };
-    // Most bodies are one piece, which is taken as it is.
+    // Most bodies arrive in one frame, which needs no copy.
     let first = match body.frame().await {
         Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
         Some(Err(error)) => return Err(unreadable(&error)),
@@ -83,16 +83,40 @@ pub(crate) async fn read_body(
     if body.is_end_stream() {
         return Ok(first);
     }
-    let mut whole = BytesMut::from(first);
+    let mut buffer = BytesMut::from(first);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| unreadable(&error))?;
-        whole.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
-        check(whole.len())?;
+        buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+        check(buffer.len())?;
     }
-    Ok(whole.freeze())
+    Ok(buffer.freeze())
 }
 
-/// What to tell a caller whose body could not be read: for services that stream it themselves.
+/// The maximum size of a request body in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MaxBody(pub(crate) u64);
+
+/// An error while reading a request body.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BodyError {
+    #[error("the request body exceeds the limit of {} bytes", max.0)]
+    TooLarge { max: MaxBody },
+    #[error("received no request body data for {} s (`limits.body_timeout_seconds`)", after.as_secs())]
+    Stalled { after: Duration },
+    #[error("the connection failed while the request body was being read")]
+    Broken(#[source] Box<dyn Error + Send + Sync>),
+    /// The budget is exhausted, or the body cannot be decoded.
+    #[error("{0}")]
+    Rejected(Problem),
+}
+
+impl BodyError {
+    pub(crate) fn rejected(problem: Problem) -> axum::Error {
+        axum::Error::new(Self::Rejected(problem))
+    }
+}
+
+/// Converts a body read error to a problem, for handlers that stream the body themselves.
 pub fn unreadable(error: &(dyn Error + 'static)) -> Problem {
     match body_error(error) {
         Some(BodyError::TooLarge { max }) => too_large(*max),
@@ -104,7 +128,7 @@ pub fn unreadable(error: &(dyn Error + 'static)) -> Problem {
     }
 }
 
-/// The layers' error, below whatever wrapped it on the way.
+/// Finds the middleware's error in a chain of sources.
 fn body_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a BodyError> {
     let mut next = Some(error);
     while let Some(error) = next {
@@ -116,7 +140,7 @@ fn body_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a BodyError> {
     None
 }
 
-/// The answer to a body beyond the limit.
+/// Creates the 413 for a body that exceeds the limit.
 pub(crate) fn too_large(max: MaxBody) -> Problem {
     let MaxBody(max) = max;
     let detail = format!(

@@ -5,6 +5,7 @@ use serde::de::DeserializeOwned;
 use serde_json::error::Category;
 
 use crate::problem::Problem;
+use crate::text_file::strip_bom;
 
 /// Serde quotes the offending value, which can be as long as the body.
 const MAX_CAUSE_CHARS: usize = 400;
@@ -27,12 +28,6 @@ const PLAIN_TERMS: [(&str, &str); 14] = [
     ("invalid digit found in string", "expected a non-negative integer"),
     ("invalid float literal", "expected a number"),
 ];
-
-/// Returns `bytes` without a leading UTF-8 byte order mark.
-#[must_use]
-pub fn strip_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes)
-}
 
 /// Decodes one JSON document, skipping a UTF-8 byte order mark.
 ///

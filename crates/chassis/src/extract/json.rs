@@ -1,4 +1,4 @@
-//! JSON in and out.
+//! JSON request and response bodies.
 
 use api::problem::Code;
 use axum::body::Body;
@@ -10,9 +10,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use super::decode::{decode_fragment, decode_json, strip_bom};
+use super::decode::{decode_fragment, decode_json};
 use super::read;
 use crate::problem::Problem;
+use crate::text_file::strip_bom;
 
 const APPLICATION_JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -74,7 +75,7 @@ impl<T: Serialize> IntoResponse for Json<T> {
     }
 }
 
-/// A JSON document that is encoded already.
+/// A response body that is already encoded as JSON.
 #[derive(Clone, Debug)]
 pub struct JsonBytes(pub Bytes);
 
@@ -90,7 +91,7 @@ fn document(text: impl Into<Body>) -> Response {
     response
 }
 
-/// An absent body, as from `curl -X POST`, is the default of its type.
+/// An empty body, as from `curl -X POST`, yields `None`.
 impl<T: DeserializeOwned + Default, S: Send + Sync> axum::extract::OptionalFromRequest<S>
     for Json<T>
 {
@@ -108,8 +109,8 @@ impl<T: DeserializeOwned + Default, S: Send + Sync> axum::extract::OptionalFromR
     }
 }
 
-/// JSON by its name, or no name, or the one that `curl -d` gives to everything. The last is what a
-/// web page may send across origins without asking, so it is refused from browsers.
+/// Accepts a JSON media type, no `Content-Type`, or the form type that `curl -d` sends by default.
+/// Browsers may not use the last one, because a page can send it cross-origin without a preflight.
 pub(super) fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
     let Some(value) = headers.get(header::CONTENT_TYPE) else { return Ok(()) };
     let essence = value.to_str().ok().and_then(|text| text.split(';').next()).unwrap_or_default();
@@ -126,7 +127,7 @@ pub(super) fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
     Err(Problem::new(Code::UnsupportedMediaType, detail))
 }
 
-/// Every request of ours is an object. Serde would take an array as its fields, in order.
+/// Rejects an array, which serde would accept as the fields of a struct in order.
 fn check_object(body: &[u8]) -> Result<(), Problem> {
     match strip_bom(body).iter().find(|byte| !byte.is_ascii_whitespace()) {
         Some(b'[') => {
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_taken_under_the_names_that_tools_give_it() {
+    fn content_types_sent_by_common_tools_are_accepted() {
         check(&[], true);
         check(&[("content-type", "application/json; charset=utf-8")], true);
         check(&[("content-type", "application/cloudevents+json")], true);
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_have_names() {
+    fn array_in_place_of_object_is_rejected() {
         assert!(check_object(b" [1, 2]").is_err());
         assert!(check_object(b"\xEF\xBB\xBF[1, 2]").is_err());
         assert!(check_object(b" {}").is_ok());

@@ -1,7 +1,6 @@
-//! Extractors like axum's, except that they reject with a [`Problem`].
+//! Extractors like axum's, except that they reject with a [`Problem`](crate::problem::Problem).
 //!
-//! A handler that uses them answers `application/problem+json` for every malformed input without
-//! a line of its own.
+//! A handler that uses them responds to all malformed input with `application/problem+json`.
 
 mod body;
 mod decode;
@@ -9,11 +8,16 @@ mod json;
 mod merge_patch;
 mod params;
 
-pub use body::{Body, Whole, unreadable};
-pub use decode::{decode_json, strip_bom};
+pub use crate::text_file::strip_bom;
+pub use body::{Body, HeadersAndBody, unreadable};
+pub use decode::decode_json;
 pub use json::{Json, JsonBytes, OneOrMany};
 pub use merge_patch::MergePatch;
 pub use params::{Path, Query};
 
-pub(crate) use body::{read, read_body, too_large};
+pub(crate) use body::{BodyError, MaxBody, read, read_body, too_large};
 pub(crate) use decode::readable;
+
+/// The former name of [`HeadersAndBody`].
+#[deprecated(note = "use `HeadersAndBody`")]
+pub type Whole = HeadersAndBody;

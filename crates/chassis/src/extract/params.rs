@@ -11,8 +11,8 @@ use serde::de::value::{self, SeqDeserializer, StrDeserializer};
 
 use super::decode::readable;
 use crate::fast_path;
-use crate::listen::Peer;
 use crate::problem::Problem;
+use crate::request_info::{RequestInfo, route};
 
 /// The path's parameters, percent-decoded and checked by `T`.
 #[derive(Clone, Copy, Debug)]
@@ -22,12 +22,12 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T>
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
-        if let Some(Peer { route: Some(pattern), .. }) = parts.extensions.get() {
+        if let Some(RequestInfo { route: Some(pattern), .. }) = parts.extensions.get() {
             return captured(pattern, parts.uri.path()).map(Self);
         }
         match extract::Path::<T>::from_request_parts(parts, state).await {
             Ok(extract::Path(value)) => Ok(Self(value)),
-            // A route that does not bind what its handler asks for: ours, not the caller's.
+            // The route does not bind the handler's parameters, which is a server bug.
             Err(error @ PathRejection::MissingPathParams(_)) => Err(Problem::internal(&error)),
             Err(error) if error.status().is_server_error() => Err(Problem::internal(&error)),
             Err(error) => Err(rejected(&error, parts)),
@@ -35,10 +35,10 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T>
     }
 }
 
-/// The parameters of a path that no router has seen.
+/// Extracts the path parameters of a fast-path request.
 fn captured<T: DeserializeOwned>(pattern: &str, path: &str) -> Result<T, Problem> {
     let mut values = Vec::with_capacity(2);
-    fast_path::walk(pattern, path, |value| values.push(value));
+    fast_path::match_path(pattern, path, |value| values.push(value));
     let mut consumed = 0;
     let value = match values[..] {
         [value] => T::deserialize(StrDeserializer::<value::Error>::new(value)),
@@ -62,7 +62,7 @@ fn rejected(rejection: &PathRejection, parts: &Parts) -> Problem {
     let PathRejection::FailedToDeserializePathParams(error) = rejection else {
         return Problem::new(Code::InvalidRequest, rejection.body_text());
     };
-    let pattern = crate::route(&parts.extensions).unwrap_or_default();
+    let pattern = route(&parts.extensions).unwrap_or_default();
     let names: Vec<_> = names(pattern).collect();
     let mismatch = |value: &str, expected: &str| format!("got `{value}`, expected {expected}");
     let (name, cause) = match error.kind() {
@@ -82,7 +82,7 @@ fn rejected(rejection: &PathRejection, parts: &Parts) -> Problem {
     // A validating type reports only a message, which usually quotes the offending value.
     let quoting = || {
         let mut values = Vec::new();
-        fast_path::walk(pattern, parts.uri.path(), |value| values.push(value));
+        fast_path::match_path(pattern, parts.uri.path(), |value| values.push(value));
         let is_quoted = |value: &&str| {
             let value = percent_decode_str(value).decode_utf8_lossy();
             cause.contains(&format!("`{value}`")) || cause.contains(&format!("{value:?}"))

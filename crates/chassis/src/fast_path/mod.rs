@@ -1,15 +1,15 @@
 //! The fast path, which serves hot routes without axum's router.
 //!
 //! The router stores a request's path parameters in its extensions and boxes every layer of every route.
-//! A [`Front`] compares a few patterns and calls the handler directly, through the same middleware.
+//! A [`FastPath`] compares a few patterns and calls the handler directly, through the same middleware.
 //! "Router bypass" in `docs/benchmarks.md` has the measurement that justifies it.
 //!
-//! **Invariant:** the router would serve a [`Front::route`] in the same way, so the fast path may leave any
+//! **Invariant:** the router would serve a [`FastPath::route`] in the same way, so the fast path may leave any
 //! request to it, and does so with percent-encoded paths. A [`RouteTable`](crate::RouteTable) ensures this
 //! by building both from one registration. A proxy may also claim requests by their host, which the router
-//! does not match on ([`Front::requests`]).
+//! does not match on ([`FastPath::requests`]).
 
-pub(crate) mod route_table;
+mod route_table;
 
 use std::fmt;
 use std::net::IpAddr;
@@ -22,14 +22,15 @@ use futures_util::future::BoxFuture;
 use http::Method;
 
 use crate::access_log::AccessLog;
+pub use route_table::RouteTable;
 
-/// An answer in the making.
-pub type Answering = BoxFuture<'static, Response>;
+/// The boxed future of a handler.
+pub type ResponseFuture = BoxFuture<'static, Response>;
 
-/// See the module. Clones share everything.
+/// The routes that bypass the router, and the hooks that a proxy needs. Clones share the handlers.
 #[derive(Clone, Default)]
-pub struct Front {
-    ways: Vec<Way>,
+pub struct FastPath {
+    pub(crate) routes: Vec<FastRoute>,
     pub(crate) access_log: Option<Arc<dyn AccessLog>>,
     pub(crate) trusted_proxies: Option<TrustedProxies>,
 }
@@ -44,57 +45,57 @@ impl fmt::Debug for TrustedProxies {
     }
 }
 
-/// One thing that a [`Front`] takes.
+/// One route of a [`FastPath`].
 #[derive(Clone)]
-pub(crate) struct Way {
-    takes: Takes,
-    answer: Arc<dyn Fn(Request) -> Answering + Send + Sync>,
+pub(crate) struct FastRoute {
+    matcher: Matcher,
+    handler: Arc<dyn Fn(Request) -> ResponseFuture + Send + Sync>,
 }
 
-/// Under which pattern metrics, traces and rules know a request; none: it is not taken.
-type Pattern = dyn Fn(&Request) -> Option<&'static str> + Send + Sync;
+/// Returns the route pattern for metrics, traces and authorization, or `None` to decline a request.
+type ProxyMatcher = dyn Fn(&Request) -> Option<&'static str> + Send + Sync;
 
 #[derive(Clone)]
-enum Takes {
-    One {
+enum Matcher {
+    Route {
         method: &'static Method,
         pattern: &'static str,
-        /// What every path of this pattern ends with: most others do not.
-        end: &'static str,
+        /// The pattern's literal suffix, which rules out most other paths cheaply.
+        suffix: &'static str,
     },
-    Many(Arc<Pattern>),
+    Proxy(Arc<ProxyMatcher>),
 }
 
-impl Front {
-    /// Answers requests of this method, to paths of this pattern.
+impl FastPath {
+    /// Adds a route for a method and a path pattern.
     #[must_use]
     pub fn route(
         self,
         method: &'static Method,
         pattern: &'static str,
-        answer: impl Fn(Request) -> Answering + Send + Sync + 'static,
+        handler: impl Fn(Request) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
-        let end = pattern.rsplit('}').next().unwrap_or_default();
-        self.with(Takes::One { method, pattern, end }, answer)
+        let suffix = pattern.rsplit('}').next().unwrap_or_default();
+        self.with(Matcher::Route { method, pattern, suffix }, handler)
     }
 
-    /// Passes on every request of which `pattern` says under which pattern metrics, traces and rules of
-    /// `auth` know it, for as long as that takes.
+    /// Adds a proxy route for every request for which `pattern` returns a route pattern. Metrics,
+    /// traces and authorization rules use that pattern. The request timeout does not apply.
     #[must_use]
     pub fn requests(
         self,
         pattern: impl Fn(&Request) -> Option<&'static str> + Send + Sync + 'static,
-        answer: impl Fn(Request) -> Answering + Send + Sync + 'static,
+        handler: impl Fn(Request) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
-        self.with(Takes::Many(Arc::new(pattern)), answer)
+        self.with(Matcher::Proxy(Arc::new(pattern)), handler)
     }
 
     /// Applies `middleware` to the responses of all routes added so far, like a layer of a router.
     #[must_use]
-    pub fn layer(mut self, middleware: fn(Answering) -> Answering) -> Self {
-        for way in &mut self.ways {
-            let inner = Arc::clone(&way.answer);
-            way.answer = Arc::new(move |request| middleware(inner(request)));
+    pub fn layer(mut self, middleware: fn(ResponseFuture) -> ResponseFuture) -> Self {
+        for route in &mut self.routes {
+            let inner = Arc::clone(&route.handler);
+            route.handler = Arc::new(move |request| middleware(inner(request)));
         }
         self
     }
@@ -117,80 +118,83 @@ impl Front {
 
     fn with(
         mut self,
-        takes: Takes,
-        answer: impl Fn(Request) -> Answering + Send + Sync + 'static,
+        matcher: Matcher,
+        handler: impl Fn(Request) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
-        self.ways.push(Way { takes, answer: Arc::new(answer) });
+        self.routes.push(FastRoute { matcher, handler: Arc::new(handler) });
         self
-    }
-
-    pub(crate) fn ways(self) -> impl Iterator<Item = Way> {
-        self.ways.into_iter()
     }
 }
 
-/// What a router would do with this handler.
-pub fn call<T, S, H>(state: &S, handler: H) -> impl Fn(Request) -> Answering + Send + Sync + 'static
+/// Binds an axum handler to its state, as a router does.
+pub fn call<T, S, H>(
+    state: &S,
+    handler: H,
+) -> impl Fn(Request) -> ResponseFuture + Send + Sync + 'static
 where
-    H: Handler<T, S, Future = Answering>,
+    H: Handler<T, S, Future = ResponseFuture>,
     S: Clone + Send + Sync + 'static,
 {
     let state = state.clone();
     move |request| handler.clone().call(request, state.clone())
 }
 
-impl Way {
-    /// The pattern of a request that it takes.
+impl FastRoute {
+    /// Returns the route pattern if this route matches the request.
     pub(crate) fn pattern(&self, request: &Request) -> Option<&'static str> {
-        match &self.takes {
-            Takes::Many(pattern) => pattern(request),
-            Takes::One { method, pattern, end } => {
+        match &self.matcher {
+            Matcher::Proxy(pattern) => pattern(request),
+            Matcher::Route { method, pattern, suffix } => {
                 let path = request.uri().path();
-                let may_fit = path.ends_with(end) && request.method() == *method;
-                (may_fit && walk(pattern, path, |_| ()) && !path.contains('%')).then_some(*pattern)
+                let may_match = path.ends_with(suffix) && request.method() == *method;
+                (may_match && match_path(pattern, path, |_| ()) && !path.contains('%'))
+                    .then_some(*pattern)
             }
         }
     }
 
-    /// Whether somebody else answers.
-    pub(crate) fn passes_on(&self) -> bool {
-        matches!(self.takes, Takes::Many(_))
+    pub(crate) fn is_proxy(&self) -> bool {
+        matches!(self.matcher, Matcher::Proxy(_))
     }
 
-    pub(crate) fn answer(&self, request: Request) -> Answering {
-        (self.answer)(request)
+    pub(crate) fn call(&self, request: Request) -> ResponseFuture {
+        (self.handler)(request)
     }
 }
 
-/// Whether a path has this pattern, as routers write them: `{name}` is a part of it, `{*rest}` all that
-/// is left. Says what stands in their place.
-pub(crate) fn walk<'a>(pattern: &str, path: &'a str, mut found: impl FnMut(&'a str)) -> bool {
+/// Matches a path against a pattern in axum's syntax, where `{name}` captures a segment and
+/// `{*rest}` the remainder. Passes each captured value to `capture`.
+pub(crate) fn match_path<'a>(
+    pattern: &str,
+    path: &'a str,
+    mut capture: impl FnMut(&'a str),
+) -> bool {
     let (mut pattern, mut path) = (pattern, path);
     while let Some((literal, rest)) = pattern.split_once('{') {
         let Some((name, after)) = rest.split_once('}') else { return false };
-        let Some(from_here) = path.strip_prefix(literal) else { return false };
-        let end = if name.starts_with('*') { None } else { from_here.find('/') };
-        let (value, left) = from_here.split_at(end.unwrap_or(from_here.len()));
+        let Some(remainder) = path.strip_prefix(literal) else { return false };
+        let end = if name.starts_with('*') { None } else { remainder.find('/') };
+        let (value, unmatched) = remainder.split_at(end.unwrap_or(remainder.len()));
         if value.is_empty() {
             return false;
         }
-        found(value);
-        (pattern, path) = (after, left);
+        capture(value);
+        (pattern, path) = (after, unmatched);
     }
     pattern == path
 }
 
-impl fmt::Debug for Front {
+impl fmt::Debug for FastPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(&self.ways).finish()
+        f.debug_list().entries(&self.routes).finish()
     }
 }
 
-impl fmt::Debug for Way {
+impl fmt::Debug for FastRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.takes {
-            Takes::One { method, pattern, .. } => write!(f, "{method} {pattern}"),
-            Takes::Many(_) => f.write_str("many"),
+        match &self.matcher {
+            Matcher::Route { method, pattern, .. } => write!(f, "{method} {pattern}"),
+            Matcher::Proxy(_) => f.write_str("proxy"),
         }
     }
 }
@@ -201,13 +205,13 @@ mod tests {
 
     #[track_caller]
     fn check(pattern: &str, path: &str, expected: Option<&[&str]>) {
-        let mut found = Vec::new();
-        let fits = walk(pattern, path, |value| found.push(value));
-        assert_eq!(fits.then_some(&found[..]), expected, "{pattern} {path}");
+        let mut captured = Vec::new();
+        let matches = match_path(pattern, path, |value| captured.push(value));
+        assert_eq!(matches.then_some(&captured[..]), expected, "{pattern} {path}");
     }
 
     #[test]
-    fn a_path_is_taken_apart_as_a_router_does_it() {
+    fn path_matching_agrees_with_router() {
         const PULL: &str = "/t/{topic}/s/{name}/pull";
         check("/t", "/t", Some(&[]));
         check("/t", "/t/", None);

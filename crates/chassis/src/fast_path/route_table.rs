@@ -7,16 +7,16 @@ use axum::handler::Handler;
 use axum::routing::{MethodFilter, MethodRouter, on};
 use http::Method;
 
-use crate::fast_path::{self, Answering, Front};
+use super::{FastPath, ResponseFuture, call};
 
-/// Adds one route to a [`Front`], once the state is known.
-type FastRoute<S> = Box<dyn FnOnce(Front, &S) -> Front + Send>;
+/// Adds one route to a [`FastPath`], once the state is known.
+type AddRoute<S> = Box<dyn FnOnce(FastPath, &S) -> FastPath + Send>;
 
 /// The routes of a service whose handlers take the state `S`.
 #[must_use]
 pub struct RouteTable<S> {
     router: Router<S>,
-    fast: Vec<FastRoute<S>>,
+    fast: Vec<AddRoute<S>>,
 }
 
 impl<S: Clone + Send + Sync + 'static> RouteTable<S> {
@@ -37,13 +37,13 @@ impl<S: Clone + Send + Sync + 'static> RouteTable<S> {
     /// If the method is an extension method, or if it already has a handler for this pattern.
     pub fn fast<H, T>(mut self, method: &'static Method, pattern: &'static str, handler: H) -> Self
     where
-        H: Handler<T, S, Future = Answering>,
+        H: Handler<T, S, Future = ResponseFuture>,
         T: 'static,
     {
         let filter = MethodFilter::try_from(method.clone()).expect("the method is a standard one");
         let routed = on(filter, handler.clone());
-        self.fast.push(Box::new(move |front: Front, state: &S| {
-            front.route(method, pattern, fast_path::call(state, handler))
+        self.fast.push(Box::new(move |fast_path: FastPath, state: &S| {
+            fast_path.route(method, pattern, call(state, handler))
         }));
         self.route(pattern, routed)
     }
@@ -57,9 +57,12 @@ impl<S: Clone + Send + Sync + 'static> RouteTable<S> {
 
     /// Builds [`Service::public`](crate::Service::public) and [`Service::front`](crate::Service::front).
     /// A layer that is added to the router afterwards does not apply to the fast path.
-    pub fn with_state(self, state: S) -> (Router, Front) {
-        let front = self.fast.into_iter().fold(Front::default(), |front, add| add(front, &state));
-        (self.router.with_state(state), front)
+    pub fn with_state(self, state: S) -> (Router, FastPath) {
+        let fast_path = self
+            .fast
+            .into_iter()
+            .fold(FastPath::default(), |fast_path, add| add(fast_path, &state));
+        (self.router.with_state(state), fast_path)
     }
 }
 

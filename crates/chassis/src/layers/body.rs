@@ -9,7 +9,7 @@ use std::error::Error;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -25,33 +25,9 @@ use tower::{BoxError, Service as _, service_fn};
 use tower_http::body::Limited;
 use tower_http::limit::RequestBodyLimit;
 
-use crate::extract::too_large;
+use crate::extract::{BodyError, MaxBody, too_large};
 use crate::limit_overrides::UPLOAD_STEP_BYTES;
-use crate::problem::Problem;
-
-/// The most bytes that a request body may have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MaxBody(pub(crate) u64);
-
-/// Why a body could not be read.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum BodyError {
-    #[error("the request body exceeds the limit of {} bytes", max.0)]
-    TooLarge { max: MaxBody },
-    #[error("received no request body data for {} s (`limits.body_timeout_seconds`)", after.as_secs())]
-    Stalled { after: Duration },
-    #[error("the connection failed while the request body was being read")]
-    Broken(#[source] Box<dyn Error + Send + Sync>),
-    /// The budget is exhausted, or the body cannot be decoded.
-    #[error("{0}")]
-    Rejected(Problem),
-}
-
-impl BodyError {
-    pub(super) fn rejected(problem: Problem) -> axum::Error {
-        axum::Error::new(Self::Rejected(problem))
-    }
-}
+use crate::mutex::lock;
 
 /// The limits of one request body.
 #[derive(Clone, Debug)]
@@ -73,14 +49,14 @@ impl BodyLimit {
         Self { max, idle_timeout, progress: Arc::default() }
     }
 
-    /// Whether the client closed the connection before it had sent the whole body.
+    /// Returns true if the client closed the connection before it had sent the whole body.
     pub(super) fn is_disconnected(&self) -> bool {
         self.progress.disconnected.load(Ordering::Relaxed)
     }
 
     /// The time at which the handler last completed [`UPLOAD_STEP_BYTES`] of the body.
     pub(super) fn last_data(&self) -> Option<Instant> {
-        *self.progress.last_data.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.progress.last_data)
     }
 
     /// Calls `handler` with the limited body, or responds with 413 if `Content-Length` is too large.
@@ -165,8 +141,7 @@ impl Body for IdleTimeoutBody {
         }
         if *this.step_bytes >= UPLOAD_STEP_BYTES {
             *this.step_bytes = 0;
-            let last_data = &this.limit.progress.last_data;
-            *last_data.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *lock(&this.limit.progress.last_data) = Some(Instant::now());
         }
         if let Some(timer) = this.timer.as_pin_mut() {
             timer.reset(Instant::now() + after);
@@ -202,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn body_of_exactly_the_limit_passes_and_one_more_byte_fails() {
+    async fn body_at_limit_passes_and_one_more_byte_fails() {
         for (len, expected) in [(8, None), (9, Some(Code::TooLarge))] {
             let result = limited(vec![0_u8; len].into()).await.collect().await;
             assert_eq!(result.err().map(|error| unreadable(&error).code()), expected);

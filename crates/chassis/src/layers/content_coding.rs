@@ -13,8 +13,7 @@ use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use http::HeaderMap;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, TRANSFER_ENCODING};
 
-use super::body::{BodyError, MaxBody};
-use crate::extract::{read_body, too_large};
+use crate::extract::{BodyError, MaxBody, read_body, too_large};
 use crate::problem::Problem;
 
 /// Bytes that are decoded between two checks of the size limit and the budget.

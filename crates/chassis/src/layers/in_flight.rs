@@ -1,16 +1,17 @@
-//! The bound on requests in progress.
+//! The concurrency limit on requests (load shedding).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Counts what is in progress; refuses instead of queueing, since a queue would only add latency.
+/// A counter with a maximum. It rejects instead of queueing, because a queue would only add
+/// latency.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     count: AtomicUsize,
     max: usize,
 }
 
-/// A place in [`InFlight`], free again when dropped.
+/// One unit of an [`InFlight`] limit, released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit(Arc<InFlight>);
 
@@ -21,7 +22,7 @@ impl InFlight {
 
     pub(crate) fn try_enter(self: &Arc<Self>) -> Option<Permit> {
         let permit = Permit(Arc::clone(self));
-        // Counted first, so that two callers cannot take the last place together.
+        // Incrementing first keeps two callers from both taking the last permit.
         (self.count.fetch_add(1, Ordering::Relaxed) < self.max).then_some(permit)
     }
 }
@@ -37,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_free_again_when_its_request_ends_or_is_refused() {
+    fn permit_is_released_on_drop_and_on_rejection() {
         let in_flight = Arc::new(InFlight::new(1));
         let first = in_flight.try_enter();
         assert!(first.is_some());

@@ -13,14 +13,16 @@ use http::{Method, Version};
 use http_body::{Body as _, Frame, SizeHint};
 
 use super::Responder;
-use super::body::{BodyError, MaxBody};
 use super::content_coding::{self, Coding};
 use super::in_flight::{InFlight, Permit};
 use crate::budget::response::{self, Effect};
-use crate::budget::{Budget, Charge, SMALL_BYTES, Scope, Tier, billable, lock};
+use crate::budget::{Budget, Charge, SMALL_BYTES, Scope, Tier, billable};
 use crate::config::Limits;
-use crate::limit_overrides::{Own, is_grpc};
+use crate::extract::{BodyError, MaxBody};
+use crate::limit_overrides::{LimitOverride, is_grpc};
+use crate::mutex::lock;
 use crate::problem::Problem;
+use crate::request_info::{is_body_received, route};
 
 /// Responses and frames up to this size are not charged on HTTP/2.
 const HTTP2_FREE_BYTES: u64 = 1024;
@@ -58,7 +60,7 @@ impl BodyAdmission {
         &self,
         request: &Request,
         responder: Responder,
-        own: Option<Own>,
+        limit_override: Option<LimitOverride>,
     ) -> Result<Meter, Problem> {
         let effect = match request.method() {
             _ if self.is_peer => Effect::Peer,
@@ -75,7 +77,7 @@ impl BodyAdmission {
             Version::HTTP_2 => Some(HTTP2_FREE_BYTES),
             _ => Some(SMALL_BYTES),
         };
-        let upload = self.upload(request, responder, own)?;
+        let upload = self.upload(request, responder, limit_override)?;
         Ok(Meter { scope: Scope::new(self.budget.clone()), upload, effect, responder, free_bytes })
     }
 
@@ -83,19 +85,21 @@ impl BodyAdmission {
         &self,
         request: &Request,
         responder: Responder,
-        own: Option<Own>,
+        limit_override: Option<LimitOverride>,
     ) -> Result<Option<Arc<Upload>>, Problem> {
         if request.body().is_end_stream() {
             return Ok(None);
         }
         let declared = request.body().size_hint().exact();
         let is_small = declared.is_some_and(|len| len <= SMALL_BYTES);
-        let is_endless = own == Some(Own::Length);
+        let is_endless = limit_override == Some(LimitOverride::Length);
         let (mode, tier) = match responder {
             // The streams between nodes have no length, and their frames are not retained.
             _ if self.is_peer && (is_small || declared.is_none()) => return Ok(None),
             _ if self.is_peer => (Mode::Buffered { coding: None }, Some(Tier::Peer)),
-            Responder::Upstream if is_small && is_read(request) => return Ok(None),
+            Responder::Upstream if is_small && is_body_received(request.extensions()) => {
+                return Ok(None);
+            }
             Responder::Upstream => (Mode::Proxied { is_charged: !is_small }, Some(Tier::Medium)),
             Responder::Local => match content_coding::of(request.headers())? {
                 Some(_) if is_endless => return Err(content_coding::not_on_streams()),
@@ -132,13 +136,9 @@ impl BodyAdmission {
     }
 }
 
-fn is_read(request: &Request) -> bool {
-    request.extensions().get::<crate::listen::Peer>().is_some_and(|peer| peer.is_read)
-}
-
 /// Identifies the route of a request without keeping its pattern.
 fn route_hash(request: &Request) -> u64 {
-    let pattern = super::route(request.extensions()).unwrap_or_default();
+    let pattern = route(request.extensions()).unwrap_or_default();
     pattern.bytes().fold(0, |hash: u64, byte| hash.wrapping_mul(31).wrapping_add(byte.into()))
 }
 

@@ -3,7 +3,8 @@
 //! 1. the access log, the server span, `x-trace-id` and the request metrics (`report`, `telemetry`);
 //! 2. `x-quartet-node`, security headers, and the trace ID and format of problem documents;
 //! 3. the checks of browsers' requests (`browser`), then authentication and authorization (`auth`);
-//! 4. the limit on requests in flight, or on long polls and streams, and the body budget (`meter`);
+//! 4. the limit on requests in flight or on long polls (`in_flight`, `long_poll_limit`), and
+//!    the body budget (`meter`);
 //! 5. the deadline (`timeout`);
 //! 6. sensitive headers, panics and the body limit (`handler`);
 //! 7. the route, or 404, or 405.
@@ -13,7 +14,7 @@
 //!
 //! **Invariant:** only step 1 reports a status, because every later step may replace the response.
 
-pub(crate) mod body;
+mod body;
 mod content_coding;
 mod handler;
 mod in_flight;
@@ -24,140 +25,112 @@ mod timeout;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::net::{IpAddr, Ipv4Addr};
-use std::pin::{Pin, pin};
+use std::net::Ipv4Addr;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use api::problem::Code;
 use axum::Router;
-use axum::body::Body;
-use axum::extract::{MatchedPath, Request};
+use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::Route;
 use futures_util::FutureExt as _;
 use futures_util::future::Either;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use http_body::Body as _;
-use http_body_util::BodyExt as _;
 use resilience::deadline::for_caller;
 use telemetry::{Lookup, Observer, ServerLayer, Undelivered};
 use tower::{Service, layer::layer_fn, service_fn};
 
-use crate::auth::{After, Guard};
+use crate::auth::{Authenticator, PostAuth};
 use crate::browser;
-use crate::budget::Budget;
 use crate::clock::Clock;
-use crate::config::Limits;
+use crate::config::{Limits, ServiceInfo};
+use crate::context::Context;
 use crate::deadline::Deadline;
-use crate::error_formats::{Faces, Render};
-use crate::fast_path::{Front, TrustedProxies, Way};
+use crate::error_formats::{ErrorFormats, Render};
+use crate::extract::MaxBody;
+use crate::fast_path::{FastPath, FastRoute, TrustedProxies};
 use crate::forwarded;
-use crate::limit_overrides::{Bounds, Own, is_grpc};
-use crate::listen::Peer;
-use crate::long_poll;
+use crate::header_lookup::find_header;
+use crate::limit_overrides::{LimitOverride, LimitOverrides, is_grpc};
 use crate::problem::{self, Problem};
-use crate::sse::Endless;
-use body::{BodyLimit, MaxBody};
-use in_flight::{InFlight, Permit};
-use long_poll_limit::Waiting;
+use crate::request_info;
+use body::BodyLimit;
+use in_flight::InFlight;
+use long_poll_limit::{LongPollLimit, RequestPermit};
 use meter::{BodyAdmission, Meter};
 pub(crate) use report::RejectionReporter;
 use report::{AccessLogSlot, ReportFuture};
 
-/// Which node answered.
+/// The response header with the name of the node that served the request.
 const X_QUARTET_NODE: HeaderName = HeaderName::from_static(api::headers::NODE);
 
-/// What some path or other takes.
+/// The `Allow` value for `CONNECT`: the methods that any route may accept.
 const METHODS: &str = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS";
 
-/// How the layers ask axum what `telemetry` wants to know.
+/// Gives `telemetry` access to the route and the connection without a dependency on axum.
 pub(crate) const LOOKUP: Lookup = Lookup {
-    route,
-    peer: |extensions| extensions.get::<Peer>().map(|peer| peer.address),
-    is_secure: crate::is_secure,
+    route: request_info::route,
+    peer: request_info::peer_address,
+    is_secure: request_info::is_secure,
     is_quiet,
 };
 
-/// The pattern of the path that a request came to, such as `/v1/kv/{*key}`.
-#[must_use]
-pub fn route(extensions: &http::Extensions) -> Option<&str> {
-    match extensions.get::<Peer>().and_then(|peer| peer.route) {
-        Some(route) => Some(route),
-        None => extensions.get::<MatchedPath>().map(MatchedPath::as_str),
-    }
-}
-
-/// Asked every few seconds by machines.
+/// Returns true for the paths of probes and metric scrapes, which are neither traced nor limited.
 fn is_quiet(path: &str) -> bool {
     matches!(path, "/livez" | "/readyz" | "/healthz" | "/metrics" | "/health")
         || path.starts_with("/readyz/")
 }
 
-/// What the layers of one server share.
-#[derive(Debug)]
-pub(crate) struct Edge {
+/// The state of the middleware, shared by all requests of one listener.
+#[derive(Clone, Debug)]
+pub(crate) struct Middleware {
     pub(crate) node: HeaderValue,
     pub(crate) limits: Limits,
     in_flight: Arc<InFlight>,
-    waiting: Waiting,
+    long_polls: LongPollLimit,
     bodies: BodyAdmission,
     pub(crate) clock: Clock,
     closing: Arc<AtomicBool>,
-    pub(crate) faces: Faces,
-    bounds: Bounds,
-    /// Nobody: callers are not asked who they are.
-    guard: Option<Arc<Guard>>,
+    pub(crate) error_formats: ErrorFormats,
+    limit_overrides: LimitOverrides,
+    /// `None` if authentication is disabled.
+    authenticator: Option<Arc<Authenticator>>,
     browser: Arc<browser::Guard>,
     pub(crate) access_log: AccessLogSlot,
     trusted_proxies: Arc<OnceLock<TrustedProxies>>,
 }
 
-impl Edge {
+impl Middleware {
     pub(crate) fn new(
-        node: &str,
-        limits: Limits,
-        clock: Clock,
+        context: &Context<ServiceInfo>,
         closing: Arc<AtomicBool>,
-        budget: Budget,
+        authenticator: Option<Arc<Authenticator>>,
     ) -> Self {
-        let node = HeaderValue::try_from(node).unwrap_or(HeaderValue::from_static("unnamed"));
+        let ServiceInfo { service, base, browser: rules, .. } = &*context.config;
         Self {
-            node,
-            in_flight: Arc::new(InFlight::new(limits.max_in_flight)),
-            waiting: Waiting::new(&limits),
-            bodies: BodyAdmission::new(budget, &limits),
-            limits,
-            clock,
+            node: HeaderValue::try_from(&base.node).unwrap_or(HeaderValue::from_static("unnamed")),
+            in_flight: Arc::new(InFlight::new(base.limits.max_in_flight)),
+            long_polls: LongPollLimit::new(&base.limits),
+            bodies: BodyAdmission::new(context.budget.clone(), &base.limits),
+            limits: base.limits.clone(),
+            clock: context.clock.clone(),
             closing,
-            faces: Faces::default(),
-            bounds: Bounds::default(),
-            guard: None,
-            browser: Arc::new(browser::Guard::Closed),
+            error_formats: context.faces.clone(),
+            limit_overrides: context.bounds.clone(),
+            authenticator,
+            browser: Arc::new(browser::Guard::new(service, &base.advertise, &base.browser, rules)),
             access_log: AccessLogSlot::default(),
             trusted_proxies: Arc::default(),
         }
     }
 
-    /// What the service will say of its paths.
-    pub(crate) fn with(self, faces: &Faces, bounds: &Bounds) -> Self {
-        Self { faces: faces.clone(), bounds: bounds.clone(), ..self }
-    }
-
-    /// Serves the browsers that `guard` admits, instead of none.
-    pub(crate) fn with_browser_guard(self, guard: browser::Guard) -> Self {
-        Self { browser: Arc::new(guard), ..self }
-    }
-
-    /// Asks callers who they are.
-    pub(crate) fn guarded(self, guard: Option<Arc<Guard>>) -> Self {
-        Self { guard, ..self }
-    }
-
-    /// The same for the peer listener: what peers stream to each other has no end, so a body may
-    /// have any length. Its silence stays bounded. And whoever waits there has a place at the node that asks.
+    /// Derives the middleware of the peer listener. Peer streams are endless, so bodies have an
+    /// idle timeout but no size limit. Long polls are not limited, because the forwarding node
+    /// counts them.
     pub(crate) fn for_peers(&self) -> Self {
         let limits = Limits {
             max_body_bytes: u64::MAX,
@@ -165,44 +138,31 @@ impl Edge {
             ..self.limits.clone()
         };
         let bodies = self.bodies.for_peers();
-        Self { waiting: Waiting::new(&limits), bodies, limits, ..self.unguarded() }
-            .with_browser_guard(browser::Guard::Closed)
+        let long_polls = LongPollLimit::new(&limits);
+        let browser = Arc::new(browser::Guard::Closed);
+        Self { long_polls, bodies, limits, browser, authenticator: None, ..self.clone() }
     }
 
-    /// The same without authentication. Both share the limit on requests in flight.
-    pub(crate) fn unguarded(&self) -> Self {
-        Self {
-            node: self.node.clone(),
-            in_flight: Arc::clone(&self.in_flight),
-            waiting: Waiting::new(&self.limits),
-            bodies: self.bodies.clone(),
-            limits: self.limits.clone(),
-            clock: self.clock.clone(),
-            closing: Arc::clone(&self.closing),
-            faces: self.faces.clone(),
-            bounds: self.bounds.clone(),
-            guard: None,
-            browser: Arc::clone(&self.browser),
-            access_log: Arc::clone(&self.access_log),
-            trusted_proxies: Arc::clone(&self.trusted_proxies),
-        }
+    /// Derives a middleware without authentication that shares the limit on requests in flight.
+    pub(crate) fn unauthenticated(&self) -> Self {
+        Self { long_polls: LongPollLimit::new(&self.limits), authenticator: None, ..self.clone() }
     }
 }
 
-/// Puts the layers around `router`. Its fallbacks are replaced: what no route takes is a problem.
-pub(crate) fn wrap(router: Router, edge: Arc<Edge>, server: ServerLayer) -> Router {
+/// Wraps `router` in the middleware, and replaces its 404 and 405 fallbacks with problems.
+pub(crate) fn wrap(router: Router, middleware: Arc<Middleware>, server: ServerLayer) -> Router {
     router
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(not_found)
-        .layer(layer_fn(move |route| stack(Arc::clone(&edge), server.observer(), route)))
+        .layer(layer_fn(move |route| stack(Arc::clone(&middleware), server.observer(), route)))
 }
 
 async fn not_found(request: Request) -> Problem {
-    Problem::nothing_at(request.uri().path())
+    Problem::no_such_path(request.uri().path())
 }
 
-/// CONNECT names no path, so no route could say which methods it takes.
-fn refuse_connect() -> Problem {
+/// `CONNECT` has no path, so no route can supply the `Allow` header.
+fn reject_connect() -> Problem {
     let detail = "CONNECT is not supported: this server is not a forward proxy";
     Problem::new(Code::MethodNotAllowed, detail).with_header(header::ALLOW, METHODS)
 }
@@ -215,55 +175,66 @@ async fn method_not_allowed(request: Request) -> Problem {
     Problem::new(Code::MethodNotAllowed, detail)
 }
 
-/// The layers around one route. Written as one service, because axum boxes what each layer makes.
+/// Wraps one route. The stack is a single service because axum boxes the future of each layer.
 fn stack(
-    edge: Arc<Edge>,
+    middleware: Arc<Middleware>,
     observer: Observer,
     mut route: Route,
 ) -> impl Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync
 {
     let observer = Arc::new(observer);
     service_fn(move |request: Request| {
-        edge.serve(&observer, request, Responder::Local, &mut |request| route.call(request))
+        middleware.serve(&observer, request, Responder::Local, &mut |request| route.call(request))
     })
 }
 
-/// A [`Front`] with the layers that routes have.
+/// A [`FastPath`] wrapped in the same middleware as the router.
 #[derive(Debug)]
-pub(crate) struct Fronted {
-    ways: Vec<(Way, Observer)>,
-    edge: Arc<Edge>,
+pub(crate) struct FastPathService {
+    routes: Vec<ObservedRoute>,
+    middleware: Arc<Middleware>,
 }
 
-impl Fronted {
-    pub(crate) fn new(front: Front, edge: Arc<Edge>, server: &ServerLayer) -> Self {
-        if let Some(log) = &front.access_log {
-            edge.access_log.get_or_init(|| Arc::clone(log));
+/// A fast-path route with its telemetry.
+#[derive(Debug)]
+pub(crate) struct ObservedRoute {
+    route: FastRoute,
+    observer: Observer,
+}
+
+impl FastPathService {
+    pub(crate) fn new(
+        fast_path: FastPath,
+        middleware: Arc<Middleware>,
+        server: &ServerLayer,
+    ) -> Self {
+        if let Some(log) = &fast_path.access_log {
+            middleware.access_log.get_or_init(|| Arc::clone(log));
         }
-        if let Some(proxies) = &front.trusted_proxies {
-            edge.trusted_proxies.get_or_init(|| proxies.clone());
+        if let Some(proxies) = &fast_path.trusted_proxies {
+            middleware.trusted_proxies.get_or_init(|| proxies.clone());
         }
-        let ways = front.ways().map(|way| match way.passes_on() {
-            true => (way, server.observer().without_quiet_paths()),
-            false => (way, server.observer()),
+        let routes = fast_path.routes.into_iter().map(|route| match route.is_proxy() {
+            true => ObservedRoute { route, observer: server.observer().without_quiet_paths() },
+            false => ObservedRoute { route, observer: server.observer() },
         });
-        Self { ways: ways.collect(), edge }
+        Self { routes: routes.collect(), middleware }
     }
 
-    /// Who answers this, and the pattern of its path.
-    pub(crate) fn find(&self, request: &Request) -> Option<(&(Way, Observer), &'static str)> {
-        self.ways.iter().find_map(|way| Some((way, way.0.pattern(request)?)))
+    /// Returns the route that matches the request, and its pattern.
+    pub(crate) fn find(&self, request: &Request) -> Option<(&ObservedRoute, &'static str)> {
+        self.routes.iter().find_map(|observed| Some((observed, observed.route.pattern(request)?)))
     }
 
-    pub(crate) fn answer(
+    pub(crate) fn call(
         &self,
-        (way, observer): &(Way, Observer),
+        ObservedRoute { route, observer }: &ObservedRoute,
         request: Request,
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
-        let responder = if way.passes_on() { Responder::Upstream } else { Responder::Local };
-        let mut handler = |request| way.answer(request).map(Ok);
+        let responder = if route.is_proxy() { Responder::Upstream } else { Responder::Local };
+        let mut handler = |request| route.call(request).map(Ok);
         // Boxed, or every idle connection would reserve memory for the future.
-        Box::pin(self.edge.serve(observer, request, responder, &mut handler))
+        Box::pin(self.middleware.serve(observer, request, responder, &mut handler))
     }
 }
 
@@ -283,12 +254,11 @@ impl Responder {
     }
 }
 
-/// What of a request decides how its answer looks.
-struct Manner {
+/// The properties of a request that are needed to finish its response.
+struct ResponseContext {
     is_http1: bool,
-    face: Option<Render>,
-    /// What is left to do about it.
-    after: Option<After>,
+    error_format: Option<Render>,
+    post_auth: Option<PostAuth>,
     client: browser::Client,
     /// The `X-Forwarded-Prefix` to prepend to `Location`.
     prefix: Option<HeaderValue>,
@@ -306,42 +276,20 @@ struct Admission {
     body_limit: Option<BodyLimit>,
     meter: Meter,
     method: Method,
-    bound: Bound,
-}
-
-/// A request's permit, and the client address that a long poll is counted against.
-struct Bound {
-    address: IpAddr,
-    place: Place,
-}
-
-/// Where a request counts.
-enum Place {
-    InProgress { _permit: Permit },
-    Waiting { _place: long_poll_limit::Place },
-}
-
-impl Bound {
-    /// From now on the request waits for something to happen.
-    fn wait(&mut self, waiting: &Waiting) -> Result<(), Problem> {
-        if let Place::InProgress { .. } = self.place {
-            self.place = Place::Waiting { _place: waiting.try_enter(self.address)? };
-        }
-        Ok(())
-    }
+    permit: RequestPermit,
 }
 
 /// Runs a handler within the limits of its request.
 async fn run(
     handler: impl Future<Output = Response>,
     admission: Admission,
-    edge: &Edge,
+    middleware: &Middleware,
 ) -> Response {
-    let Admission { deadline, timeout, restart, body_limit, mut meter, method, bound } = admission;
-    let mut handler = pin!(for_whom(deadline, handler));
-    let mut bound = Some(bound);
+    let Admission { deadline, timeout, restart, body_limit, mut meter, method, permit } = admission;
+    let mut handler = pin!(with_deadline(deadline, handler));
+    let mut permit = Some(permit);
     let counted = poll_fn(|cx| {
-        meter.scope.enter(|| poll_counted(handler.as_mut(), &mut bound, &edge.waiting, cx))
+        meter.scope.enter(|| middleware.long_polls.poll_handler(handler.as_mut(), &mut permit, cx))
     });
     let extension = || restart?.remaining(body_limit.as_ref()?.last_data()?);
     let mut response = match timeout {
@@ -351,54 +299,23 @@ async fn run(
     if body_limit.is_some_and(|limit| limit.is_disconnected()) {
         response.extensions_mut().insert(Undelivered);
     }
-    meter.response(response, &edge.bodies)
+    meter.response(response, &middleware.bodies)
 }
 
-/// Polls a handler. A request that becomes a long poll or a stream trades its permit for a waiting one.
-fn poll_counted(
-    handler: Pin<&mut impl Future<Output = Response>>,
-    bound: &mut Option<Bound>,
-    waiting: &Waiting,
-    cx: &mut Context<'_>,
-) -> Poll<Response> {
-    let (polled, waits) = long_poll::poll(|| handler.poll(cx));
-    if waits && let Some(Err(problem)) = bound.as_mut().map(|bound| bound.wait(waiting)) {
-        return Poll::Ready(problem.into_response());
-    }
-    polled.map(|response| lasting(response, bound, waiting))
-}
-
-/// An answer that goes on keeps a place until it ends; without one it does not begin.
-fn lasting(response: Response, bound: &mut Option<Bound>, waiting: &Waiting) -> Response {
-    if response.extensions().get::<Endless>().is_none() {
-        return response;
-    }
-    let Some(mut bound) = bound.take() else { return response };
-    match bound.wait(waiting) {
-        Err(problem) => problem.into_response(),
-        Ok(()) => response.map(|body| {
-            Body::new(body.map_frame(move |frame| {
-                let _held = &bound.place;
-                frame
-            }))
-        }),
-    }
-}
-
-/// Lets the calls that `work` makes end with its caller's deadline.
-fn for_whom<F: Future<Output = Response>>(
-    asked: Option<Deadline>,
-    work: F,
+/// Propagates the client's deadline to the calls that `handler` makes.
+fn with_deadline<F: Future<Output = Response>>(
+    deadline: Option<Deadline>,
+    handler: F,
 ) -> impl Future<Output = Response> {
-    match asked {
+    match deadline {
         Some(Deadline(at)) => {
-            Either::Left(for_caller(resilience::deadline::Deadline::new(at), work))
+            Either::Left(for_caller(resilience::deadline::Deadline::new(at), handler))
         }
-        None => Either::Right(work),
+        None => Either::Right(handler),
     }
 }
 
-impl Edge {
+impl Middleware {
     /// Passes a request through all the middleware to `handler`.
     fn serve<F>(
         self: &Arc<Self>,
@@ -433,7 +350,7 @@ impl Edge {
     where
         F: Future<Output = Result<Response, Infallible>>,
     {
-        let (manner, admitted) = self.judge(&mut request, responder);
+        let (context, admitted) = self.authorize_and_admit(&mut request, responder);
         let admitted = admitted.map(|admission| {
             let body_limit = admission.as_ref().and_then(|it| it.body_limit.as_ref());
             let mut metered = |request| match &admission {
@@ -442,50 +359,46 @@ impl Edge {
             };
             (handler::call(&mut metered, request, body_limit), admission)
         });
-        let edge = Arc::clone(self);
+        let middleware = Arc::clone(self);
         async move {
             let response = match admitted {
-                Ok((handler, Some(admission))) => run(handler, admission, &edge).await,
+                Ok((handler, Some(admission))) => run(handler, admission, &middleware).await,
                 Ok((probe, None)) => probe.await,
                 Err(problem) => problem.into_response(),
             };
-            Ok(edge.finish(response, &manner))
+            Ok(middleware.finish(response, &context))
         }
     }
 
-    /// Authorizes and admits a request.
-    fn judge(
+    fn authorize_and_admit(
         &self,
         request: &mut Request,
         responder: Responder,
-    ) -> (Manner, Result<Option<Admission>, Problem>) {
-        let is_http1 = request.version() < http::Version::HTTP_2;
-        let client = match self.browser.check(request) {
-            Ok(client) => client,
-            Err(problem) => {
-                // The error format of a compatible API could drop the name of the setting, or add CORS headers.
-                let client = browser::Client::Browser;
-                return (
-                    Manner { is_http1, face: None, after: None, client, prefix: None },
-                    Err(problem),
-                );
-            }
+    ) -> (ResponseContext, Result<Option<Admission>, Problem>) {
+        let mut context = ResponseContext {
+            is_http1: request.version() < http::Version::HTTP_2,
+            error_format: None,
+            post_auth: None,
+            client: browser::Client::Browser,
+            prefix: None,
         };
-        let (after, judged) = match &self.guard {
-            None => (None, Ok(())),
-            Some(guard) => match guard.judge(request) {
-                Ok(after) => (after, Ok(())),
-                Err(problem) => (None, Err(problem)),
-            },
-        };
+        match self.browser.check(request) {
+            Ok(client) => context.client = client,
+            // A compatible API's error format could drop the setting's name, or add CORS headers.
+            Err(problem) => return (context, Err(problem)),
+        }
+        let authorized = self.authenticator.as_ref().map_or(Ok(None), |it| it.authorize(request));
+        let authorized = authorized.map(|post_auth| context.post_auth = post_auth);
         let path = request.uri().path();
-        let (face, own) = match responder {
-            Responder::Local => (self.faces.of(path, request.headers()), self.bounds.at(path)),
-            Responder::Upstream => (None, Some(Own::Time)),
+        let limit_override = match responder {
+            Responder::Local => {
+                context.error_format = self.error_formats.for_request(path, request.headers());
+                self.limit_overrides.for_path(path)
+            }
+            Responder::Upstream => Some(LimitOverride::Time),
         };
-        let prefix = self.prefix(request, responder);
-        let manner = Manner { is_http1, face, after, client, prefix };
-        (manner, judged.and_then(|()| self.admit(request, responder, own)))
+        context.prefix = self.prefix(request, responder);
+        (context, authorized.and_then(|()| self.admit(request, responder, limit_override)))
     }
 
     /// The `X-Forwarded-Prefix` of a request that this service handles itself. The header is removed
@@ -494,9 +407,10 @@ impl Edge {
         if responder == Responder::Upstream {
             return None;
         }
-        let prefix = crate::header_lookup(request.headers(), forwarded::PREFIX)?.clone();
+        let prefix = find_header(request.headers(), forwarded::PREFIX)?.clone();
         if let Some(TrustedProxies(is_trusted)) = self.trusted_proxies.get()
-            && !crate::peer_address(request.extensions()).is_some_and(|peer| is_trusted(peer.ip()))
+            && !request_info::peer_address(request.extensions())
+                .is_some_and(|peer| is_trusted(peer.ip()))
         {
             request.headers_mut().remove(forwarded::PREFIX);
             return None;
@@ -504,15 +418,15 @@ impl Edge {
         Some(prefix)
     }
 
-    /// Takes a permit and computes the limits of a request. `own` is the limit that the service enforces.
+    /// Takes a permit and computes the limits of a request.
     fn admit(
         &self,
         request: &mut Request,
         responder: Responder,
-        own: Option<Own>,
+        limit_override: Option<LimitOverride>,
     ) -> Result<Option<Admission>, Problem> {
         if request.method() == Method::CONNECT {
-            return Err(refuse_connect());
+            return Err(reject_connect());
         }
         if responder.is_probe(request.uri().path()) {
             return Ok(None);
@@ -527,33 +441,43 @@ impl Edge {
         if let Some(deadline) = deadline {
             request.extensions_mut().insert(deadline);
         }
-        let ours = (own != Some(Own::Time)).then(|| Deadline(now + self.limits.request_timeout()));
+        let server_deadline = (limit_override != Some(LimitOverride::Time))
+            .then(|| Deadline(now + self.limits.request_timeout()));
         // The handler has not started, so even a write has had no effect.
         let expired = || timeout::expired(&Method::GET);
-        let until = deadline.into_iter().chain(ours).min();
+        let until = deadline.into_iter().chain(server_deadline).min();
         let timeout = until.map(|until| until.remaining(now).ok_or_else(expired)).transpose()?;
-        let peer = request.extensions().get::<Peer>();
-        let address = peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip());
+        let peer = request_info::peer_address(request.extensions());
+        let address = peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip());
         Ok(Some(Admission {
             deadline,
             timeout,
-            restart: (ours == until)
+            restart: (server_deadline == until)
                 .then(|| timeout::Restart { limit: self.limits.request_timeout(), deadline }),
-            body_limit: self.body_limit(request, own, peer.is_some_and(|peer| peer.is_read)),
-            meter: self.bodies.admit(request, responder, own)?,
+            body_limit: self.body_limit(request, limit_override),
+            meter: self.bodies.admit(request, responder, limit_override)?,
             method: request.method().clone(),
-            bound: Bound { address, place: Place::InProgress { _permit: permit } },
+            permit: RequestPermit::InFlight { _permit: permit, address },
         }))
     }
 
-    /// `is_read`: the listener has already received the whole body.
-    fn body_limit(&self, request: &Request, own: Option<Own>, is_read: bool) -> Option<BodyLimit> {
-        let max = if own == Some(Own::Length) { u64::MAX } else { self.limits.max_body_bytes };
+    /// Returns the limit to enforce on the body, if it needs one.
+    fn body_limit(
+        &self,
+        request: &Request,
+        limit_override: Option<LimitOverride>,
+    ) -> Option<BodyLimit> {
+        let max = if limit_override == Some(LimitOverride::Length) {
+            u64::MAX
+        } else {
+            self.limits.max_body_bytes
+        };
         let body = request.body();
-        let fits = (is_read && body.size_hint().lower() <= max) || body.is_end_stream();
+        let is_received = request_info::is_body_received(request.extensions());
+        let fits = (is_received && body.size_hint().lower() <= max) || body.is_end_stream();
         // A proxied gRPC stream may be of any length and may be idle in one direction.
         let is_proxied_grpc = || {
-            own == Some(Own::Time)
+            limit_override == Some(LimitOverride::Time)
                 && request.version() == http::Version::HTTP_2
                 && is_grpc(request.headers())
         };
@@ -561,24 +485,25 @@ impl Edge {
             .then(|| BodyLimit::new(MaxBody(max), self.limits.body_timeout()))
     }
 
-    /// What every answer has.
-    fn finish(&self, mut response: Response, manner: &Manner) -> Response {
-        if let (Some(After::Count(address)), Some(guard)) = (&manner.after, &self.guard)
+    /// Applies the error format and the common headers to a response, and writes the audit record.
+    fn finish(&self, mut response: Response, context: &ResponseContext) -> Response {
+        if let (Some(PostAuth::CountFailure(address)), Some(authenticator)) =
+            (&context.post_auth, &self.authenticator)
             && response.status() == StatusCode::UNAUTHORIZED
-            && let Err(problem) = guard.count(*address)
+            && let Err(problem) = authenticator.count(*address)
         {
             response = problem.into_response();
         }
-        problem::finish(&mut response, manner.face);
-        manner.client.protect(&mut response);
-        if let Some(prefix) = &manner.prefix {
+        problem::finish(&mut response, context.error_format);
+        context.client.protect(&mut response);
+        if let Some(prefix) = &context.prefix {
             forwarded::prefix_location(response.headers_mut(), prefix);
         }
-        if let Some(After::Note(act)) = &manner.after {
-            act.log(response.status());
+        if let Some(PostAuth::Audit(record)) = &context.post_auth {
+            record.log(response.status());
         }
         response.headers_mut().entry(X_QUARTET_NODE).or_insert_with(|| self.node.clone());
-        if manner.is_http1 && self.closing.load(Ordering::Relaxed) {
+        if context.is_http1 && self.closing.load(Ordering::Relaxed) {
             // The client opens its next connection elsewhere. HTTP/2 gets a GOAWAY instead.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }

@@ -26,8 +26,10 @@ pub(super) struct Restart {
 impl Restart {
     /// The time that is left if the body last made progress at `last_data`.
     pub(super) fn remaining(self, last_data: Instant) -> Option<Duration> {
-        let ours = Deadline((last_data + self.limit).into_std());
-        self.deadline.map_or(ours, |theirs| theirs.min(ours)).remaining(Instant::now().into_std())
+        let server_deadline = Deadline((last_data + self.limit).into_std());
+        self.deadline
+            .map_or(server_deadline, |client_deadline| client_deadline.min(server_deadline))
+            .remaining(Instant::now().into_std())
     }
 }
 

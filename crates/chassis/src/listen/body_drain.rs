@@ -1,10 +1,11 @@
-//! What becomes of a request's body that nobody has read when its answer is ready.
+//! Drains a request body that the handler did not read.
 //!
-//! HTTP/1.1 has the next request behind the body, so the rest is read, or the connection ends and
-//! the answer says so: a client that is not told sends its next request into a closing connection.
+//! In HTTP/1.1 the next request follows the body. The rest of the body must therefore be read, or
+//! the response must have `Connection: close`. Otherwise the client would send its next request on
+//! a connection that is closing.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,17 +16,18 @@ use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
-/// A rest of at most this much is read, which costs less than a new connection.
+use crate::mutex::lock;
+
+/// Draining up to this much is cheaper than a new connection.
 const DRAIN_MAX_BYTES: u64 = 64 * 1024;
 
-/// How long the answer waits for that rest, most of which has arrived already.
-const DRAIN_TIME: Duration = Duration::from_millis(100);
+/// The maximum delay of the response. Usually most of the body has already arrived.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Where a body is.
 #[derive(Debug)]
 enum State {
-    /// Whoever answers the request has it still.
-    Held,
+    /// The handler still has the body.
+    InUse,
     /// It was read to its end.
     Ended,
     /// It was dropped before its end.
@@ -34,72 +36,72 @@ enum State {
 
 type Shared = Arc<Mutex<State>>;
 
-/// A request's body that comes back when it is dropped too early.
-struct Watched {
-    /// What was read already.
+/// A request body that is handed back to the connection if it is dropped before its end.
+struct DrainableBody {
+    /// The prefetched chunk.
     first: Option<Result<Bytes, hyper::Error>>,
-    /// `None` only while it is dropped.
+    /// `None` only during drop.
     body: Option<Incoming>,
     state: Shared,
 }
 
-/// Tells what is left of a request's body.
-pub(super) struct Unread {
+/// The connection's handle to the unread part of a request body.
+pub(super) struct UnreadBody {
     state: Shared,
-    /// The client waits for `100 Continue`; reading would ask for what nobody wants.
-    expects: bool,
+    /// The client sent `Expect: 100-continue`, so reading would request a body that is not needed.
+    expects_continue: bool,
 }
 
-/// Watches the body of an HTTP/1 request, if there is one that has not ended. `first` was read of
-/// it already.
-pub(super) fn watch(
+/// Wraps an unfinished HTTP/1 request body so that it can be drained. `first` is its prefetched
+/// chunk.
+pub(super) fn wrap(
     request: Request<Incoming>,
     first: Option<Result<Bytes, hyper::Error>>,
-) -> (Request<Body>, Option<Unread>) {
+) -> (Request<Body>, Option<UnreadBody>) {
     if request.body().is_end_stream() && first.is_none() {
         return (request.map(|_| Body::empty()), None);
     }
     if request.version() == Version::HTTP_2 {
         return (request.map(Body::new), None);
     }
-    let state = Arc::new(Mutex::new(State::Held));
-    let expects = request.headers().contains_key(header::EXPECT);
-    let unread = Unread { state: Arc::clone(&state), expects };
-    let request = request.map(|body| Body::new(Watched { first, body: Some(body), state }));
+    let state = Arc::new(Mutex::new(State::InUse));
+    let expects_continue = request.headers().contains_key(header::EXPECT);
+    let unread = UnreadBody { state: Arc::clone(&state), expects_continue };
+    let request = request.map(|body| Body::new(DrainableBody { first, body: Some(body), state }));
     (request, Some(unread))
 }
 
-impl Unread {
-    /// Whether the connection may carry another request: the body has ended, or does now.
-    pub(super) async fn settle(self) -> bool {
-        let state = std::mem::replace(&mut *lock(&self.state), State::Held);
+impl UnreadBody {
+    /// Drains the body if possible. Returns true if the connection can be reused.
+    pub(super) async fn finish(self) -> bool {
+        let state = std::mem::replace(&mut *lock(&self.state), State::InUse);
         match state {
             State::Ended => true,
-            State::Held => false,
-            State::Dropped(_) if self.expects => false,
+            State::InUse => false,
+            State::Dropped(_) if self.expects_continue => false,
             State::Dropped(body) => drain(body).await,
         }
     }
 }
 
 async fn drain(mut body: Incoming) -> bool {
-    let mut left = DRAIN_MAX_BYTES;
-    if left < body.size_hint().lower() {
+    let mut remaining = DRAIN_MAX_BYTES;
+    if body.size_hint().lower() > remaining {
         return false;
     }
     let rest = async {
         while let Some(frame) = body.frame().await {
             let Ok(frame) = frame else { return false };
             let len = frame.data_ref().map_or(0, |data| data.len() as u64);
-            let Some(less) = left.checked_sub(len) else { return false };
-            left = less;
+            let Some(reduced) = remaining.checked_sub(len) else { return false };
+            remaining = reduced;
         }
         true
     };
-    tokio::time::timeout(DRAIN_TIME, rest).await.unwrap_or(false)
+    tokio::time::timeout(DRAIN_TIMEOUT, rest).await.unwrap_or(false)
 }
 
-impl http_body::Body for Watched {
+impl http_body::Body for DrainableBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -135,17 +137,12 @@ impl http_body::Body for Watched {
     }
 }
 
-impl Drop for Watched {
+impl Drop for DrainableBody {
     fn drop(&mut self) {
         let Some(body) = self.body.take() else { return };
         let mut state = lock(&self.state);
-        if matches!(*state, State::Held) {
+        if matches!(*state, State::InUse) {
             *state = State::Dropped(body);
         }
     }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    // A panic cannot leave a half-changed state behind.
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

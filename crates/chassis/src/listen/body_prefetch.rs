@@ -1,8 +1,7 @@
-//! Small bodies, read before the service is asked.
+//! Prefetches small request bodies before the service is called.
 //!
-//! A service that reads the head, waits for the body and goes on is run twice, through all of its
-//! layers. Most bodies are small and arrive with their head; of those the service is given all at
-//! once.
+//! A handler that has to wait for its body is polled twice, through all the middleware. Most bodies
+//! are small and arrive with their headers, so the service receives them complete.
 
 use std::pin::Pin;
 use std::task::Poll;
@@ -13,42 +12,42 @@ use http::{Request, Version, header};
 use http_body::Body as _;
 use hyper::body::Incoming;
 
-use super::wake_filter::quietly;
+use super::wake_filter::without_self_wake;
 
-/// What is read ahead at most, of each connection: nothing has judged the request yet.
-const MAX_BYTES: u64 = 16 * 1024;
+/// Maximum prefetch per connection. It is small because the request is not yet authenticated.
+const MAX_PREFETCH_BYTES: u64 = 16 * 1024;
 
-/// What came of a body before the service was asked.
+/// The part of a body that was read before the service was called.
 #[derive(Debug)]
-pub(super) enum Ahead {
-    /// All of it.
-    Whole(Bytes),
-    /// This, or nothing; the rest is for the service to wait for.
-    Part(Option<Result<Bytes, hyper::Error>>),
+pub(super) enum Prefetched {
+    Complete(Bytes),
+    /// The first chunk, if any. The service reads the rest.
+    Partial(Option<Result<Bytes, hyper::Error>>),
 }
 
-/// Reads an HTTP/1 body that has a length and is small, if it is here: hyper hands over what has come of a
-/// body before it asks the service for the first time.
-pub(super) async fn read(request: &mut Request<Incoming>) -> Ahead {
-    let small = request.body().size_hint().exact().is_some_and(|len| 0 < len && len <= MAX_BYTES);
-    // Who waits for `100 Continue` is judged first.
-    let waits = request.headers().contains_key(header::EXPECT);
-    if !small || waits || request.version() == Version::HTTP_2 {
-        return Ahead::Part(None);
+/// Reads a small HTTP/1 body of known length without waiting. hyper delivers the bytes that have
+/// already arrived before it first polls the service.
+pub(super) async fn read(request: &mut Request<Incoming>) -> Prefetched {
+    let is_small =
+        request.body().size_hint().exact().is_some_and(|len| len > 0 && len <= MAX_PREFETCH_BYTES);
+    // Reading would send `100 Continue` before the request has been admitted.
+    let expects_continue = request.headers().contains_key(header::EXPECT);
+    if !is_small || expects_continue || request.version() == Version::HTTP_2 {
+        return Prefetched::Partial(None);
     }
     let body = request.body_mut();
     poll_fn(|cx| {
-        let Poll::Ready(frame) = quietly(|| Pin::new(&mut *body).poll_frame(cx)) else {
-            return Poll::Ready(Ahead::Part(None));
+        let Poll::Ready(frame) = without_self_wake(|| Pin::new(&mut *body).poll_frame(cx)) else {
+            return Poll::Ready(Prefetched::Partial(None));
         };
         let data = frame.map(|frame| frame.map(|frame| frame.into_data().unwrap_or_default()));
         Poll::Ready(match data {
-            Some(Ok(data)) if body.is_end_stream() => Ahead::Whole(data),
-            None => Ahead::Whole(Bytes::new()),
+            Some(Ok(data)) if body.is_end_stream() => Prefetched::Complete(data),
+            None => Prefetched::Complete(Bytes::new()),
             part => {
-                // hyper reads on.
+                // Wake hyper so that it reads the rest.
                 cx.waker().wake_by_ref();
-                Ahead::Part(part)
+                Prefetched::Partial(part)
             }
         })
     })

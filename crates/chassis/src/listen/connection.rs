@@ -1,4 +1,4 @@
-//! One connection, from its first byte to its last.
+//! Serves one connection: TLS handshake, HTTP, timeouts and shutdown.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -27,32 +27,34 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 use super::body_drain;
-use super::body_prefetch::{self, Ahead};
-use super::connection_state::{Patience, Progress, Verdict};
-use super::rejection::Refusals;
-use super::socket::Wire;
-use super::tls::{Identity, Socket};
-use super::wake_filter::Hush;
-use super::{App, Peer, Settings};
+use super::body_prefetch::{self, Prefetched};
+use super::connection_state::{ConnectionState, TimeoutStatus, TimeoutTracker};
+use super::rejection::Rejections;
+use super::socket::HttpSocket;
+use super::tls::{ServerTls, Transport};
+use super::wake_filter::WakeFilter;
+use super::{App, Settings, Shutdown};
+use crate::request_info::RequestInfo;
 
-/// Head of a request, all in all: a longer one is answered 431, or 414 if that is its first line.
+/// Maximum size of the request line and headers. Beyond it the response is 431, or 414 if the
+/// request line alone is too long.
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 
-/// Requests that one HTTP/2 connection may have in progress.
+/// Maximum concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 200;
 
-/// HTTP/2 peers that do not answer a ping within the same time again are gone.
+/// The interval of HTTP/2 keepalive pings, which is also their timeout.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 
-/// How often a connection's timer looks within the shorter of its limits: how exact limits are.
-const TICKS: u32 = 8;
+/// Timer ticks within the shorter of the header and idle timeouts. It determines their precision.
+const TICKS_PER_TIMEOUT: u32 = 8;
 
-/// What all connections of a listener share.
+/// The state that all connections of a listener share.
 pub(super) struct Server {
     app: Arc<App>,
     http: auto::Builder<TokioExecutor>,
-    refusals: Arc<Refusals>,
-    identity: Option<Arc<Identity>>,
+    rejections: Arc<Rejections>,
+    tls: Option<Arc<ServerTls>>,
     header_timeout: Duration,
     idle_timeout: Duration,
     body_timeout: Duration,
@@ -60,10 +62,10 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn new(app: Arc<App>, settings: Settings) -> Self {
-        let refusals = Refusals::new(&settings, MAX_HEAD_BYTES);
-        let Settings { limits, identity, .. } = settings;
-        // hyper's own timer for heads would be made and dropped with every request, also counts
-        // the pause between requests, and ends without an answer: see `Patience`.
+        let rejections = Rejections::new(&settings, MAX_HEAD_BYTES);
+        let Settings { limits, tls, .. } = settings;
+        // `TimeoutTracker` replaces hyper's header timer, which is created for every request,
+        // includes the idle time between requests, and closes the connection without a response.
         let mut http = auto::Builder::new(TokioExecutor::new());
         http.http1().header_read_timeout(None).max_buf_size(MAX_HEAD_BYTES);
         http.http2()
@@ -75,47 +77,49 @@ impl Server {
         Self {
             app,
             http,
-            refusals: Arc::new(refusals),
-            identity,
+            rejections: Arc::new(rejections),
+            tls,
             header_timeout: limits.header_timeout(),
             idle_timeout: limits.idle_timeout(),
             body_timeout: limits.body_timeout(),
         }
     }
 
-    /// Serves until the peer is done, idle for too long, or we end; frees the `place` then.
+    /// Serves a connection until it closes, times out or is shut down, and then drops `permits`.
     ///
-    /// Thousands of connections wait for their next request, and each holds all of this meanwhile. No
-    /// `async fn`, which would have room for its arguments twice.
+    /// Each of thousands of idle connections holds this future, so its size matters. An `async fn`
+    /// would store the arguments twice.
     pub(super) fn serve<P: Send>(
         self: Arc<Self>,
-        (stream, address): (TcpStream, SocketAddr),
-        (refuse, abort): (CancellationToken, CancellationToken),
-        place: P,
-    ) -> impl Future<Output = ()> + Send {
-        // Answers are written whole: waiting for more to send would only add latency.
+        stream: TcpStream,
+        address: SocketAddr,
+        shutdown: &Shutdown,
+        permits: P,
+    ) -> impl Future<Output = ()> + Send + use<P> {
+        let (graceful, abort) = (shutdown.graceful.clone(), shutdown.abort.clone());
+        // Responses are written whole, so Nagle's algorithm would only add latency.
         let _ = stream.set_nodelay(true);
         async move {
-            let socket = match &self.identity {
+            let socket = match &self.tls {
                 None => Either::Left(stream),
-                Some(identity) => {
-                    let agreed = timeout(self.header_timeout, self.agree(stream, identity));
-                    let agreed = refuse.run_until_cancelled(Box::pin(agreed)).await;
-                    let Some(Ok(Some(socket))) = agreed else { return };
+                Some(tls) => {
+                    let accepted = timeout(self.header_timeout, self.handshake(stream, tls));
+                    let accepted = graceful.run_until_cancelled(Box::pin(accepted)).await;
+                    let Some(Ok(Some(socket))) = accepted else { return };
                     socket
                 }
             };
-            let progress = Arc::new(Progress::default());
-            let mut connection = pin!(self.connection(socket, address, &progress));
-            let mut signals = signals(refuse, abort);
-            let (tick, mut patience) = self.patience();
+            let state = Arc::new(ConnectionState::default());
+            let mut connection = pin!(self.connection(socket, address, &state));
+            let mut signals = signals(graceful, abort);
+            let (tick, mut timeouts) = self.timeouts();
             let mut timer = Box::pin(sleep(tick));
             let mut closing = false;
-            let mut hush = Hush::default();
+            let mut wakeups = WakeFilter::default();
             loop {
                 tokio::select! {
                     biased;
-                    result = poll_fn(|cx| hush.poll(connection.as_mut(), cx)) => {
+                    result = poll_fn(|cx| wakeups.poll(connection.as_mut(), cx)) => {
                         if let Err(error) = result {
                             tracing::debug!(peer = %address, error, "connection closed with an error");
                         }
@@ -123,23 +127,23 @@ impl Server {
                     }
                     Some(signal) = signals.next() => match signal {
                         Signal::Abort => break,
-                        Signal::Refuse => {
+                        Signal::Graceful => {
                             closing = true;
                             connection.as_mut().graceful_shutdown();
                         }
                     },
                     () = timer.as_mut() => {
                         timer.as_mut().reset(Instant::now() + tick);
-                        if progress.unsent.tick(tick, self.body_timeout) {
+                        if state.unsent.tick(tick, self.body_timeout) {
                             tracing::debug!(peer = %address, "connection closed: response not read");
                             break;
                         }
-                        match patience.tick(&progress) {
-                            Verdict::Fine => (),
-                            // hyper asks the wire for more of the head, and learns it there.
-                            Verdict::HeadLate => progress.set_late(),
-                            Verdict::Silent if closing => break,
-                            Verdict::Silent => {
+                        match timeouts.tick(&state) {
+                            TimeoutStatus::NotExpired => (),
+                            // The socket sends the 408 when hyper next reads from it.
+                            TimeoutStatus::HeaderTimeout => state.set_header_timed_out(),
+                            TimeoutStatus::IdleTimeout if closing => break,
+                            TimeoutStatus::IdleTimeout => {
                                 closing = true;
                                 connection.as_mut().graceful_shutdown();
                             }
@@ -147,176 +151,177 @@ impl Server {
                     }
                 }
             }
-            drop(place);
+            drop(permits);
         }
     }
 
-    /// The only word to a connection whose address has too many.
-    pub(super) fn turn_away(&self, stream: TcpStream, address: SocketAddr) {
+    /// Responds with 429 to a connection over the per-IP limit, and closes it.
+    pub(super) fn reject_over_limit(&self, stream: TcpStream, address: SocketAddr) {
         tracing::debug!(peer = %address, "connection rejected: per-IP connection limit reached");
-        if self.identity.is_some() {
-            // To agree on how to say it would take a place.
+        if self.tls.is_some() {
+            // A response would need a TLS handshake, which uses the resources that the limit
+            // protects.
             return;
         }
-        // Nobody waits for this one: what does not go at once does not go.
+        // Best effort: one nonblocking write.
         let Ok(mut stream) = stream.into_std() else { return };
-        let _ = stream.write(&self.refusals.crowded(address));
-        // What is unread when a socket closes resets it, and the word is lost.
+        let _ = stream.write(&self.rejections.per_ip_limit(address));
+        // Closing a socket with unread data sends a reset, which would discard the response.
         let _ = stream.read(&mut [0; 4096]);
     }
 
-    /// What speaks HTTP over a socket, whichever version its client does.
+    /// Creates hyper's connection future, which detects the HTTP version.
     fn connection(
         &self,
-        socket: Socket,
+        socket: Transport,
         address: SocketAddr,
-        progress: &Arc<Progress>,
+        state: &Arc<ConnectionState>,
     ) -> auto::UpgradeableConnection<
         '_,
-        TokioIo<Wire>,
+        TokioIo<HttpSocket>,
         impl hyper::service::Service<
             Request<Incoming>,
-            Response = Response<Answer>,
+            Response = Response<ResponseBody>,
             Error = Infallible,
             Future: Send + 'static,
         > + use<>,
         TokioExecutor,
     > {
         let is_secure = matches!(socket, Either::Right(_));
-        let peer = Peer { address, is_read: false, is_secure, route: None };
-        let wire = Wire::new(socket, Arc::clone(progress), Arc::clone(&self.refusals));
-        let (app, progress) = (Arc::clone(&self.app), Arc::clone(progress));
+        let info = RequestInfo { address, is_body_received: false, is_secure, route: None };
+        let io = HttpSocket::new(socket, Arc::clone(state), Arc::clone(&self.rejections));
+        let (app, state) = (Arc::clone(&self.app), Arc::clone(state));
         let service = service_fn(move |request| {
-            progress.answering();
-            answer(Arc::clone(&app), peer, Arc::clone(&progress), request)
+            state.start_handling();
+            handle(Arc::clone(&app), info, Arc::clone(&state), request)
         });
-        self.http.serve_connection_with_upgrades(TokioIo::new(wire), service)
+        self.http.serve_connection_with_upgrades(TokioIo::new(io), service)
     }
 
-    /// Agrees with the peer on how to talk over TLS.
-    async fn agree(&self, stream: TcpStream, identity: &Identity) -> Option<Socket> {
-        match identity.accept(stream).await {
+    /// Performs the TLS handshake. A client that sends plain HTTP gets a 400.
+    async fn handshake(&self, stream: TcpStream, tls: &ServerTls) -> Option<Transport> {
+        match tls.accept(stream).await {
             Ok(Ok(socket)) => return Some(socket),
             Ok(Err(stream)) => {
-                let refusals = Arc::clone(&self.refusals);
-                let word = refusals.plain(stream.peer_addr().ok());
-                let wire = Wire::new(Either::Left(stream), Arc::default(), refusals);
-                // Whoever does not listen learns nothing.
-                let _ = wire.refuse(word).await;
+                let rejections = Arc::clone(&self.rejections);
+                let response = rejections.plain_http(stream.peer_addr().ok());
+                let io = HttpSocket::new(Either::Left(stream), Arc::default(), rejections);
+                let _ = io.reject(response).await;
             }
             Err(error) => tracing::debug!(%error, "TLS handshake failed"),
         }
         None
     }
 
-    /// The timer's period, and the limits in such periods.
-    fn patience(&self) -> (Duration, Patience) {
-        let tick = self.header_timeout.min(self.idle_timeout) / TICKS;
+    /// Returns the timer's period and a tracker with the timeouts in periods.
+    fn timeouts(&self) -> (Duration, TimeoutTracker) {
+        let tick = self.header_timeout.min(self.idle_timeout) / TICKS_PER_TIMEOUT;
         let tick = tick.max(Duration::from_millis(1));
         let ticks = |limit: Duration| {
             u32::try_from(limit.as_millis().div_ceil(tick.as_millis())).unwrap_or(u32::MAX - 1)
         };
-        (tick, Patience::new(ticks(self.header_timeout), ticks(self.idle_timeout)))
+        (tick, TimeoutTracker::new(ticks(self.header_timeout), ticks(self.idle_timeout)))
     }
 }
 
-/// What a connection is told from outside.
+/// A shutdown signal for a connection.
 #[derive(Clone, Copy, Debug)]
 enum Signal {
-    /// End after the request in progress.
-    Refuse,
-    /// End now.
+    /// Close after the current request.
+    Graceful,
+    /// Close immediately.
     Abort,
 }
 
-/// A set, because it asks its members only when one of them has something to say. The tokens
-/// themselves take a lock shared by all connections whenever they are asked: with every request.
+/// Merges the two signals. `FuturesUnordered` polls a token only after a wakeup. Polling it
+/// directly would take a lock that all connections share, on every request.
 fn signals(
-    refuse: CancellationToken,
+    graceful: CancellationToken,
     abort: CancellationToken,
 ) -> FuturesUnordered<BoxFuture<'static, Signal>> {
     FuturesUnordered::from_iter([
-        refuse.cancelled_owned().map(|()| Signal::Refuse).boxed(),
+        graceful.cancelled_owned().map(|()| Signal::Graceful).boxed(),
         abort.cancelled_owned().map(|()| Signal::Abort).boxed(),
     ])
 }
 
-/// Answers one request by the router of the moment.
-fn answer(
+/// Passes one request to the app, and drains the part of its body that was not read.
+fn handle(
     app: Arc<App>,
-    peer: Peer,
-    progress: Arc<Progress>,
+    info: RequestInfo,
+    state: Arc<ConnectionState>,
     mut request: Request<Incoming>,
-) -> impl Future<Output = Result<Response<Answer>, Infallible>> + Send {
+) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send {
     let version = request.version();
     super::background::mark_untraced(&mut request);
     async move {
-        let (unread, answering) = match body_prefetch::read(&mut request).await {
-            Ahead::Whole(body) => {
-                let peer = Peer { is_read: true, ..peer };
-                (None, app.answer(request.map(|_| Body::from(body)), peer))
+        let (unread, pending) = match body_prefetch::read(&mut request).await {
+            Prefetched::Complete(body) => {
+                let info = RequestInfo { is_body_received: true, ..info };
+                (None, app.call(request.map(|_| Body::from(body)), info))
             }
-            Ahead::Part(first) => {
-                let (request, unread) = body_drain::watch(request, first);
-                (unread, app.answer(request, peer))
+            Prefetched::Partial(first) => {
+                let (request, unread) = body_drain::wrap(request, first);
+                (unread, app.call(request, info))
             }
         };
         let mut response = {
-            let _in_progress = progress.begin();
-            answering.await?
+            let _in_progress = state.track_request();
+            pending.await?
         };
-        progress.unsent.add(&response);
+        state.unsent.add(&response);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            progress.set_free();
+            state.set_opaque();
         }
         if let Some(unread) = unread
-            && !Box::pin(unread.settle()).await
+            && !Box::pin(unread.finish()).await
         {
-            // What comes now is the rest of this body, never a request.
-            progress.set_free();
-            progress.linger();
+            // Further input is the rest of this body and must not be parsed as a request.
+            state.set_opaque();
+            state.linger();
             close(&mut response, version);
         }
-        Ok(response.map(|body| Answer { body, progress, waits: false }))
+        Ok(response.map(|body| ResponseBody { body, state, is_waiting: false }))
     }
 }
 
-/// Says that no further request is taken on this connection; hyper acts on it.
+/// Sets `Connection: close`, which makes hyper close the connection after the response.
 fn close(response: &mut Response, version: Version) {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     if version == Version::HTTP_10 {
-        // To a client of HTTP/1.0 that asks for it, hyper would add `keep-alive`.
+        // Otherwise hyper would add `keep-alive` for an HTTP/1.0 client that requested it.
         *response.version_mut() = version;
     }
 }
 
-/// The body of an answer; dropped, it has been handed over to its last byte.
-struct Answer {
+/// A response body that reports its progress to the connection. hyper drops it after the last
+/// frame.
+struct ResponseBody {
     body: Body,
-    progress: Arc<Progress>,
-    /// The service has more to say and has not said it: its silence is not the peer's.
-    waits: bool,
+    state: Arc<ConnectionState>,
+    /// The body is waiting for the service, so the connection does not count as idle.
+    is_waiting: bool,
 }
 
-impl Answer {
-    fn note(&mut self, waits: bool) {
-        match (self.waits, waits) {
-            (false, true) => self.progress.await_service(),
-            (true, false) => self.progress.served(),
+impl ResponseBody {
+    fn set_waiting(&mut self, is_waiting: bool) {
+        match (self.is_waiting, is_waiting) {
+            (false, true) => self.state.pause_body(),
+            (true, false) => self.state.resume_body(),
             _ => {}
         }
-        self.waits = waits;
+        self.is_waiting = is_waiting;
     }
 }
 
-impl Drop for Answer {
+impl Drop for ResponseBody {
     fn drop(&mut self) {
-        self.note(false);
-        self.progress.answered();
+        self.set_waiting(false);
+        self.state.start_flushing();
     }
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -325,7 +330,7 @@ impl http_body::Body for Answer {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
-        self.note(frame.is_pending());
+        self.set_waiting(frame.is_pending());
         frame
     }
 
@@ -344,20 +349,20 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::error_formats::Faces;
+    use crate::error_formats::ErrorFormats;
 
-    /// Thousands of connections wait for their next request, and each holds all of this meanwhile.
+    /// Each of thousands of idle connections holds this future.
     #[tokio::test]
-    async fn a_plain_connection_holds_no_room_for_tls() {
-        let starting = crate::listen::routes::Routes::new(Router::new(), None, Faces::default());
+    async fn connection_future_reserves_no_space_for_tls() {
+        let starting =
+            crate::listen::routes::Routes::new(Router::new(), None, ErrorFormats::default());
         let app = App { starting, ready: std::sync::OnceLock::new() };
         let server = Server::new(Arc::new(app), Settings::for_tests());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stream = TcpStream::connect(address).await.unwrap();
-        let signals = (CancellationToken::new(), CancellationToken::new());
-        let connection = Arc::new(server).serve((stream, address), signals, ());
-        // The runtime adds some 100 of its own, and such a piece of memory has its size rounded up.
+        let connection = Arc::new(server).serve(stream, address, &Shutdown::default(), ());
+        // The runtime adds about 100 bytes, and the allocator rounds up to a size class.
         let bytes = size_of_val(&connection);
         assert!(bytes <= 1920, "{bytes} bytes");
     }

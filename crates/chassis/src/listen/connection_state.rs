@@ -1,141 +1,144 @@
-//! Where a connection stands: what its socket, its service and its timer tell each other.
+//! The state that a connection's socket, service and timer share, and its header and idle timeouts.
 //!
-//! All three run in the connection's task, so these are notes rather than synchronization. They
-//! hold no time: the timer counts its own ticks, and a request costs no look at a clock.
+//! All three run in the connection's task, so the atomics need no ordering. The state has no
+//! timestamps: the timer counts ticks, and a request never reads the clock for it.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::Relaxed};
 
 use crate::budget::response::UnsentResponses;
 
-/// Between which of its messages an HTTP/1 connection is.
+/// The position of an HTTP/1 connection in its request-response cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Stage {
     /// Nothing has arrived yet.
     Opened,
-    /// Some bytes of a request's head have arrived.
-    Head,
-    /// A request was handed to the service, and its answer is not written yet.
-    Answering,
-    /// The answer is in hyper's hands, not yet on the wire as a whole.
-    Answered,
-    /// The answer is on the wire; the next request may come.
+    /// Part of the request line and headers has arrived.
+    ReadingHeaders,
+    /// The service is handling a request.
+    Handling,
+    /// hyper has the whole response, but has not flushed it.
+    Flushing,
+    /// The response is flushed, and the next request may arrive.
     Idle,
-    /// HTTP/2 or a tunnel: what passes is not ours to read.
-    Free,
+    /// HTTP/2, a tunnel or a discarded body: the bytes are not HTTP/1 requests. This stage is
+    /// final.
+    Opaque,
 }
 
 impl Stage {
-    const ALL: [Self; 6] =
-        [Self::Opened, Self::Head, Self::Answering, Self::Answered, Self::Idle, Self::Free];
+    const ALL: [Self; 6] = [
+        Self::Opened,
+        Self::ReadingHeaders,
+        Self::Handling,
+        Self::Flushing,
+        Self::Idle,
+        Self::Opaque,
+    ];
 }
 
 /// The state of one connection.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct ConnectionState {
     stage: AtomicU8,
-    moved: AtomicBool,
-    late: AtomicBool,
+    has_io: AtomicBool,
+    header_timed_out: AtomicBool,
     lingers: AtomicBool,
-    has_line: AtomicBool,
+    has_request_line: AtomicBool,
     requests: AtomicUsize,
     pub(super) unsent: UnsentResponses,
 }
 
-impl Progress {
+impl ConnectionState {
     pub(super) fn stage(&self) -> Stage {
         Stage::ALL[usize::from(self.stage.load(Relaxed))]
     }
 
     fn enter(&self, stage: Stage) {
-        if self.stage() != Stage::Free {
+        if self.stage() != Stage::Opaque {
             self.stage.store(stage as u8, Relaxed);
         }
     }
 
-    /// Whether no request is being answered: whatever is written now, the service did not say it.
+    /// Returns true if no request is being handled, so that any output comes from hyper itself.
     pub(super) fn is_between_requests(&self) -> bool {
-        matches!(self.stage(), Stage::Opened | Stage::Head | Stage::Idle)
+        matches!(self.stage(), Stage::Opened | Stage::ReadingHeaders | Stage::Idle)
     }
 
-    /// These have come in.
+    /// Records bytes that were read from the socket.
     pub(super) fn read(&self, bytes: &[u8]) {
-        self.moved.store(true, Relaxed);
+        self.has_io.store(true, Relaxed);
         if self.is_between_requests() {
-            let had_line = self.stage() == Stage::Head && self.has_line();
-            self.has_line.store(had_line || bytes.contains(&b'\n'), Relaxed);
-            self.enter(Stage::Head);
+            let had_request_line = self.stage() == Stage::ReadingHeaders && self.has_request_line();
+            self.has_request_line.store(had_request_line || bytes.contains(&b'\n'), Relaxed);
+            self.enter(Stage::ReadingHeaders);
         }
     }
 
-    /// Whether the first line of the newest head has arrived. If not, it is what makes a head too large.
-    pub(super) fn has_line(&self) -> bool {
-        self.has_line.load(Relaxed)
+    /// Returns true if the current request line is complete, which distinguishes 431 from 414.
+    pub(super) fn has_request_line(&self) -> bool {
+        self.has_request_line.load(Relaxed)
     }
 
-    /// Bytes have gone out.
     pub(super) fn wrote(&self) {
-        self.moved.store(true, Relaxed);
+        self.has_io.store(true, Relaxed);
     }
 
-    /// Everything that hyper had to write has gone out.
     pub(super) fn flushed(&self) {
-        if self.stage() == Stage::Answered {
+        if self.stage() == Stage::Flushing {
             self.enter(Stage::Idle);
         }
     }
 
-    /// The head of a request is complete.
-    pub(super) fn answering(&self) {
-        self.enter(Stage::Answering);
+    /// Records that the request headers are complete.
+    pub(super) fn start_handling(&self) {
+        self.enter(Stage::Handling);
     }
 
-    /// hyper has taken the last of an answer.
-    pub(super) fn answered(&self) {
-        self.enter(Stage::Answered);
+    /// Records that hyper has taken the last frame of the response.
+    pub(super) fn start_flushing(&self) {
+        self.enter(Stage::Flushing);
     }
 
-    /// From here on it is no HTTP/1 connection.
-    pub(super) fn set_free(&self) {
-        self.stage.store(Stage::Free as u8, Relaxed);
+    pub(super) fn set_opaque(&self) {
+        self.stage.store(Stage::Opaque as u8, Relaxed);
     }
 
-    /// Counts a request until its answer begins.
-    pub(super) fn begin(&self) -> InProgress<'_> {
+    /// Counts a request as in progress until the guard is dropped.
+    pub(super) fn track_request(&self) -> InProgress<'_> {
         self.requests.fetch_add(1, Relaxed);
         InProgress(&self.requests)
     }
 
-    /// What follows of an answer that has begun is still to come from the service.
-    pub(super) fn await_service(&self) {
+    /// Records that a response body is waiting for the service.
+    pub(super) fn pause_body(&self) {
         self.requests.fetch_add(1, Relaxed);
     }
 
-    /// It has come, or nobody waits for it any more.
-    pub(super) fn served(&self) {
+    /// Records that the body has produced a frame or was dropped.
+    pub(super) fn resume_body(&self) {
         self.requests.fetch_sub(1, Relaxed);
     }
 
-    /// Whether an answer is being made.
+    /// Returns true while the connection is waiting for the service.
     pub(super) fn is_busy(&self) -> bool {
         self.requests.load(Relaxed) > 0
     }
 
-    /// Whether bytes have moved since this was last asked.
-    pub(super) fn take_moved(&self) -> bool {
-        self.moved.swap(false, Relaxed)
+    /// Returns true if bytes were read or written since the last call.
+    pub(super) fn take_has_io(&self) -> bool {
+        self.has_io.swap(false, Relaxed)
     }
 
-    /// The head of the request was waited for long enough.
-    pub(super) fn set_late(&self) {
-        self.late.store(true, Relaxed);
+    pub(super) fn set_header_timed_out(&self) {
+        self.header_timed_out.store(true, Relaxed);
     }
 
-    pub(super) fn is_late(&self) -> bool {
-        self.late.load(Relaxed)
+    pub(super) fn has_header_timed_out(&self) -> bool {
+        self.header_timed_out.load(Relaxed)
     }
 
-    /// The peer may still be sending when the connection is closed.
+    /// Requests a lingering close, because the client may still be sending.
     pub(super) fn linger(&self) {
         self.lingers.store(true, Relaxed);
     }
@@ -145,7 +148,7 @@ impl Progress {
     }
 }
 
-/// A request whose answer has not begun.
+/// A request whose response headers are not ready.
 pub(super) struct InProgress<'a>(&'a AtomicUsize);
 
 impl Drop for InProgress<'_> {
@@ -154,41 +157,43 @@ impl Drop for InProgress<'_> {
     }
 }
 
-/// What the timer found.
+/// The result of a timer tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Fine,
-    /// The head of a request took too long.
-    HeadLate,
-    /// Nothing has happened for too long.
-    Silent,
+pub(super) enum TimeoutStatus {
+    NotExpired,
+    HeaderTimeout,
+    IdleTimeout,
 }
 
-/// Counts ticks of a connection's timer. A limit of n ticks is reached when n whole ones passed.
+/// Tracks the header and idle timeouts in timer ticks. A limit of n expires after n whole ticks.
 #[derive(Debug)]
-pub(super) struct Patience {
-    pub(super) head_ticks: u32,
-    pub(super) idle_ticks: u32,
-    head: u32,
-    silent: u32,
+pub(super) struct TimeoutTracker {
+    max_header_ticks: u32,
+    max_idle_ticks: u32,
+    header_ticks: u32,
+    idle_ticks: u32,
 }
 
-impl Patience {
-    pub(super) fn new(head_ticks: u32, idle_ticks: u32) -> Self {
-        Self { head_ticks, idle_ticks, head: 0, silent: 0 }
+impl TimeoutTracker {
+    pub(super) fn new(max_header_ticks: u32, max_idle_ticks: u32) -> Self {
+        Self { max_header_ticks, max_idle_ticks, header_ticks: 0, idle_ticks: 0 }
     }
 
-    /// One tick is over.
-    pub(super) fn tick(&mut self, progress: &Progress) -> Verdict {
-        let awaits_head = matches!(progress.stage(), Stage::Opened | Stage::Head);
-        self.head = if awaits_head { self.head + 1 } else { 0 };
-        let silent = !progress.take_moved() && !progress.is_busy();
-        self.silent = if silent { self.silent + 1 } else { 0 };
-        // The first tick was not whole: what is counted began within it.
-        if self.head_ticks < self.head {
-            return Verdict::HeadLate;
+    /// Counts one tick.
+    pub(super) fn tick(&mut self, state: &ConnectionState) -> TimeoutStatus {
+        let awaits_headers = matches!(state.stage(), Stage::Opened | Stage::ReadingHeaders);
+        self.header_ticks = if awaits_headers { self.header_ticks + 1 } else { 0 };
+        let is_idle = !state.take_has_io() && !state.is_busy();
+        self.idle_ticks = if is_idle { self.idle_ticks + 1 } else { 0 };
+        // The first tick is partial, because the period being measured started within it.
+        if self.header_ticks > self.max_header_ticks {
+            return TimeoutStatus::HeaderTimeout;
         }
-        if self.idle_ticks < self.silent { Verdict::Silent } else { Verdict::Fine }
+        if self.idle_ticks > self.max_idle_ticks {
+            TimeoutStatus::IdleTimeout
+        } else {
+            TimeoutStatus::NotExpired
+        }
     }
 }
 
@@ -197,43 +202,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_has_its_time_however_slowly_it_drips_and_an_answer_is_waited_for() {
-        let (progress, mut patience) = (Progress::default(), Patience::new(4, 8));
-        let ticks = |patience: &mut Patience, read: bool| {
+    fn header_timeout_ignores_trickle_and_idle_timeout_waits_for_handler() {
+        let (state, mut timeouts) = (ConnectionState::default(), TimeoutTracker::new(4, 8));
+        let ticks = |timeouts: &mut TimeoutTracker, read: bool| {
             (1..100).find(|_| {
                 if read {
-                    progress.read(b"x");
+                    state.read(b"x");
                 }
-                patience.tick(&progress) != Verdict::Fine
+                timeouts.tick(&state) != TimeoutStatus::NotExpired
             })
         };
-        assert_eq!(ticks(&mut patience, true), Some(5));
-        progress.answering();
-        let answer = progress.begin();
-        assert_eq!(ticks(&mut patience, false), None);
-        drop(answer);
-        progress.answered();
-        progress.flushed();
-        assert_eq!(ticks(&mut patience, false), Some(9));
+        assert_eq!(ticks(&mut timeouts, true), Some(5));
+        state.start_handling();
+        let request = state.track_request();
+        assert_eq!(ticks(&mut timeouts, false), None);
+        drop(request);
+        state.start_flushing();
+        state.flushed();
+        assert_eq!(ticks(&mut timeouts, false), Some(9));
     }
 
     #[test]
-    fn a_quiet_stream_is_no_idle_connection() {
-        let (progress, mut patience) = (Progress::default(), Patience::new(4, 8));
-        progress.answering();
-        progress.await_service();
-        assert!((1..100).all(|_| patience.tick(&progress) == Verdict::Fine));
-        progress.served();
-        assert_eq!((1..100).find(|_| patience.tick(&progress) != Verdict::Fine), Some(9));
+    fn pending_response_stream_is_not_idle() {
+        let (state, mut timeouts) = (ConnectionState::default(), TimeoutTracker::new(4, 8));
+        state.start_handling();
+        state.pause_body();
+        assert!((1..100).all(|_| timeouts.tick(&state) == TimeoutStatus::NotExpired));
+        state.resume_body();
+        assert_eq!((1..100).find(|_| timeouts.tick(&state) != TimeoutStatus::NotExpired), Some(9));
     }
 
     #[test]
-    fn a_tunnel_stays_one() {
-        let progress = Progress::default();
-        progress.set_free();
-        progress.read(b"x");
-        progress.answering();
-        assert_eq!(progress.stage(), Stage::Free);
-        assert!(!progress.is_between_requests());
+    fn opaque_stage_is_final() {
+        let state = ConnectionState::default();
+        state.set_opaque();
+        state.read(b"x");
+        state.start_handling();
+        assert_eq!(state.stage(), Stage::Opaque);
+        assert!(!state.is_between_requests());
     }
 }

@@ -1,7 +1,7 @@
-//! The accept loop: HTTP/1 and HTTP/2 (prior knowledge) on one port, everything bounded.
+//! The accept loop, which serves HTTP/1 and HTTP/2 (prior knowledge or ALPN) on one port.
 //!
-//! `axum::serve` sets no header timer, no connection bound, no TCP_NODELAY, and its graceful
-//! shutdown waits for ever; so the loop is ours, on hyper-util.
+//! It uses hyper-util directly because `axum::serve` has no header timeout, connection limit or
+//! `TCP_NODELAY`, and its graceful shutdown has no deadline.
 
 mod background;
 mod body_drain;
@@ -32,103 +32,72 @@ use tokio_util::task::TaskTracker;
 
 use crate::clock::Clock;
 use crate::config::Limits;
-use crate::layers::{Fronted, RejectionReporter};
-use crate::listen::routes::Routes;
-pub(crate) use crate::per_ip_limit::{Addresses, Held, network};
-pub(crate) use tls::Identity;
-pub use wake_filter::quietly;
+use crate::layers::{FastPathService, RejectionReporter};
+use crate::per_ip_limit::PerIpLimit;
+use crate::request_info::RequestInfo;
+use routes::Routes;
+pub(crate) use tls::ServerTls;
+pub use wake_filter::without_self_wake;
 
-/// Pause after an accept that failed for want of descriptors or memory: both come back.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// Delay after `accept` fails for lack of file descriptors or memory, which is usually temporary.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Where a request came from and how much of it is here, as its extension.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Peer {
-    /// The address at the other end.
-    pub(crate) address: SocketAddr,
-    /// All of the body is here: nobody waits for more of it.
-    pub(crate) is_read: bool,
-    /// It came over TLS.
-    pub(crate) is_secure: bool,
-    /// The pattern of its path, if no router finds one.
-    pub(crate) route: Option<&'static str>,
-}
-
-/// The address at the other end of the connection that a request came on.
-#[must_use]
-pub fn peer_address(extensions: &http::Extensions) -> Option<SocketAddr> {
-    extensions.get::<Peer>().map(|peer| peer.address)
-}
-
-/// Whether a request came over TLS.
-#[must_use]
-pub fn is_secure(extensions: &http::Extensions) -> bool {
-    extensions.get::<Peer>().is_some_and(|peer| peer.is_secure)
-}
-
-/// Returns true if the listener received the whole request body together with the headers.
-#[must_use]
-pub fn is_body_received(extensions: &http::Extensions) -> bool {
-    extensions.get::<Peer>().is_some_and(|peer| peer.is_read)
-}
-
-/// What a listener serves: one router while the service starts, another from then on.
+/// The routes of a listener: placeholders during startup, then those of the service.
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) starting: Routes,
     pub(crate) ready: OnceLock<Ready>,
 }
 
-/// A started service.
+/// The routes of a started service.
 #[derive(Debug)]
 pub(crate) struct Ready {
     pub(crate) routes: Routes,
-    pub(crate) front: Option<Fronted>,
+    pub(crate) fast_path: Option<FastPathService>,
 }
 
 impl App {
-    /// No `async fn`: that would keep the request, and every connection has room for what it keeps.
-    fn answer(
+    /// Dispatches a request. An `async fn` would store the request in every connection's future.
+    fn call(
         &self,
         mut request: Request,
-        peer: Peer,
+        info: RequestInfo,
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
         let ready = self.ready.get();
-        if let Some(front) = ready.and_then(|ready| ready.front.as_ref())
-            && let Some((way, route)) = front.find(&request)
+        if let Some(fast_path) = ready.and_then(|ready| ready.fast_path.as_ref())
+            && let Some((route, pattern)) = fast_path.find(&request)
         {
-            request.extensions_mut().insert(Peer { route: Some(route), ..peer });
-            return Either::Left(front.answer(way, request));
+            request.extensions_mut().insert(RequestInfo { route: Some(pattern), ..info });
+            return Either::Left(fast_path.call(route, request));
         }
-        request.extensions_mut().insert(peer);
+        request.extensions_mut().insert(info);
         let routes = ready.map_or(&self.starting, |ready| &ready.routes);
         Either::Right(Box::pin(routes.call(request)))
     }
 }
 
-/// How a listener is told to end, and how it is known that it has.
+/// The shutdown signals of the listeners, and the tracker of their connections.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ending {
-    /// No new connections; present ones end after their requests.
-    pub(crate) refuse: CancellationToken,
-    /// Present connections end now.
+pub(crate) struct Shutdown {
+    /// Stops accepting. Open connections close after their current requests.
+    pub(crate) graceful: CancellationToken,
+    /// Closes all connections immediately.
     pub(crate) abort: CancellationToken,
-    /// Holds every connection.
     pub(crate) connections: TaskTracker,
-    /// Answers say that their connection takes no further request. No token: every request asks, and
-    /// a token takes a lock for that.
+    /// Adds `Connection: close` to responses. Every request reads it, and a token would take a
+    /// lock.
     pub(crate) closing: Arc<AtomicBool>,
 }
 
-/// How a listener treats its connections.
+/// The settings of one listener.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) limits: Limits,
-    /// Who refuses what cannot be read.
+    /// The node name for the responses that the listener generates itself.
     pub(crate) node: HeaderValue,
     pub(crate) clock: Clock,
-    /// Who this server is over TLS; nobody: plain HTTP.
-    pub(crate) identity: Option<Arc<Identity>>,
+    /// `None` for plain HTTP.
+    pub(crate) tls: Option<Arc<ServerTls>>,
     pub(crate) reporter: RejectionReporter,
 }
 
@@ -141,70 +110,72 @@ impl Settings {
             limits: Limits::default(),
             node: HeaderValue::from_static("n-1"),
             clock: Clock::manual(0),
-            identity: None,
+            tls: None,
             reporter: RejectionReporter { observer: observer.into(), access_log: Arc::default() },
         }
     }
 }
 
-/// Serves `app` on `listener` until told to refuse, on a task of its own.
+/// Spawns the accept loop, which serves `app` until shutdown.
 ///
-/// Not a generic function, and the only one that names the server's future: so all of HTTP is
-/// compiled here once, and not into each service again.
+/// This function is not generic and is the only one that names the server's future, so the HTTP
+/// stack is compiled once, here, instead of in each service.
 pub(crate) fn spawn(
     tasks: &TaskTracker,
     listener: TcpListener,
     app: Arc<App>,
     settings: Settings,
-    ending: Ending,
+    shutdown: Shutdown,
 ) {
-    tasks.spawn(serve(listener, app, settings, ending));
+    tasks.spawn(serve(listener, app, settings, shutdown));
 }
 
-async fn serve(listener: TcpListener, app: Arc<App>, settings: Settings, ending: Ending) {
-    let places = Arc::new(Semaphore::new(settings.limits.max_connections));
-    let addresses = Addresses::new(settings.limits.share_of(settings.limits.max_connections));
+async fn serve(listener: TcpListener, app: Arc<App>, settings: Settings, shutdown: Shutdown) {
+    let permits = Arc::new(Semaphore::new(settings.limits.max_connections));
+    let per_ip = PerIpLimit::new(settings.limits.share_of(settings.limits.max_connections));
     let server = Arc::new(connection::Server::new(app, settings));
-    while let Some((stream, peer, place)) = next(&listener, &places, &ending.refuse).await {
-        let Some(held) = addresses.admit(peer.ip()) else {
-            server.turn_away(stream, peer);
+    while let Some((stream, peer, permit)) =
+        accept_next(&listener, &permits, &shutdown.graceful).await
+    {
+        let Some(ip_permit) = per_ip.admit(peer.ip()) else {
+            server.reject_over_limit(stream, peer);
             continue;
         };
-        let signals = (ending.refuse.clone(), ending.abort.clone());
-        ending.connections.spawn(Arc::clone(&server).serve((stream, peer), signals, (held, place)));
+        let connection = Arc::clone(&server).serve(stream, peer, &shutdown, (ip_permit, permit));
+        shutdown.connections.spawn(connection);
     }
 }
 
-/// The next connection, once there is a place for it. `None`: refuse from now on.
-async fn next(
+/// Waits for a connection permit and accepts a connection. Returns `None` on shutdown.
+async fn accept_next(
     listener: &TcpListener,
-    places: &Arc<Semaphore>,
-    refuse: &CancellationToken,
+    permits: &Arc<Semaphore>,
+    graceful: &CancellationToken,
 ) -> Option<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
-    let place = tokio::select! {
+    let permit = tokio::select! {
         biased;
-        () = refuse.cancelled() => return None,
-        place = Arc::clone(places).acquire_owned() => place.ok()?,
+        () = graceful.cancelled() => return None,
+        permit = Arc::clone(permits).acquire_owned() => permit.ok()?,
     };
     loop {
         let accepted = tokio::select! {
             biased;
-            () = refuse.cancelled() => return None,
+            () = graceful.cancelled() => return None,
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, peer)) => return Some((stream, peer, place)),
-            Err(error) if is_the_callers(&error) => (),
+            Ok((stream, peer)) => return Some((stream, peer, permit)),
+            Err(error) if is_connection_error(&error) => (),
             Err(error) => {
                 tracing::warn!(%error, "accept failed; if this persists, raise the open file limit");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// The connection was gone before it was accepted.
-fn is_the_callers(error: &io::Error) -> bool {
+/// Returns true for an accept error that affects only one connection, such as an early reset.
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
 }

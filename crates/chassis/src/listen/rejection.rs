@@ -1,6 +1,7 @@
-//! The answers to heads that never become a request.
+//! Error responses that the listener sends without a parsed request: parse errors, header timeouts,
+//! plain HTTP on a TLS port, and the per-IP connection limit.
 //!
-//! HTTP/1 only: HTTP/2 has resets for what it cannot read, which carry no document.
+//! They are HTTP/1 only. HTTP/2 reports such errors with resets, which have no body.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -16,12 +17,12 @@ use crate::access_log::Outcome;
 use crate::clock::Clock;
 use crate::layers::RejectionReporter;
 
-/// The problem code for a response that hyper generated for an unparsable request, or `None` for any
-/// other output. `has_line`: the request line was complete.
-pub(super) fn rejection_code(response: &[u8], has_line: bool) -> Option<Code> {
+/// Returns the problem code for a response that hyper generated for an unparsable request, or
+/// `None` for any other output.
+pub(super) fn rejection_code(response: &[u8], has_request_line: bool) -> Option<Code> {
     match response.strip_prefix(b"HTTP/1.1 ")?.first_chunk()? {
         b"400" => Some(Code::InvalidRequest),
-        b"431" if has_line => Some(Code::HeadTooLarge),
+        b"431" if has_request_line => Some(Code::HeadTooLarge),
         b"414" | b"431" => Some(Code::UriTooLong),
         _ => None,
     }
@@ -29,7 +30,7 @@ pub(super) fn rejection_code(response: &[u8], has_line: bool) -> Option<Code> {
 
 /// Builds complete problem responses, and reports each to the metrics, the trace and the access log.
 #[derive(Debug)]
-pub(crate) struct Refusals {
+pub(crate) struct Rejections {
     node: HeaderValue,
     clock: Clock,
     max_head_bytes: usize,
@@ -38,70 +39,64 @@ pub(crate) struct Refusals {
     reporter: RejectionReporter,
 }
 
-impl Refusals {
+impl Rejections {
     pub(crate) fn new(settings: &Settings, max_head_bytes: usize) -> Self {
         Self {
             node: settings.node.clone(),
             clock: settings.clock.clone(),
             max_head_bytes,
             header_timeout: settings.limits.header_timeout(),
-            is_secure: settings.identity.is_some(),
+            is_secure: settings.tls.is_some(),
             reporter: settings.reporter.clone(),
         }
     }
 
     /// The response for a [`rejection_code`].
     pub(super) fn unparsable(&self, code: Code, peer: Option<SocketAddr>) -> Bytes {
-        self.answer(code, self.detail(code), peer)
-    }
-
-    /// The answer to a head that did not arrive in time.
-    pub(super) fn late(&self, peer: Option<SocketAddr>) -> Bytes {
-        self.answer(Code::RequestTimeout, self.detail(Code::RequestTimeout), peer)
-    }
-
-    /// The answer to a client that does not speak TLS where it is spoken.
-    pub(super) fn plain(&self, peer: Option<SocketAddr>) -> Bytes {
-        let detail = "this port requires TLS; use an https:// URL";
-        self.answer(Code::InvalidRequest, detail.to_owned(), peer)
-    }
-
-    /// The answer to a connection of an address that holds too many already.
-    pub(super) fn crowded(&self, peer: SocketAddr) -> Bytes {
-        let detail = "too many connections from this IP address (`limits.address_share`); close \
-             or reuse existing connections";
-        self.answer(Code::RateLimited, detail.to_owned(), Some(peer))
-    }
-
-    fn detail(&self, code: Code) -> String {
-        match code {
+        let max = self.max_head_bytes;
+        let detail = match code {
             Code::HeadTooLarge => format!(
-                "the request line and headers exceed {} bytes or 100 header fields; send \
-                     fewer or smaller headers",
-                self.max_head_bytes
+                "the request line and headers exceed {max} bytes or 100 header fields; send \
+                 fewer or smaller headers"
             ),
-            Code::UriTooLong => format!(
-                "the request URL exceeds the limit of {} bytes; use a shorter URL",
-                self.max_head_bytes
-            ),
-            Code::RequestTimeout => format!(
-                "the request headers did not arrive within {} s \
-                     (`limits.header_timeout_seconds`)",
-                self.header_timeout.as_secs()
-            ),
+            Code::UriTooLong => {
+                format!("the request URL exceeds the limit of {max} bytes; use a shorter URL")
+            }
             _ => {
                 let protocol =
                     if self.is_secure { "" } else { ". This port serves plain HTTP, not HTTPS" };
                 format!(
-                    "malformed HTTP request: invalid request line, header or content \
-                         length. In a URL, percent-encode spaces, quotes, `<` and `>` (as \
-                         %3E){protocol}"
+                    "malformed HTTP request: invalid request line, header or content length. In a \
+                     URL, percent-encode spaces, quotes, `<` and `>` (as %3E){protocol}"
                 )
             }
-        }
+        };
+        self.response(code, detail, peer)
     }
 
-    fn answer(&self, code: Code, detail: String, peer: Option<SocketAddr>) -> Bytes {
+    /// The 408 for request headers that did not arrive in time.
+    pub(super) fn header_timeout(&self, peer: Option<SocketAddr>) -> Bytes {
+        let detail = format!(
+            "the request headers did not arrive within {} s (`limits.header_timeout_seconds`)",
+            self.header_timeout.as_secs()
+        );
+        self.response(Code::RequestTimeout, detail, peer)
+    }
+
+    /// The 400 for a plain HTTP request on a TLS port.
+    pub(super) fn plain_http(&self, peer: Option<SocketAddr>) -> Bytes {
+        let detail = "this port requires TLS; use an https:// URL";
+        self.response(Code::InvalidRequest, detail.to_owned(), peer)
+    }
+
+    /// The 429 for a connection over the per-IP limit.
+    pub(super) fn per_ip_limit(&self, peer: SocketAddr) -> Bytes {
+        let detail = "too many connections from this IP address (`limits.address_share`); close \
+             or reuse existing connections";
+        self.response(Code::RateLimited, detail.to_owned(), Some(peer))
+    }
+
+    fn response(&self, code: Code, detail: String, peer: Option<SocketAddr>) -> Bytes {
         let trace_id = self.reporter.observe(code, &detail, peer);
         let mut details = ProblemDetails::new(code, detail);
         details.trace_id = Some(trace_id.to_string());
@@ -138,8 +133,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_hypers_own_refusals_are_replaced() {
-        let refusals = Refusals::new(&Settings::for_tests(), 65_536);
+    fn only_hyper_parse_errors_are_replaced() {
+        let rejections = Rejections::new(&Settings::for_tests(), 65_536);
         for (head, status) in [
             ("HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n", Some("400 Bad Request")),
             ("HTTP/1.1 414 URI Too Long\r\n\r\n", Some("414 URI Too Long")),
@@ -150,15 +145,15 @@ mod tests {
             ("", None),
         ] {
             let code = rejection_code(head.as_bytes(), true);
-            let answer = code.map(|code| refusals.unparsable(code, None));
-            let answer = answer.map(|answer| String::from_utf8(answer.to_vec()).unwrap());
+            let response = code.map(|code| rejections.unparsable(code, None));
+            let response = response.map(|response| String::from_utf8(response.to_vec()).unwrap());
             match status {
                 Some(status) => {
-                    let answer = answer.unwrap();
-                    assert!(answer.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{answer}");
-                    assert!(answer.contains("date: Thu, 01 Jan 1970 00:00:00 GMT"), "{answer}");
+                    let response = response.unwrap();
+                    assert!(response.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{response}");
+                    assert!(response.contains("date: Thu, 01 Jan 1970 00:00:00 GMT"), "{response}");
                 }
-                None => assert_eq!(answer, None, "{head}"),
+                None => assert_eq!(response, None, "{head}"),
             }
         }
     }

@@ -15,7 +15,7 @@ use http::{Method, Uri};
 use tower::layer::layer_fn;
 use tower::{Service as _, service_fn};
 
-use crate::error_formats::Faces;
+use crate::error_formats::ErrorFormats;
 
 /// The route that takes every path for which a service has no route of its own.
 const CATCH_ALL: &str = "/{*path}";
@@ -32,18 +32,18 @@ pub(crate) struct Routes {
     index: Option<Router>,
     /// The routes of `router`, each of which only reports its own pattern.
     patterns: Router,
-    faces: Faces,
+    error_formats: ErrorFormats,
 }
 
 impl Routes {
-    pub(crate) fn new(router: Router, index: Option<Router>, faces: Faces) -> Self {
+    pub(crate) fn new(router: Router, index: Option<Router>, error_formats: ErrorFormats) -> Self {
         let report_pattern = service_fn(|request: Request| {
             let mut response = Response::<axum::body::Body>::default();
             *response.extensions_mut() = request.into_parts().0.extensions;
             std::future::ready(Ok::<_, Infallible>(response))
         });
         let patterns = router.clone().layer(layer_fn(move |_route| report_pattern));
-        Self { router, index, patterns, faces }
+        Self { router, index, patterns, error_formats }
     }
 
     pub(crate) fn call(&self, mut request: Request) -> RouteFuture<Infallible> {
@@ -52,7 +52,7 @@ impl Routes {
         if request.uri().path() == "/" {
             router = self.index.as_ref().filter(|_| is_read).unwrap_or(router);
         } else if let Some(uri) = self.without_trailing_slash(request.uri())
-            && (is_read || self.faces.at(uri.path()).is_none())
+            && (is_read || self.error_formats.for_path(uri.path()).is_none())
         {
             *request.uri_mut() = uri;
             request.extensions_mut().insert(TrailingSlash);
@@ -98,7 +98,7 @@ mod tests {
             .route("/kv/", any(echo))
             .route("/kv/{*key}", any(echo))
             .route(CATCH_ALL, any(echo));
-        let routes = Routes::new(router, None, Faces::default());
+        let routes = Routes::new(router, None, ErrorFormats::default());
         for (sent, routed) in [
             ("/queues/", "/queues"),
             ("/queues/?prefix=a/", "/queues?prefix=a/"),

@@ -1,12 +1,11 @@
-//! The socket, as far as hyper cannot be left alone with it.
+//! The socket wrapper that adds error responses, lingering close and write batching to hyper.
 //!
-//! - hyper answers heads that it cannot read with a bare status. Such an answer is recognized by
-//!   its moment (no request is being answered, all earlier answers are on the wire) and replaced
-//!   by a problem document.
-//! - A head that arrives too slowly is answered too, where hyper would only hang up.
-//! - A connection that ends while its peer is still sending lingers: closing it at once would
-//!   reset it, and the reset may overtake the answer.
-//! - Answers go out in [bursts](crate::write_batching).
+//! - hyper responds to an unparsable request with a bare status. The wrapper recognizes that
+//!   response because it is written between requests, and replaces it with a problem document.
+//! - After a header timeout it sends 408, where hyper would only close the connection.
+//! - If the client is still sending at close, it keeps reading for a while (lingering close). An
+//!   immediate close would send a reset, which can overtake the response.
+//! - It [batches](crate::write_batching) the writes of responses.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -20,48 +19,53 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tokio_util::either::Either;
 
-use super::connection_state::{Progress, Stage};
-use super::rejection::{Refusals, rejection_code};
-use super::tls::Socket;
-use crate::write_batching::Turn;
+use super::connection_state::{ConnectionState, Stage};
+use super::rejection::{Rejections, rejection_code};
+use super::tls::Transport;
+use crate::write_batching::BatchYield;
 
-/// What an HTTP/2 client says first.
+/// The HTTP/2 connection preface (RFC 9113 §3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// How long a peer that is still sending is listened to after our last word.
-const LINGER_TIME: Duration = Duration::from_secs(2);
+/// Maximum duration of a lingering close.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// And how much of it is read.
+/// Maximum bytes that a lingering close discards.
 const LINGER_MAX_BYTES: usize = 32 * 1024 * 1024;
 
 /// A connection's socket.
-pub(super) struct Wire {
-    socket: Socket,
-    progress: Arc<Progress>,
-    refusals: Arc<Refusals>,
-    /// Bytes so far, all of them equal to the HTTP/2 preface; `None` once the protocol is known.
+pub(super) struct HttpSocket {
+    socket: Transport,
+    state: Arc<ConnectionState>,
+    rejections: Arc<Rejections>,
+    /// The number of bytes that have matched the HTTP/2 preface, or `None` once the protocol is
+    /// known.
     preface: Option<u8>,
-    turn: Turn,
-    /// What is left of a document that goes out in place of hyper's answer.
-    refusal: Bytes,
+    batch_yield: BatchYield,
+    /// The unwritten part of a problem response that replaces hyper's.
+    rejection: Bytes,
     lingering: Option<Lingering>,
 }
 
-/// Our side is closed; what the peer still sends is dropped.
+/// The state of a lingering close: the write side is shut down, and input is discarded.
 struct Lingering {
     timer: Pin<Box<Sleep>>,
-    left: usize,
+    remaining_bytes: usize,
 }
 
-impl Wire {
-    pub(super) fn new(socket: Socket, progress: Arc<Progress>, refusals: Arc<Refusals>) -> Self {
+impl HttpSocket {
+    pub(super) fn new(
+        socket: Transport,
+        state: Arc<ConnectionState>,
+        rejections: Arc<Rejections>,
+    ) -> Self {
         Self {
             socket,
-            progress,
-            refusals,
+            state,
+            rejections,
             preface: Some(0),
-            turn: Turn::default(),
-            refusal: Bytes::new(),
+            batch_yield: BatchYield::default(),
+            rejection: Bytes::new(),
             lingering: None,
         }
     }
@@ -73,84 +77,87 @@ impl Wire {
         }
     }
 
-    /// Looks whether `bytes` decide between the protocols.
-    fn decide(&mut self, bytes: &[u8]) {
-        let Some(seen) = &mut self.preface else { return };
-        let expected = &HTTP2_PREFACE[usize::from(*seen)..];
+    /// Matches the first bytes of the connection against the HTTP/2 preface.
+    fn detect_protocol(&mut self, bytes: &[u8]) {
+        let Some(matched) = &mut self.preface else { return };
+        let expected = &HTTP2_PREFACE[usize::from(*matched)..];
         let len = bytes.len().min(expected.len());
-        *seen += len as u8;
+        *matched += len as u8;
         if bytes[..len] != expected[..len] {
             self.preface = None;
         } else if len == expected.len() {
             self.preface = None;
-            self.progress.set_free();
+            self.state.set_opaque();
         }
     }
 
-    /// The last word to a peer whose head is late. Whoever has said nothing at all may be a client
-    /// that connects in advance: it would take the answer for that to its next request.
-    fn say_late(&mut self, cx: &mut Context<'_>) {
-        if self.progress.stage() == Stage::Head {
-            let response = self.refusals.late(self.peer());
-            // A socket whose buffer is full at this point has nobody at its other end.
+    /// Sends 408 if part of a request has arrived. A client that has sent nothing may have
+    /// connected in advance, and would take the 408 for the response to its next request.
+    fn send_header_timeout(&mut self, cx: &mut Context<'_>) {
+        if self.state.stage() == Stage::ReadingHeaders {
+            let response = self.rejections.header_timeout(self.peer());
+            // Best effort: a full send buffer at this point means that the client is not reading.
             let _ = Pin::new(&mut self.socket).poll_write(cx, &response);
             let _ = Pin::new(&mut self.socket).poll_flush(cx);
         }
     }
 
-    /// The only word to a peer that will not be understood.
-    pub(super) async fn refuse(mut self, refusal: Bytes) -> io::Result<()> {
-        self.refusal = refusal;
-        self.progress.linger();
+    /// Sends an error response and closes the connection.
+    pub(super) async fn reject(mut self, rejection: Bytes) -> io::Result<()> {
+        self.rejection = rejection;
+        self.state.linger();
         self.shutdown().await
     }
 
-    /// Takes what hyper writes if it is an answer of its own; the document goes out instead.
-    fn replace(&mut self, head: &[u8]) -> bool {
-        if !self.progress.is_between_requests() {
+    /// Returns true if `head` is hyper's own error response, and queues a problem in its place.
+    fn replace_parse_error(&mut self, head: &[u8]) -> bool {
+        if !self.state.is_between_requests() {
             return false;
         }
-        let Some(code) = rejection_code(head, self.progress.has_line()) else { return false };
-        self.refusal = self.refusals.unparsable(code, self.peer());
-        self.progress.linger();
+        let Some(code) = rejection_code(head, self.state.has_request_line()) else { return false };
+        self.rejection = self.rejections.unparsable(code, self.peer());
+        self.state.linger();
         true
     }
 
-    /// Only the end of an HTTP/1 answer waits: when a body fails, hyper drops what it has not written. And
-    /// HTTP/2 writes frame by frame, so that all streams together would get one frame a turn.
-    fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
-        let may_wait = self.progress.stage() == Stage::Answered;
-        if may_wait { self.turn.poll(cx) } else { Poll::Ready(()) }
+    /// Delays only the last write of an HTTP/1 response. An earlier one could be lost, because
+    /// hyper drops unwritten data when a body fails. HTTP/2 writes frame by frame, so all its
+    /// streams together would get one frame per batch.
+    fn poll_batch(&mut self, cx: &Context<'_>) -> Poll<()> {
+        let may_wait = self.state.stage() == Stage::Flushing;
+        if may_wait { self.batch_yield.poll(cx) } else { Poll::Ready(()) }
     }
 
-    fn poll_refusal(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.refusal.is_empty() {
-            let written = ready!(Pin::new(&mut self.socket).poll_write(cx, &self.refusal))?;
-            self.refusal.advance(written);
+    fn poll_rejection(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.rejection.is_empty() {
+            let written = ready!(Pin::new(&mut self.socket).poll_write(cx, &self.rejection))?;
+            self.rejection.advance(written);
         }
         Poll::Ready(Ok(()))
     }
 
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(Lingering { timer, left }) = &mut self.lingering else { return Poll::Ready(()) };
-        let mut space = [0; 8 * 1024];
+        let Some(Lingering { timer, remaining_bytes }) = &mut self.lingering else {
+            return Poll::Ready(());
+        };
+        let mut scratch = [0; 8 * 1024];
         loop {
-            let mut buffer = ReadBuf::new(&mut space);
+            let mut buffer = ReadBuf::new(&mut scratch);
             match Pin::new(&mut self.socket).poll_read(cx, &mut buffer) {
                 Poll::Pending => return timer.as_mut().poll(cx),
                 Poll::Ready(Err(_)) => return Poll::Ready(()),
                 Poll::Ready(Ok(()))
-                    if buffer.filled().is_empty() || *left < buffer.filled().len() =>
+                    if buffer.filled().is_empty() || buffer.filled().len() > *remaining_bytes =>
                 {
                     return Poll::Ready(());
                 }
-                Poll::Ready(Ok(())) => *left -= buffer.filled().len(),
+                Poll::Ready(Ok(())) => *remaining_bytes -= buffer.filled().len(),
             }
         }
     }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for HttpSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -158,32 +165,32 @@ impl AsyncRead for Wire {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.socket).poll_read(cx, buffer);
-        if read.is_pending() && self.progress.is_late() {
-            self.say_late(cx);
+        if read.is_pending() && self.state.has_header_timed_out() {
+            self.send_header_timeout(cx);
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         ready!(read)?;
         let bytes = &buffer.filled()[before..];
         if !bytes.is_empty() {
-            self.progress.read(bytes);
-            self.decide(bytes);
+            self.state.read(bytes);
+            self.detect_protocol(bytes);
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for HttpSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.replace(bytes) {
+        if self.replace_parse_error(bytes) {
             return Poll::Ready(Ok(bytes.len()));
         }
-        ready!(self.poll_turn(cx));
+        ready!(self.poll_batch(cx));
         let written = ready!(Pin::new(&mut self.socket).poll_write(cx, bytes))?;
-        self.progress.wrote();
+        self.state.wrote();
         Poll::Ready(Ok(written))
     }
 
@@ -196,31 +203,31 @@ impl AsyncWrite for Wire {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if slices.first().is_some_and(|head| self.replace(head)) {
+        if slices.first().is_some_and(|head| self.replace_parse_error(head)) {
             return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
         }
-        ready!(self.poll_turn(cx));
+        ready!(self.poll_batch(cx));
         let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, slices))?;
-        self.progress.wrote();
+        self.state.wrote();
         Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_refusal(cx))?;
+        ready!(self.poll_rejection(cx))?;
         ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
-        self.progress.flushed();
+        self.state.flushed();
         Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.lingering.is_none() {
-            ready!(self.poll_refusal(cx))?;
+            ready!(self.poll_rejection(cx))?;
             ready!(Pin::new(&mut self.socket).poll_shutdown(cx))?;
-            if !self.progress.lingers() {
+            if !self.state.lingers() {
                 return Poll::Ready(Ok(()));
             }
-            let timer = Box::pin(sleep(LINGER_TIME));
-            self.lingering = Some(Lingering { timer, left: LINGER_MAX_BYTES });
+            let timer = Box::pin(sleep(LINGER_TIMEOUT));
+            self.lingering = Some(Lingering { timer, remaining_bytes: LINGER_MAX_BYTES });
         }
         self.poll_linger(cx).map(Ok)
     }

@@ -1,8 +1,8 @@
-//! A waker that does not wake its own task for nothing.
+//! Suppresses redundant self-wakeups while a connection task reads a request body.
 //!
-//! Whoever takes a piece of a body wakes hyper, which is to read the next one. In the task that polls hyper
-//! anyway this means one more turn of everything in it, down to the service, after every body. So pieces are
-//! taken [`quietly`], by those who ask hyper again themselves or took the last one.
+//! Taking a body frame wakes hyper so that it reads the next one. Within hyper's own task, that
+//! causes an extra poll of the whole connection, down to the handler, after every body. Code that
+//! has taken the last frame, or that wakes hyper itself, avoids this with [`without_self_wake`].
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -10,52 +10,53 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 thread_local! {
-    static IS_QUIET: Cell<bool> = const { Cell::new(false) };
+    static IS_SUPPRESSED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Does `take` without waking the connection's task that it runs in. If hyper has more to do afterwards,
-/// the caller has to see to that.
-pub fn quietly<T>(take: impl FnOnce() -> T) -> T {
-    let _before = Before(IS_QUIET.replace(true));
-    take()
+/// Runs `action` without waking the current connection task. If hyper has more work afterwards, the
+/// caller must wake it.
+pub fn without_self_wake<T>(action: impl FnOnce() -> T) -> T {
+    let _restore = RestoreFlag(IS_SUPPRESSED.replace(true));
+    action()
 }
 
-/// Puts it back, also when something panics.
-struct Before(bool);
+/// Restores the previous flag on drop, also after a panic.
+struct RestoreFlag(bool);
 
-impl Drop for Before {
+impl Drop for RestoreFlag {
     fn drop(&mut self) {
-        IS_QUIET.set(self.0);
+        IS_SUPPRESSED.set(self.0);
     }
 }
 
-/// Polls the future of a task so that parts of it can be [`quietly`] done.
+/// Polls a future with a waker that [`without_self_wake`] can suppress.
 #[derive(Default)]
-pub(super) struct Hush(Option<Arc<Task>>);
+pub(super) struct WakeFilter(Option<Arc<FilteredWaker>>);
 
-struct Task(Waker);
+struct FilteredWaker(Waker);
 
-impl Wake for Task {
+impl Wake for FilteredWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !IS_QUIET.get() {
+        if !IS_SUPPRESSED.get() {
             self.0.wake_by_ref();
         }
     }
 }
 
-impl Hush {
+impl WakeFilter {
     pub(super) fn poll<F: Future>(
         &mut self,
         future: Pin<&mut F>,
         cx: &mut Context<'_>,
     ) -> Poll<F::Output> {
-        // A task keeps its waker, so there is one of these for each connection.
-        let known = self.0.take().filter(|task| task.0.will_wake(cx.waker()));
-        let task = self.0.insert(known.unwrap_or_else(|| Arc::new(Task(cx.waker().clone()))));
+        // A task's waker rarely changes, so this allocates once per connection.
+        let cached = self.0.take().filter(|task| task.0.will_wake(cx.waker()));
+        let task =
+            self.0.insert(cached.unwrap_or_else(|| Arc::new(FilteredWaker(cx.waker().clone()))));
         future.poll(&mut Context::from_waker(&Waker::from(Arc::clone(task))))
     }
 }
@@ -78,21 +79,21 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_done_quietly_wakes_nobody() {
+    fn only_wakeups_inside_scope_are_suppressed() {
         let count = Arc::new(Count::default());
         let waker = Waker::from(Arc::clone(&count));
         let work = poll_fn(|cx| {
-            quietly(|| cx.waker().wake_by_ref());
+            without_self_wake(|| cx.waker().wake_by_ref());
             cx.waker().wake_by_ref();
             let elsewhere = cx.waker().clone();
-            quietly(|| std::thread::spawn(|| elsewhere.wake()).join()).unwrap();
+            without_self_wake(|| std::thread::spawn(|| elsewhere.wake()).join()).unwrap();
             Poll::<()>::Pending
         });
         let mut work = pin!(work);
-        let mut hush = Hush::default();
-        for turns in 1..3 {
-            assert!(hush.poll(work.as_mut(), &mut Context::from_waker(&waker)).is_pending());
-            assert_eq!(count.0.load(Relaxed), 2 * turns);
+        let mut filter = WakeFilter::default();
+        for polls in 1..3 {
+            assert!(filter.poll(work.as_mut(), &mut Context::from_waker(&waker)).is_pending());
+            assert_eq!(count.0.load(Relaxed), 2 * polls);
         }
     }
 }

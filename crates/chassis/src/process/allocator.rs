@@ -1,63 +1,62 @@
-//! The memory of the process: where it comes from, and that it goes back.
+//! The global allocator, and the task that makes it return free memory to the operating system.
 
 use std::hint::black_box;
 use std::time::Duration;
 
-/// glibc's allocator keeps what it once had; this one gives it back and is faster under threads.
+/// Unlike glibc's allocator, mimalloc returns freed memory, and it is faster with many threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// About how long the allocator keeps what is free, in case it is wanted again.
-const KEPT: Duration = Duration::from_secs(1);
+/// Approximately mimalloc's purge delay, for which it keeps free memory for reuse.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// More than any of its pages: a block of its own, which is returned as soon as it is free.
-const NUDGE_BYTES: usize = 2 << 20;
+/// Larger than any mimalloc page, so that the allocation is released as soon as it is freed.
+const TRIGGER_BYTES: usize = 2 << 20;
 
-/// Returns to the system what was freed a while ago, for as long as it is polled.
+/// Triggers a purge of free memory periodically. It never completes.
 ///
-/// The allocator looks for that only when somebody returns a page to it. A process that was busy
-/// and is idle now would keep all that its busiest moment took: after a million messages were sent
-/// to a broker that was more than half of its memory.
-pub(crate) async fn give_back() {
-    let mut ticks = tokio::time::interval(KEPT);
+/// mimalloc purges only when a page is freed, so an idle process would keep its peak memory. In a
+/// broker that had received 1,000,000 messages, that was more than half of its memory.
+pub(crate) async fn purge_periodically() {
+    let mut ticks = tokio::time::interval(PURGE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        nudge();
+        trigger_purge();
     }
 }
 
-/// Takes a page and returns it. Nothing is written to it, so it never costs memory.
-fn nudge() {
-    drop(black_box(Vec::<u8>::with_capacity(NUDGE_BYTES)));
+/// Allocates and frees a block. The block is never written, so it uses no physical memory.
+fn trigger_purge() {
+    drop(black_box(Vec::<u8>::with_capacity(TRIGGER_BYTES)));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Bytes of memory in use, by the kernel's count.
+    /// The resident set size in bytes.
     fn resident() -> usize {
         let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
         4096 * pages.split(' ').nth(1).unwrap().parse::<usize>().unwrap()
     }
 
     #[tokio::test]
-    async fn what_was_freed_goes_back_while_nothing_is_done() {
-        const MANY: usize = 100_000;
-        let blocks: Vec<_> = (0..MANY).map(|number| vec![number as u8; 1024]).collect();
-        let busy = resident();
-        assert!(busy > MANY * 1024);
+    async fn idle_process_returns_freed_memory() {
+        const BLOCKS: usize = 100_000;
+        let blocks: Vec<_> = (0..BLOCKS).map(|number| vec![number as u8; 1024]).collect();
+        let peak = resident();
+        assert!(peak > BLOCKS * 1024);
         drop(blocks);
-        let gone = async {
-            while busy - MANY * 1024 / 2 < resident() {
+        let purged = async {
+            while resident() > peak - BLOCKS * 1024 / 2 {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
         tokio::select! {
-            () = give_back() => unreachable!("it goes on for as long as it is polled"),
-            gone = tokio::time::timeout(Duration::from_secs(60), gone) => {
-                assert!(gone.is_ok(), "{} of {busy}", resident());
+            () = purge_periodically() => unreachable!("the purge task never completes"),
+            purged = tokio::time::timeout(Duration::from_secs(60), purged) => {
+                assert!(purged.is_ok(), "{} of {peak}", resident());
             }
         }
     }

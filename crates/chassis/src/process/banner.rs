@@ -1,4 +1,4 @@
-//! What a person sees first.
+//! The startup banner.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use crate::config::{Base, LogFormat};
 use crate::context::Context;
 use crate::server::Server;
 
-/// Says that the node is ready: a few lines for people, or one event for collectors.
+/// Announces that the node is ready: with a banner for text logs, or with one event for JSON logs.
 pub(super) fn announce(server: &Server, tracing: &str) {
     let ready_message = server.context.config.ready_message;
     if !ready_message.is_empty() {
@@ -24,7 +24,7 @@ pub(super) fn announce(server: &Server, tracing: &str) {
     tracing::info!(node, %listen, %peer_listen, %data_dir, tracing, "ready");
 }
 
-/// Where it listens, where its data is, where traces go, and one line to try.
+/// Formats the addresses, the data directory, the trace exporter and an example request.
 fn banner(server: &Server, tracing: &str) -> String {
     let context = &server.context;
     let base = &context.config.base;
@@ -36,7 +36,7 @@ fn banner(server: &Server, tracing: &str) -> String {
     };
     let scheme = if base.tls.is_on() { "https" } else { "http" };
     line("listen", &format!("{scheme}://{listen}"));
-    if !server.public_only() {
+    if server.has_peer_listener {
         let scheme = if base.peer_tls.is_on() { "https" } else { "http" };
         line("peers", &format!("{scheme}://{}", context.peer_listen));
     }
@@ -50,7 +50,7 @@ fn banner(server: &Server, tracing: &str) -> String {
     let address = if scheme == "https" { format!("https://{address}") } else { address };
     let token = if has_tokens { "-H \"Authorization: Bearer $QUARTET_TOKEN\" " } else { "" };
     line("try", &format!("curl {token}{}", example(service, &address)));
-    for address in unguarded(base, has_tokens, !server.public_only()) {
+    for address in unauthenticated(base, has_tokens, server.has_peer_listener) {
         line(
             "WARNING",
             &format!("{address} has no authentication: any client can read and change all data"),
@@ -59,8 +59,8 @@ fn banner(server: &Server, tracing: &str) -> String {
     text
 }
 
-/// The listeners that other machines reach, and where nobody is asked who they are.
-fn unguarded(base: &Base, has_tokens: bool, has_peers: bool) -> Vec<SocketAddr> {
+/// Returns the listeners that other machines can reach without authentication.
+fn unauthenticated(base: &Base, has_tokens: bool, has_peers: bool) -> Vec<SocketAddr> {
     let public = (!has_tokens).then_some(base.listen);
     let peer = (has_peers && !base.peer_tls.is_on()).then_some(base.peer_listen);
     public.into_iter().chain(peer).filter(|address| !address.ip().is_loopback()).collect()
@@ -82,16 +82,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_warning_is_of_those_listeners_that_are_open() {
+    fn warning_lists_only_exposed_unauthenticated_listeners() {
         let mut base = Base { insecure: true, ..Base::new("broker", 7070, 7071) };
-        assert_eq!(unguarded(&base, false, true), []);
+        assert_eq!(unauthenticated(&base, false, true), []);
         base.peer_listen = "0.0.0.0:7071".parse().unwrap();
-        assert_eq!(unguarded(&base, false, true), [base.peer_listen]);
+        assert_eq!(unauthenticated(&base, false, true), [base.peer_listen]);
         base.listen = "0.0.0.0:7070".parse().unwrap();
-        assert_eq!(unguarded(&base, false, true), [base.listen, base.peer_listen]);
-        assert_eq!(unguarded(&base, true, true), [base.peer_listen]);
-        assert_eq!(unguarded(&base, true, false), []);
+        assert_eq!(unauthenticated(&base, false, true), [base.listen, base.peer_listen]);
+        assert_eq!(unauthenticated(&base, true, true), [base.peer_listen]);
+        assert_eq!(unauthenticated(&base, true, false), []);
         base.peer_tls.certificate_file = "node.pem".into();
-        assert_eq!(unguarded(&base, true, true), []);
+        assert_eq!(unauthenticated(&base, true, true), []);
     }
 }

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_stand_before_or_after_the_subcommand() {
+    fn flags_are_accepted_before_and_after_subcommand() {
         let (task, sources) =
             read(&["--node", "n1", "--set", "a=1", "check-config", "--set", "b=2"]);
         assert_eq!(task, Task::CheckConfig(Target::ThisHost));
@@ -213,12 +213,12 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn command_definition_is_valid() {
         with_restore().debug_assert();
     }
 
     #[test]
-    fn the_file_may_come_from_a_variable_but_the_flag_wins() {
+    fn config_flag_overrides_config_variable() {
         assert_eq!(read(&[]).1.file, Some("a.toml".into()));
         assert_eq!(read(&["--config", "b.toml"]).1.file, Some("b.toml".into()));
     }

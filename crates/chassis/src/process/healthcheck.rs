@@ -1,4 +1,4 @@
-//! `healthcheck`: asks the running process, without curl. For images that contain nothing else.
+//! The `healthcheck` subcommand: queries `/readyz`, for container images without curl.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
@@ -10,30 +10,32 @@ use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme, StreamOwned};
 
-/// A process that takes longer is not healthy.
+/// A process that responds more slowly counts as unhealthy.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// An answer to a probe is short.
-const MAX_ANSWER_BYTES: u64 = 64 * 1024;
+const MAX_RESPONSE_BYTES: u64 = 64 * 1024;
 
-/// Asks `/readyz`. `Ok(Err(text))`: it answered that it is not ready.
-pub(super) fn ask(listen: SocketAddr, is_secure: bool) -> io::Result<Result<String, String>> {
+/// Queries `/readyz` and returns the response body, as the inner error if the node is not ready.
+pub(super) fn query(listen: SocketAddr, is_secure: bool) -> io::Result<Result<String, String>> {
     let address = reachable(listen);
     let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
     match is_secure {
-        true => talk(over_tls(address, stream)?, address),
-        false => talk(stream, address),
+        true => exchange(over_tls(address, stream)?, address),
+        false => exchange(stream, address),
     }
 }
 
-fn talk(mut stream: impl Read + Write, address: SocketAddr) -> io::Result<Result<String, String>> {
+fn exchange(
+    mut stream: impl Read + Write,
+    address: SocketAddr,
+) -> io::Result<Result<String, String>> {
     write!(stream, "GET /readyz HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n")?;
-    let mut answer = Vec::new();
-    stream.take(MAX_ANSWER_BYTES).read_to_end(&mut answer)?;
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+    let mut response = Vec::new();
+    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response)?;
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let body = body.trim().to_owned();
     Ok(if head.split(' ').nth(1) == Some("200") { Ok(body) } else { Err(body) })
 }
@@ -47,18 +49,18 @@ fn over_tls(
         .with_safe_default_protocol_versions()
         .expect("the crypto provider supports TLS 1.2 and 1.3")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
         .with_no_client_auth();
     let name = ServerName::IpAddress(address.ip().into());
     let connection = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
     Ok(StreamOwned::new(connection, stream))
 }
 
-/// Takes every certificate: this machine is asked, for what everybody may know.
+/// Accepts any certificate. The request goes to this machine and carries nothing secret.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -76,8 +78,8 @@ impl ServerCertVerifier for Anybody {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let known = &self.0.signature_verification_algorithms;
-        crypto::verify_tls12_signature(message, certificate, signed, known)
+        let algorithms = &self.0.signature_verification_algorithms;
+        crypto::verify_tls12_signature(message, certificate, signed, algorithms)
     }
 
     fn verify_tls13_signature(
@@ -86,8 +88,8 @@ impl ServerCertVerifier for Anybody {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let known = &self.0.signature_verification_algorithms;
-        crypto::verify_tls13_signature(message, certificate, signed, known)
+        let algorithms = &self.0.signature_verification_algorithms;
+        crypto::verify_tls13_signature(message, certificate, signed, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -95,7 +97,7 @@ impl ServerCertVerifier for Anybody {
     }
 }
 
-/// "Every address" is none that can be connected to.
+/// Replaces a wildcard address, which cannot be connected to, with loopback.
 pub(super) fn reachable(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),

@@ -1,9 +1,10 @@
-//! The process: from its command line to its exit code.
+//! The `main` function of a service, from the command line to the exit code.
 //!
-//! Order: flags, settings, telemetry (before the runtime: its exporter blocks), runtime, listeners,
-//! service, ready; then, on a signal, the drain, the owners' flush, the last spans.
+//! Startup runs in this order: flags, settings, telemetry, runtime, listeners, service. Telemetry
+//! precedes the runtime because its exporter blocks. On a signal, the server drains, background
+//! tasks flush, and the last spans are exported.
 
-pub(crate) mod allocator;
+mod allocator;
 mod banner;
 mod flags;
 mod healthcheck;
@@ -13,4 +14,4 @@ mod preflight;
 mod run;
 mod signals;
 
-pub use run::{Given, run, run_given};
+pub use run::{ProcessArgs, run, run_with_args};

@@ -1,8 +1,8 @@
-//! Tells systemd what the process is doing (`Type=notify`): one datagram, no library.
+//! The systemd notification protocol (`Type=notify`), which is one datagram per state change.
 
 use std::os::unix::net::UnixDatagram;
 
-/// Sends `state`, such as `READY=1`, to the socket that systemd named. Does nothing elsewhere.
+/// Sends `state`, such as `READY=1`, to systemd's socket, if there is one.
 pub(super) fn notify(socket: Option<&str>, state: &str) {
     let Some(socket) = socket else { return };
     if let Err(error) = send(socket, state) {
@@ -12,7 +12,7 @@ pub(super) fn notify(socket: Option<&str>, state: &str) {
 
 fn send(socket: &str, state: &str) -> std::io::Result<()> {
     let datagram = UnixDatagram::unbound()?;
-    // `@name` is an address without a file, which only Linux (and so systemd) has.
+    // `@name` is an abstract socket address, which exists only on Linux.
     #[cfg(target_os = "linux")]
     if let Some(name) = socket.strip_prefix('@') {
         use std::os::linux::net::SocketAddrExt as _;
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_arrives_at_the_named_socket() {
+    fn state_is_sent_to_notify_socket() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let receiver = UnixDatagram::bind(&path).unwrap();

@@ -13,12 +13,13 @@ use rustix::fs::Access;
 use rustls::pki_types::pem;
 use tokio::net::TcpSocket;
 
-use crate::auth::Guard;
+use crate::auth::Authenticator;
 use crate::clock::Clock;
 use crate::config::{Base, ServiceInfo};
-use crate::context::{Members, StartError};
-use crate::listen::Identity;
+use crate::context::Members;
+use crate::listen::ServerTls;
 use crate::server::{self, registration};
+use crate::start_error::StartError;
 
 /// The machine that the settings are checked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,11 +37,11 @@ pub(super) fn check(
 ) -> Result<(), StartError> {
     let base = &info.base;
     let files = [
-        Guard::open(&info.auth, info.rules, Clock::system())
+        Authenticator::open(&info.auth.tokens_file, info.rules, Clock::system())
             .map(drop)
             .map_err(StartError::from_error),
-        Identity::open(&base.tls).map(drop).map_err(StartError::from_error),
-        Identity::among_peers(&base.peer_tls, Members::default())
+        ServerTls::open(&base.tls).map(drop).map_err(StartError::from_error),
+        ServerTls::open_for_peers(&base.peer_tls, Members::default())
             .map_err(StartError::from_error)
             .and_then(|_| server::trust(&base.peer_tls).map(drop)),
         registration::coordinator(&base.coordinator).map(drop),

@@ -1,4 +1,4 @@
-//! `main` of every service.
+//! Runs the subcommand that the command line selects, by default the server.
 
 use std::io::Write as _;
 use std::ops::ControlFlow;
@@ -11,6 +11,7 @@ use telemetry::metrics::Registry;
 use telemetry::{Settings, Telemetry, register_process_metrics};
 use tokio::runtime::{Builder, Runtime};
 
+use super::allocator;
 use super::banner::announce;
 use super::flags::{self, Invocation, Task};
 use super::healthcheck;
@@ -21,42 +22,42 @@ use super::signals::Signals;
 use crate::VERSION;
 use crate::clock::Clock;
 use crate::config::{self, Base, Loaded, LogFormat, ServiceConfig, ServiceInfo, Setting, Sources};
-use crate::context::{Context, Service, StartError};
+use crate::context::{Context, Service};
 use crate::problem::chain;
-use crate::process::allocator;
-use crate::server::{self, Server, Sockets};
+use crate::server::{self, Sockets};
+use crate::start_error::StartError;
 use crate::write_batching;
 
-/// The command line or the settings cannot be used.
+/// The exit code for invalid arguments or settings.
 const USAGE: u8 = 2;
 
 /// Blocking threads are for disk reads and name lookups; more would only queue at the disk.
 const MAX_BLOCKING_THREADS: usize = 64;
 
-/// Runs a service until a signal, or until it cannot go on. The exit code is 0 after a drain, 1 if
-/// the service failed, and 2 if it was not given what it needs.
+/// Runs a service until a signal or a fatal error. The exit code is 0 after a graceful shutdown, 1
+/// if the service failed, and 2 for invalid arguments or settings.
 pub fn run<C, F, Fut>(start: F) -> ExitCode
 where
     C: ServiceConfig,
     F: FnOnce(Context<C>) -> Fut,
     Fut: Future<Output = Result<Service, StartError>>,
 {
-    run_given(Given::to_process(), start)
+    run_with_args(ProcessArgs::current(), start)
 }
 
-/// What a process was given to start with.
+/// The command line and environment of a process.
 #[derive(Clone, Debug)]
-pub struct Given {
-    /// The program's name first.
+pub struct ProcessArgs {
+    /// The arguments, starting with the program name.
     pub arguments: Vec<String>,
-    /// Names and values of the variables that are text.
+    /// The names and values of the variables that are valid Unicode.
     pub environment: Vec<(String, String)>,
 }
 
-impl Given {
-    /// Of this process.
+impl ProcessArgs {
+    /// Returns those of the current process.
     #[must_use]
-    pub fn to_process() -> Self {
+    pub fn current() -> Self {
         let variables = std::env::vars_os();
         let variables =
             variables.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
@@ -68,14 +69,14 @@ impl Given {
     }
 }
 
-/// As [`run`], for a service that reads its command line before.
-pub fn run_given<C, F, Fut>(given: Given, start: F) -> ExitCode
+/// Like [`run`], for a service that preprocesses its command line or environment.
+pub fn run_with_args<C, F, Fut>(args: ProcessArgs, start: F) -> ExitCode
 where
     C: ServiceConfig,
     F: FnOnce(Context<C>) -> Fut,
     Fut: Future<Output = Result<Service, StartError>>,
 {
-    let Given { arguments, environment } = given;
+    let ProcessArgs { arguments, environment } = args;
     let mut command = flags::command(C::SERVICE, C::HELP, C::subcommands());
     if C::FORCE_NEW_CLUSTER {
         command = flags::with_force_new_cluster(command);
@@ -89,14 +90,14 @@ where
         Ok(loaded) => loaded,
         Err(error) => {
             print_warnings(C::SERVICE, &warnings);
-            return complain(C::SERVICE, &error, USAGE);
+            return report_error(C::SERVICE, &error, USAGE);
         }
     };
     warnings.extend(config::setting_warnings(&config, &effective));
     let launch = Launch { info: ServiceInfo::of(&config), environment, warnings };
     match task {
         Task::CheckConfig(target) => launch.check_config(config.check_files(), target, &effective),
-        Task::Healthcheck => ask(&launch.info.base),
+        Task::Healthcheck => run_healthcheck(&launch.info.base),
         Task::Serve => {
             let service_files = config.check_files();
             let start: Start<'_> =
@@ -125,12 +126,12 @@ fn parse_or_finish(
             return ControlFlow::Break(ExitCode::from(error.exit_code().clamp(0, 255) as u8));
         }
     };
-    say(&output);
+    print(&output);
     ControlFlow::Break(ExitCode::SUCCESS)
 }
 
-/// The last words of a process that cannot start or go on.
-fn complain(service: &str, error: &(dyn std::error::Error + 'static), code: u8) -> ExitCode {
+/// Prints a fatal error and returns the exit code.
+fn report_error(service: &str, error: &(dyn std::error::Error + 'static), code: u8) -> ExitCode {
     telemetry::note!("quartet-{service}: {}", chain(error));
     ExitCode::from(code)
 }
@@ -141,19 +142,19 @@ fn print_warnings(service: &str, warnings: &[String]) {
     }
 }
 
-/// To standard output. A reader that has gone (`| head`) is not an error.
-fn say(text: &str) {
+/// Writes to standard output. A closed pipe, as with `| head`, is not an error.
+fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
-fn ask(Base { listen, tls, .. }: &Base) -> ExitCode {
-    match healthcheck::ask(*listen, tls.is_on()) {
-        Ok(Ok(answer)) => {
-            say(&format!("{answer}\n"));
+fn run_healthcheck(Base { listen, tls, .. }: &Base) -> ExitCode {
+    match healthcheck::query(*listen, tls.is_on()) {
+        Ok(Ok(body)) => {
+            print(&format!("{body}\n"));
             ExitCode::SUCCESS
         }
-        Ok(Err(answer)) => {
-            telemetry::note!("{answer}");
+        Ok(Err(body)) => {
+            telemetry::note!("{body}");
             ExitCode::FAILURE
         }
         Err(error) => {
@@ -195,9 +196,9 @@ impl Launch {
                 .map_err(StartError::from_error)
                 .and_then(|()| preflight::check(&self.info, service_files, target));
         if let Err(error) = checked {
-            return complain(self.info.service, &error, USAGE);
+            return report_error(self.info.service, &error, USAGE);
         }
-        say(&config::show(effective));
+        print(&config::show(effective));
         ExitCode::SUCCESS
     }
 
@@ -208,7 +209,7 @@ impl Launch {
         let telemetry = match telemetry::init(&settings, &metrics, &|name| self.otel_variable(name))
         {
             Ok(telemetry) => telemetry,
-            Err(error) => return complain(service, &error, USAGE),
+            Err(error) => return report_error(service, &error, USAGE),
         };
         telemetry::trace::record_keys(self.info.base.telemetry.record_keys);
         for warning in &self.warnings {
@@ -220,16 +221,16 @@ impl Launch {
         let outcome = checked.and_then(|()| runtime(&self.info)).and_then(|runtime| {
             let systemd = self.variable("NOTIFY_SOCKET");
             let process = Process { metrics, telemetry: &telemetry, systemd: systemd.as_deref() };
-            runtime.spawn(allocator::give_back());
-            let outcome = runtime.block_on(process.live(self.info, start));
-            // A blocking read of a slow disk does not keep the process.
+            runtime.spawn(allocator::purge_periodically());
+            let outcome = runtime.block_on(process.run_until_exit(self.info, start));
+            // Do not wait for a blocking read from a slow disk.
             runtime.shutdown_timeout(Duration::from_secs(1));
             outcome
         });
         telemetry.shutdown();
         match outcome {
             Ok(()) => ExitCode::SUCCESS,
-            Err(error) => complain(service, &error, 1),
+            Err(error) => report_error(service, &error, 1),
         }
     }
 }
@@ -262,16 +263,16 @@ fn runtime(info: &ServiceInfo) -> Result<Runtime, StartError> {
         .map_err(|error| StartError::with_source("cannot start the async runtime", error))
 }
 
-/// A panic is one log line with its place; the request that met it is answered 500.
+/// Logs each panic as one line with its location. The affected request gets 500.
 fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
-        let place = panic.location().map(ToString::to_string).unwrap_or_default();
+        let location = panic.location().map(ToString::to_string).unwrap_or_default();
         let message = panic.payload_as_str().unwrap_or("no message");
-        tracing::error!(place, message, "panic");
+        tracing::error!(place = location, message, "panic");
     }));
 }
 
-/// What a running process has besides its service.
+/// The process-wide facilities that outlive the service.
 struct Process<'a> {
     metrics: Registry,
     telemetry: &'a Telemetry,
@@ -279,8 +280,8 @@ struct Process<'a> {
 }
 
 impl Process<'_> {
-    /// Starts, serves, drains.
-    async fn live(self, info: ServiceInfo, start: Start<'_>) -> Result<(), StartError> {
+    /// Starts the server, waits for a signal or a fatal error, and shuts down.
+    async fn run_until_exit(self, info: ServiceInfo, start: Start<'_>) -> Result<(), StartError> {
         let mut signals = Signals::listen()
             .map_err(|error| StartError::with_source("cannot install signal handlers", error))?;
         let (listen, peer_listen) = (info.base.listen, info.base.peer_listen);
@@ -304,30 +305,17 @@ impl Process<'_> {
             reason = &mut server.failed => Some(reason),
         };
         notify(self.systemd, "STOPPING=1");
-        self.end(server, signals, failure).await
-    }
-
-    async fn end(
-        &self,
-        server: Server,
-        signals: Signals,
-        failure: Option<String>,
-    ) -> Result<(), StartError> {
-        match failure {
-            None => {
-                tokio::select! {
-                    () = server.drain() => (),
-                    () = signals.exit_at_next() => (),
-                }
-                tracing::info!("stopped");
-                Ok(())
-            }
-            Some(reason) => {
-                tracing::error!(reason, "fatal error; shutting down");
-                // No drain: what is in progress could not be finished anyway.
-                server.stop().await;
-                Err(StartError::new(reason))
-            }
+        if let Some(reason) = failure {
+            tracing::error!(reason, "fatal error; shutting down");
+            // Skip the drain, because requests in flight could not finish anyway.
+            server.stop().await;
+            return Err(StartError::new(reason));
         }
+        tokio::select! {
+            () = server.drain() => (),
+            () = signals.exit_at_next() => (),
+        }
+        tracing::info!("stopped");
+        Ok(())
     }
 }

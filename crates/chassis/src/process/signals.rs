@@ -1,18 +1,18 @@
-//! SIGTERM and SIGINT: the first drains, the second ends at once.
+//! SIGTERM and SIGINT: the first starts a graceful shutdown, and the second exits immediately.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Exit code after a second signal: what a shell reports for a process ended by SIGINT.
 const INTERRUPTED: i32 = 130;
 
-/// Both signals, listened to from now on.
+/// The handlers of both signals.
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl Signals {
-    /// Must be called inside the runtime.
+    /// Installs the handlers. It must be called inside the runtime.
     pub(super) fn listen() -> std::io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -20,7 +20,7 @@ impl Signals {
         })
     }
 
-    /// The next of either, by name.
+    /// Waits for either signal and returns its name.
     pub(super) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
@@ -28,7 +28,7 @@ impl Signals {
         }
     }
 
-    /// Ends the process at the next signal, whatever it is doing.
+    /// Exits the process at the next signal.
     pub(super) async fn exit_at_next(mut self) {
         let name = self.next().await;
         telemetry::note!("received a second signal ({name}); exiting immediately");

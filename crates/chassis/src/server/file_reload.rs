@@ -1,42 +1,36 @@
-//! Files that are taken over whenever somebody writes them anew: certificates, tokens.
+//! Hot reload of certificate and token files.
 
 use std::time::Duration;
 
 use crate::config::ServiceInfo;
-use crate::context::{Context, StartError};
+use crate::context::Context;
 use crate::problem::chain;
+use crate::start_error::StartError;
 
-/// How often they are looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
-impl Context<ServiceInfo> {
-    /// Looks again and again, until the service stops. `look` says whether there was something new; while
-    /// that cannot be used, the old stays.
-    pub(crate) fn follow(
-        &self,
-        what: &'static str,
-        look: impl Fn() -> Result<bool, StartError> + Clone + Send + 'static,
-    ) {
-        let following = async move {
-            loop {
-                tokio::time::sleep(LOOK_EVERY).await;
-                match tokio::task::spawn_blocking(look.clone()).await {
-                    Ok(Ok(true)) => tracing::info!(file = what, "reloaded a changed file"),
-                    Ok(Err(error)) => {
-                        let error = chain(&error);
-                        tracing::error!(
-                            file = what,
-                            error,
-                            "reload failed; keeping the previous contents"
-                        );
-                    }
-                    _ => (),
+/// Calls `reload` periodically until the service stops. It returns true if the file has
+/// changed, and must keep the previous contents if it fails.
+pub(super) fn spawn(
+    context: &Context<ServiceInfo>,
+    file: &'static str,
+    reload: impl Fn() -> Result<bool, StartError> + Clone + Send + 'static,
+) {
+    let reloading = async move {
+        loop {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            match tokio::task::spawn_blocking(reload.clone()).await {
+                Ok(Ok(true)) => tracing::info!(file, "reloaded a changed file"),
+                Ok(Err(error)) => {
+                    let error = chain(&error);
+                    tracing::error!(file, error, "reload failed; keeping the previous contents");
                 }
+                _ => (),
             }
-        };
-        let stop = self.stop.clone();
-        self.tasks.spawn(async move {
-            stop.run_until_cancelled(following).await;
-        });
-    }
+        }
+    };
+    let stop = context.stop.clone();
+    context.tasks.spawn(async move {
+        stop.run_until_cancelled(reloading).await;
+    });
 }

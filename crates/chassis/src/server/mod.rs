@@ -1,6 +1,6 @@
-//! A started server: sockets, service, layers; and the order in which it ends.
+//! The server's lifecycle: binding the listeners, starting the service, and graceful shutdown.
 
-pub(crate) mod file_reload;
+mod file_reload;
 pub(crate) mod registration;
 
 use std::net::SocketAddr;
@@ -19,48 +19,45 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use utoipa::openapi::OpenApi;
 
-use crate::auth::Guard;
-use crate::browser;
+use crate::auth::Authenticator;
 use crate::budget::Budget;
 use crate::clock::Clock;
-use crate::config::{Base, PeerTls, ServiceInfo};
-use crate::context::{Context, Members, PeerGate, Service, StartError};
-use crate::error_formats::Faces;
-use crate::fast_path::Front;
+use crate::config::{PeerTls, ServiceInfo};
+use crate::context::{Context, Members, PeerGate, Service};
+use crate::error_formats::ErrorFormats;
+use crate::fast_path::FastPath;
 use crate::health::{Check, Health};
-use crate::layers::{self, Edge, Fronted, LOOKUP, RejectionReporter};
-use crate::limit_overrides::Bounds;
+use crate::layers::{self, FastPathService, LOOKUP, Middleware, RejectionReporter};
+use crate::limit_overrides::LimitOverrides;
 use crate::listen::routes::Routes;
-use crate::listen::{self, App, Ending, Identity, Ready};
+use crate::listen::{self, App, Ready, ServerTls, Shutdown};
 use crate::problem::Problem;
-use crate::server::registration;
-use crate::system_routes::Operations;
+use crate::start_error::StartError;
+use crate::system_routes::SystemRoutes;
 
-/// How long owner tasks may take to flush after `stop`. They only have to finish one batch.
+/// Time for background tasks to flush after `stop`. Each has at most one batch left.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The two listeners, bound before anything else happens: a port in use is noticed first.
+/// The two listening sockets. They are bound first, so that a port in use fails startup early.
 #[derive(Debug)]
 pub(crate) struct Sockets {
     public: TcpListener,
-    /// A service without peers does not care whether its peer port is taken.
+    /// A bind error matters only if the service has peers.
     peer: Result<TcpListener, StartError>,
 }
 
-/// A server that answers.
+/// A running server.
 pub(crate) struct Server {
     pub(crate) context: Context<ServiceInfo>,
-    /// Resolves when the process must not go on.
+    /// Resolves with the cause of a fatal error.
     pub(crate) failed: BoxFuture<'static, String>,
     accepting: Check,
-    ending: Ending,
-    public_only: bool,
-    /// Ends with the drain.
+    shutdown: Shutdown,
+    pub(crate) has_peer_listener: bool,
     _registration: Option<Registration>,
 }
 
 impl Sockets {
-    /// Binds both addresses, or says which one is taken.
     pub(crate) async fn bind(
         listen: SocketAddr,
         peer_listen: SocketAddr,
@@ -80,7 +77,7 @@ pub(crate) fn cannot_listen(key: &str, address: SocketAddr, error: std::io::Erro
     StartError::with_source(format!("cannot listen on {address}; choose another `{key}`"), error)
 }
 
-/// Accepts at once, answering probes; serves once `start` has returned.
+/// Starts the server. It serves probes immediately, and the service's routes once `start` returns.
 pub(crate) async fn start<F, Fut>(
     config: ServiceInfo,
     sockets: Sockets,
@@ -97,23 +94,23 @@ where
     let context = context(config, &sockets, clock, metrics, gate)?;
     let started = context.health.check("started", "the service is starting");
     let accepting = context.health.check("accepting", "the service is starting");
-    let ending = Ending::default();
-    // One for both listeners: a metric has one name.
+    let shutdown = Shutdown::default();
+    // Both listeners share the layer, because a metric can be registered only once.
     let layer = ServerLayer::new(&context.metrics, LOOKUP);
-    let house = House::new(&context, &ending, (guard(&context)?, layer.clone()));
-    let public = house.app();
-    let identity = identity(&context)?;
-    let peer_identity = peer_identity(&context)?;
-    let secured = house.listen_settings(identity);
-    listen::spawn(&context.tasks, sockets.public, public.clone(), secured, ending.clone());
+    let builder = AppBuilder::new(&context, &shutdown, authenticator(&context)?, layer.clone());
+    let public = builder.app();
+    let tls = client_tls(&context)?;
+    let peer_tls = peer_tls(&context)?;
+    let settings = builder.listen_settings(tls);
+    listen::spawn(&context.tasks, sockets.public, public.clone(), settings, shutdown.clone());
 
     let mut peer_socket = Some(sockets.peer);
     let serve_peers = |router, socket: Result<TcpListener, StartError>| {
-        let house = House::new(&context, &ending, (None, layer.clone())).for_peers();
-        let app = house.app();
-        let _ = app.ready.set(house.ready(router, None, &OpenApi::default()));
-        let secured = house.listen_settings(peer_identity.clone());
-        listen::spawn(&context.tasks, socket?, app, secured, ending.clone());
+        let builder = AppBuilder::new(&context, &shutdown, None, layer.clone()).for_peers();
+        let app = builder.app();
+        let _ = app.ready.set(builder.ready(router, None, &OpenApi::default()));
+        let settings = builder.listen_settings(peer_tls.clone());
+        listen::spawn(&context.tasks, socket?, app, settings, shutdown.clone());
         Ok::<(), StartError>(())
     };
     let starting = start(context.clone());
@@ -126,23 +123,23 @@ where
                 serve_peers(router, socket).map(|()| None)
             }
         };
-        if let Some(service) = outcome.inspect_err(|_| ending.refuse.cancel())? {
+        if let Some(service) = outcome.inspect_err(|_| shutdown.graceful.cancel())? {
             break service;
         }
     };
-    // It may have let peers in and started in one go.
+    // The service may have opened the peer gate and finished starting in the same poll.
     if let Ok(router) = opened.try_recv()
         && let Some(socket) = peer_socket.take()
     {
         serve_peers(router, socket)?;
     }
-    let _ = public.ready.set(house.ready(service.public, service.front, &service.openapi));
+    let _ = public.ready.set(builder.ready(service.public, service.front, &service.openapi));
     if let Some(router) = service.peer
         && let Some(socket) = peer_socket.take()
     {
         serve_peers(router, socket)?;
     }
-    let public_only = peer_socket.is_some();
+    let has_peer_listener = peer_socket.is_none();
     started.pass();
     accepting.pass();
     let registration = registration::register(&context)?;
@@ -150,47 +147,55 @@ where
         context,
         failed: service.failed,
         accepting,
-        ending,
-        public_only,
+        shutdown,
+        has_peer_listener,
         _registration: registration,
     })
 }
 
-/// Who this node is to those who ask over TLS, also when that changes.
-fn identity(context: &Context<ServiceInfo>) -> Result<Option<Arc<Identity>>, StartError> {
-    let identity = Identity::open(&context.config.base.tls).map_err(StartError::from_error)?;
-    if let Some(identity) = identity.clone() {
-        context.follow("TLS certificate", move || identity.look().map_err(StartError::from_error));
-    }
-    Ok(identity)
-}
-
-/// The same for peers, and what it shows when it connects to them.
-fn peer_identity(context: &Context<ServiceInfo>) -> Result<Option<Arc<Identity>>, StartError> {
-    let identity = Identity::among_peers(&context.config.base.peer_tls, context.members.clone());
-    let identity = identity.map_err(StartError::from_error)?;
-    if let Some(identity) = identity.clone() {
-        let (trust, config) = (Arc::clone(&context.peer_trust), Arc::clone(&context.config));
-        context.follow("peer TLS certificate", move || {
-            let is_new = identity.look().map_err(StartError::from_error)?;
-            if is_new {
-                let renewed = trust.renew(config.base.peer_tls.files());
-                renewed.map_err(StartError::from_error)?;
-            }
-            Ok(is_new)
+/// Loads the certificate of the client listener and reloads it when it changes.
+fn client_tls(context: &Context<ServiceInfo>) -> Result<Option<Arc<ServerTls>>, StartError> {
+    let tls = ServerTls::open(&context.config.base.tls).map_err(StartError::from_error)?;
+    if let Some(tls) = tls.clone() {
+        file_reload::spawn(context, "TLS certificate", move || {
+            tls.reload().map_err(StartError::from_error)
         });
     }
-    Ok(identity)
+    Ok(tls)
 }
 
-/// Who asks callers who they are, if anybody; also when the tokens change.
-fn guard(context: &Context<ServiceInfo>) -> Result<Option<Arc<Guard>>, StartError> {
-    let guard = Guard::open(&context.config.auth, context.config.rules, context.clock.clone());
-    let guard = guard.map_err(StartError::from_error)?;
-    if let Some(guard) = guard.clone() {
-        context.follow("tokens file", move || guard.tokens.look().map_err(StartError::from_error));
+/// Loads and reloads the peer certificate, which serves both incoming and outgoing mTLS.
+fn peer_tls(context: &Context<ServiceInfo>) -> Result<Option<Arc<ServerTls>>, StartError> {
+    let tls = ServerTls::open_for_peers(&context.config.base.peer_tls, context.members.clone());
+    let tls = tls.map_err(StartError::from_error)?;
+    if let Some(tls) = tls.clone() {
+        let (trust, config) = (Arc::clone(&context.peer_trust), Arc::clone(&context.config));
+        file_reload::spawn(context, "peer TLS certificate", move || {
+            let has_changed = tls.reload().map_err(StartError::from_error)?;
+            if has_changed {
+                let reloaded = trust.renew(config.base.peer_tls.files());
+                reloaded.map_err(StartError::from_error)?;
+            }
+            Ok(has_changed)
+        });
     }
-    Ok(guard)
+    Ok(tls)
+}
+
+/// Loads the tokens file, if one is configured, and reloads it when it changes.
+fn authenticator(context: &Context<ServiceInfo>) -> Result<Option<Arc<Authenticator>>, StartError> {
+    let authenticator = Authenticator::open(
+        &context.config.auth.tokens_file,
+        context.config.rules,
+        context.clock.clone(),
+    );
+    let authenticator = authenticator.map_err(StartError::from_error)?;
+    if let Some(authenticator) = authenticator.clone() {
+        file_reload::spawn(context, "tokens file", move || {
+            authenticator.tokens.reload().map_err(StartError::from_error)
+        });
+    }
+    Ok(authenticator)
 }
 
 /// TLS client settings for calls to other nodes: to their client listener, and to their peer listener.
@@ -236,64 +241,62 @@ fn context(
         stop: CancellationToken::new(),
         health: Health::default(),
         metrics,
-        faces: Faces::default(),
-        bounds: Bounds::default(),
+        faces: ErrorFormats::default(),
+        bounds: LimitOverrides::default(),
         peers,
     })
 }
 
-/// Builds the routers of one server, with the layers around them.
-struct House {
-    operations: Operations,
-    edge: Arc<Edge>,
+/// Builds the routers of one listener, with their middleware.
+struct AppBuilder {
+    system_routes: SystemRoutes,
+    middleware: Arc<Middleware>,
     layer: ServerLayer,
 }
 
-impl House {
+impl AppBuilder {
     fn new(
         context: &Context<ServiceInfo>,
-        ending: &Ending,
-        (guard, layer): (Option<Arc<Guard>>, ServerLayer),
+        shutdown: &Shutdown,
+        authenticator: Option<Arc<Authenticator>>,
+        layer: ServerLayer,
     ) -> Self {
-        let Base { node, limits, .. } = &context.config.base;
-        let (clock, closing) = (context.clock.clone(), Arc::clone(&ending.closing));
         Self {
-            operations: Operations {
+            system_routes: SystemRoutes {
                 service: context.config.service,
-                node: node.as_str().into(),
+                node: context.node.as_str().into(),
                 health: context.health.clone(),
                 metrics: context.metrics.clone(),
                 identity: (context.config.is_stateful)
                     .then(|| Arc::new(ClusterIdentity::from_meta(&context.config.meta))),
                 cluster_id: context.members.cluster_id(),
             },
-            edge: Arc::new(
-                Edge::new(node, limits.clone(), clock, closing, context.budget.clone())
-                    .with(&context.faces, &context.bounds)
-                    .with_browser_guard(browser::Guard::new(&context.config))
-                    .guarded(guard),
-            ),
+            middleware: Arc::new(Middleware::new(
+                context,
+                Arc::clone(&shutdown.closing),
+                authenticator,
+            )),
             layer,
         }
     }
 
-    fn listen_settings(&self, identity: Option<Arc<Identity>>) -> listen::Settings {
-        let Edge { node, limits, clock, access_log, .. } = &*self.edge;
+    fn listen_settings(&self, tls: Option<Arc<ServerTls>>) -> listen::Settings {
+        let Middleware { node, limits, clock, access_log, .. } = &*self.middleware;
         let observer = Arc::new(self.layer.observer());
         listen::Settings {
             limits: limits.clone(),
             node: node.clone(),
             clock: clock.clone(),
-            identity,
+            tls,
             reporter: RejectionReporter { observer, access_log: Arc::clone(access_log) },
         }
     }
 
     fn for_peers(self) -> Self {
-        Self { edge: Arc::new(self.edge.for_peers()), ..self }
+        Self { middleware: Arc::new(self.middleware.for_peers()), ..self }
     }
 
-    /// What is served before the service has started: probes, and 503 for all else.
+    /// Builds the app for the startup phase, which serves the system routes and 503 for all others.
     fn app(&self) -> Arc<App> {
         let unavailable = || async {
             let detail = "the service is starting; retry shortly";
@@ -306,61 +309,64 @@ impl House {
         Arc::new(App { starting: self.routes(router, &OpenApi::default()), ready: OnceLock::new() })
     }
 
-    fn ready(&self, router: Router, front: Option<Front>, openapi: &OpenApi) -> Ready {
+    fn ready(&self, router: Router, fast_path: Option<FastPath>, openapi: &OpenApi) -> Ready {
         let routes = self.routes(router, openapi);
-        let front = front.map(|front| Fronted::new(front, Arc::clone(&self.edge), &self.layer));
-        Ready { routes, front }
+        let fast_path = fast_path.map(|fast_path| {
+            FastPathService::new(fast_path, Arc::clone(&self.middleware), &self.layer)
+        });
+        Ready { routes, fast_path }
     }
 
     /// Adds the shared routes and the middleware to a service's router.
     fn routes(&self, router: Router, openapi: &OpenApi) -> Routes {
-        let router = router.merge(self.operations.clone().router(openapi));
-        let router = layers::wrap(router, Arc::clone(&self.edge), self.layer.clone());
+        let router = router.merge(self.system_routes.clone().router(openapi));
+        let router = layers::wrap(router, Arc::clone(&self.middleware), self.layer.clone());
         // The index is public, whatever the service's rules require for other methods on `/`.
-        let wrap = |index| layers::wrap(index, Arc::new(self.edge.unguarded()), self.layer.clone());
-        let index = self.operations.clone().index_router(openapi).map(wrap);
-        Routes::new(router, index, self.edge.faces.clone())
+        let wrap = |index| {
+            layers::wrap(index, Arc::new(self.middleware.unauthenticated()), self.layer.clone())
+        };
+        let index = self.system_routes.clone().index_router(openapi).map(wrap);
+        Routes::new(router, index, self.middleware.error_formats.clone())
     }
 }
 
 impl Server {
-    /// Whether only the public listener is used.
-    pub(crate) fn public_only(&self) -> bool {
-        self.public_only
+    /// Closes the listeners and ends long polls and SSE streams.
+    fn start_draining(&self) {
+        self.shutdown.graceful.cancel();
+        self.shutdown.closing.store(true, Ordering::Relaxed);
+        self.context.draining.cancel();
+        self.shutdown.connections.close();
     }
 
-    /// Ends without losing a request, within bounds.
+    /// Shuts down gracefully, within the drain timeout.
     ///
-    /// Readiness fails first, so that balancers look elsewhere; then nothing new is accepted and
-    /// long polls and event streams end; then requests in progress finish; then owners flush.
+    /// Readiness fails first, so that load balancers stop sending requests. Then the listeners
+    /// close and long polls and SSE streams end. Requests in flight finish, and background tasks
+    /// flush.
     pub(crate) async fn drain(self) {
         let drain = self.context.config.base.drain.clone();
         self.accepting.fail("the node is shutting down");
         tokio::time::sleep(Duration::from_millis(drain.delay_ms)).await;
-        self.ending.refuse.cancel();
-        self.ending.closing.store(true, Ordering::Relaxed);
-        self.context.draining.cancel();
-        self.ending.connections.close();
+        self.start_draining();
         let timeout = Duration::from_secs(drain.timeout_seconds);
-        if tokio::time::timeout(timeout, self.ending.connections.wait()).await.is_err() {
-            let left = self.ending.connections.len();
-            tracing::warn!(connections = left, "drain timeout expired; closing connections");
+        if tokio::time::timeout(timeout, self.shutdown.connections.wait()).await.is_err() {
+            let remaining = self.shutdown.connections.len();
+            tracing::warn!(connections = remaining, "drain timeout expired; closing connections");
         }
         self.stop().await;
     }
 
-    /// Ends now: connections are cut, owners flush.
+    /// Closes all connections immediately and waits for background tasks to flush.
     pub(crate) async fn stop(self) {
-        self.ending.refuse.cancel();
-        self.ending.closing.store(true, Ordering::Relaxed);
-        self.context.draining.cancel();
-        self.ending.abort.cancel();
+        self.start_draining();
+        self.shutdown.abort.cancel();
         self.context.stop.cancel();
         self.context.tasks.close();
-        self.ending.connections.close();
-        // Requests hold what the service has open, such as its log, until their connections are gone.
+        // Requests keep the service's resources, such as its WAL, open until their connections
+        // close.
         let ended = async {
-            self.ending.connections.wait().await;
+            self.shutdown.connections.wait().await;
             self.context.tasks.wait().await;
         };
         if tokio::time::timeout(FLUSH_TIMEOUT, ended).await.is_err() {

@@ -1,7 +1,7 @@
-//! Registration: a leased key in the coordinator says where this node is reached.
+//! Service registration: publishes this node's address under a leased key in the coordinator.
 //!
-//! The coordinator may be away, now or later: the node serves all the same, and tries again.
-//! If the registration is rejected, a broker or replica is not ready; other nodes show a notice.
+//! While the coordinator is unavailable, the node keeps serving and retries. If the registration is
+//! rejected, a broker or replica is not ready; other nodes show a notice.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,21 +13,22 @@ use client::{Trust, Url};
 use http::HeaderValue;
 
 use crate::config::{Coordinator, ServiceInfo};
-use crate::context::{Context, StartError};
+use crate::context::Context;
 use crate::health::Health;
+use crate::start_error::StartError;
 use crate::text_file::read_text;
 
 /// Name of the readiness check that reports a rejected registration.
 const CHECK: &str = "registration";
 
-/// Begins to register, if a coordinator is configured. The registration ends with the drain, so
-/// that callers leave before the listener does.
+/// Starts registering, if a coordinator is configured. The node deregisters when the drain starts,
+/// so that callers stop using it before its listener closes.
 pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registration>, StartError> {
     let base = &context.config.base;
     let Some(etcd) = coordinator(&base.coordinator)? else { return Ok(None) };
     let (address, port) = advertised(&base.advertise, context.listen)?;
     let mut meta = context.config.meta.clone();
-    // Gateways ask there, and leave alone who is not ready.
+    // Gateways probe this path and skip nodes that are not ready.
     meta.insert(api::gateway::HEALTH_PATH.to_owned(), "/readyz".to_owned());
     if !base.zone.is_empty() {
         meta.insert(api::gateway::ZONE.to_owned(), base.zone.clone());
@@ -76,7 +77,7 @@ pub fn is_registration_rejected(health: &Health) -> bool {
     health.findings().iter().any(|finding| finding.name == CHECK && finding.failure.is_some())
 }
 
-/// A client of the configured coordinator; `None` if a node runs alone.
+/// Creates a client for the configured coordinator, or returns `None` if there is none.
 pub fn coordinator(settings: &Coordinator) -> Result<Option<Etcd>, StartError> {
     if settings.endpoints.is_empty() {
         return Ok(None);
@@ -100,11 +101,12 @@ pub fn coordinator(settings: &Coordinator) -> Result<Option<Etcd>, StartError> {
     }))
 }
 
-/// `Authorization` with the token in a file, if the setting `key` names one.
+/// Reads a token from `file` and returns it as an `Authorization` value, or `None` if `file` is
+/// empty. `key` is the name of the setting, for error messages.
 ///
 /// # Errors
 ///
-/// When there is no token in it.
+/// If the file cannot be read or does not contain a token.
 pub fn bearer(key: &str, file: &str) -> Result<Option<HeaderValue>, StartError> {
     if file.is_empty() {
         return Ok(None);
@@ -122,7 +124,7 @@ pub fn bearer(key: &str, file: &str) -> Result<Option<HeaderValue>, StartError> 
     Ok(Some(value))
 }
 
-/// Whom this node asks as; `None` is nobody.
+/// Returns the user and password for the coordinator, if a user is configured.
 fn credentials(settings: &Coordinator) -> Result<Option<Credentials>, StartError> {
     let Coordinator { user, password_file, password, .. } = settings;
     if user.is_empty() {
@@ -131,11 +133,11 @@ fn credentials(settings: &Coordinator) -> Result<Option<Credentials>, StartError
     if password_file.is_empty() {
         return Ok(Some(Credentials::new(user, password.reveal())));
     }
-    let read = read_text(password_file).map_err(|error| {
+    let contents = read_text(password_file).map_err(|error| {
         let message = format!("coordinator.password_file: cannot read `{password_file}`");
         StartError::with_source(message, error)
     })?;
-    let password = read.strip_suffix('\n').unwrap_or(&read);
+    let password = contents.strip_suffix('\n').unwrap_or(&contents);
     let password = password.strip_suffix('\r').unwrap_or(password);
     if password.is_empty() {
         let message = format!("coordinator.password_file: `{password_file}` is empty");
@@ -144,7 +146,7 @@ fn credentials(settings: &Coordinator) -> Result<Option<Credentials>, StartError
     Ok(Some(Credentials::new(user, password)))
 }
 
-/// `host:port` as others reach it.
+/// Returns the host and port at which other services reach this node.
 pub(crate) fn advertised(advertise: &str, listen: SocketAddr) -> Result<(String, u16), StartError> {
     if advertise.is_empty() && listen.ip().is_unspecified() {
         let message = format!(
@@ -172,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_comes_from_a_file_or_from_the_settings() {
+    fn password_is_read_from_file_or_setting() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("password");
         let path = file.to_str().unwrap().to_owned();
@@ -181,22 +183,22 @@ mod tests {
             password_file: path.clone(),
             ..Coordinator::default()
         };
-        let refused = credentials(&from_file).unwrap_err().to_string();
-        assert!(refused.contains("password_file") && refused.contains(&path), "{refused}");
+        let error = credentials(&from_file).unwrap_err().to_string();
+        assert!(error.contains("password_file") && error.contains(&path), "{error}");
         std::fs::write(&file, "\u{feff}hunter2\r\n").unwrap();
         let expected = Some(Credentials::new("gateway", "hunter2"));
         assert_eq!(credentials(&from_file).unwrap(), expected);
         std::fs::write(&file, "\n").unwrap();
         assert!(credentials(&from_file).unwrap_err().to_string().contains("is empty"));
         let password = String::from("hunter2").into();
-        let in_place = Coordinator { password_file: String::new(), password, ..from_file };
-        assert_eq!(credentials(&in_place).unwrap(), expected);
-        assert!(!format!("{in_place:?}").contains("hunter2"), "{in_place:?}");
+        let inline = Coordinator { password_file: String::new(), password, ..from_file };
+        assert_eq!(credentials(&inline).unwrap(), expected);
+        assert!(!format!("{inline:?}").contains("hunter2"), "{inline:?}");
         assert_eq!(credentials(&Coordinator::default()).unwrap(), None);
     }
 
     #[test]
-    fn others_are_told_an_address_that_they_can_reach() {
+    fn advertised_address_must_be_reachable() {
         let on = |listen: &str, advertise: &str| advertised(advertise, listen.parse().unwrap());
         assert_eq!(on("127.0.0.1:7", "").unwrap(), ("127.0.0.1".to_owned(), 7));
         assert_eq!(on("0.0.0.0:7", "broker:70").unwrap(), ("broker".to_owned(), 70));

@@ -1,4 +1,5 @@
-//! Server-sent events: live answers that end with the drain and resume by id.
+//! Server-sent events (SSE): streaming responses that end on drain and that clients resume by event
+//! ID.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -14,18 +15,18 @@ use pin_project_lite::pin_project;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-pub use shared_batch::Run;
+pub use shared_batch::SharedBatch;
 
 mod shared_batch;
 
-/// A comment is sent after this much silence, so that proxies in between keep the stream open and
-/// a client that is gone is noticed.
+/// A comment is sent after this much idle time, which keeps proxies from closing the stream and
+/// detects disconnected clients.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
-/// Events that are ready travel in one piece, up to about this many bytes.
-const PIECE_BYTES: usize = 64 << 10;
+/// Events that are ready together are combined into one frame of up to about this size.
+const MAX_FRAME_BYTES: usize = 64 << 10;
 
-/// One event. Its id is what `Last-Event-ID` resumes after.
+/// One event. A client resumes after it by sending its ID in `Last-Event-ID`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     id: Option<String>,
@@ -38,26 +39,26 @@ enum Content {
     Encoded(Encoded),
 }
 
-/// All of an event but its id, as it is written: for an event that many streams send.
+/// An event in wire format without its ID, encoded once for many streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encoded(Bytes);
 
-/// What a stream sends next.
+/// An item of an event stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Piece {
+pub enum Chunk {
     Event(Event),
-    /// Events that are [`written`] already. They are sent from where they are in memory, which any
-    /// number of streams may share.
+    /// Events in wire format, as from [`written`]. They are sent without a copy, so streams can
+    /// share them.
     Written(Bytes),
 }
 
-impl From<Event> for Piece {
+impl From<Event> for Chunk {
     fn from(event: Event) -> Self {
         Self::Event(event)
     }
 }
 
-/// Events as a stream writes them, ids and all.
+/// Encodes events in wire format, with their IDs.
 #[must_use]
 pub fn written(events: impl IntoIterator<Item = Event>) -> Bytes {
     let mut text = BytesMut::new();
@@ -65,14 +66,14 @@ pub fn written(events: impl IntoIterator<Item = Event>) -> Bytes {
     text.freeze()
 }
 
-/// What a stream begins with, so that a client which loses it before its first event resumes where it
-/// began: an id without data is no event, and is kept as the last one's.
+/// Creates the first item of a stream, which lets a client resume at `id` even if it disconnects
+/// before any event. An ID without data dispatches no event but sets the last event ID.
 #[must_use]
-pub fn begins_at(id: impl std::fmt::Display) -> Piece {
+pub fn resume_point(id: impl std::fmt::Display) -> Chunk {
     let mut text = BytesMut::new();
     write_field(&mut text, "id", &one_line(&id.to_string()));
     text.extend_from_slice(b"\n");
-    Piece::Written(text.freeze())
+    Chunk::Written(text.freeze())
 }
 
 impl From<Encoded> for Event {
@@ -82,34 +83,33 @@ impl From<Encoded> for Event {
 }
 
 impl Event {
-    /// An event with this data; every line of it becomes a `data:` line.
+    /// Creates an event. Each line of `data` becomes a `data:` line.
     pub fn new(data: impl Into<String>) -> Self {
         Self { id: None, content: Content::Fields { name: None, data: data.into(), retry: None } }
     }
 
-    /// An event with JSON data. It fails only if the value cannot be JSON.
+    /// Creates an event with JSON data. It fails only if serialization fails.
     pub fn json(value: &impl serde::Serialize) -> Result<Self, serde_json::Error> {
         serde_json::to_string(value).map(Self::new)
     }
 
-    /// Sets the id; what would end its line is left out.
+    /// Sets the ID, without line breaks and NUL characters.
     #[must_use]
     pub fn id(mut self, id: impl std::fmt::Display) -> Self {
         self.id = Some(one_line(&id.to_string()));
         self
     }
 
-    /// Sets the event's name (its type); without one it is `message`. An encoded event keeps its
-    /// own.
+    /// Sets the event type, which defaults to `message`. It has no effect on an encoded event.
     #[must_use]
-    pub fn named(mut self, to: &str) -> Self {
+    pub fn named(mut self, event_type: &str) -> Self {
         if let Content::Fields { name, .. } = &mut self.content {
-            *name = Some(one_line(to));
+            *name = Some(one_line(event_type));
         }
         self
     }
 
-    /// Tells the client how long to wait before it reconnects. An encoded event says what it did.
+    /// Sets the client's reconnection delay. It has no effect on an encoded event.
     #[must_use]
     pub fn retry(mut self, wait: Duration) -> Self {
         if let Content::Fields { retry, .. } = &mut self.content {
@@ -118,7 +118,7 @@ impl Event {
         self
     }
 
-    /// All but the id, as it is written.
+    /// Encodes all fields except the ID.
     #[must_use]
     pub fn encode(&self) -> Encoded {
         if let Content::Encoded(encoded) = &self.content {
@@ -154,7 +154,7 @@ impl Content {
         if let Some(retry) = retry {
             write_field(text, "retry", &retry.as_millis().to_string());
         }
-        // A lone CR ends a line as well, by the standard.
+        // In SSE, a lone CR also ends a line.
         for line in data.replace("\r\n", "\n").split(['\n', '\r']) {
             write_field(text, "data", line);
         }
@@ -173,31 +173,31 @@ fn one_line(text: &str) -> String {
     text.chars().filter(|c| !matches!(c, '\n' | '\r' | '\0')).collect()
 }
 
-/// The id after which the client wants to resume, if it says so.
+/// Returns the ID after which the client wants to resume, if it sent one.
 #[must_use]
 pub fn last_event_id(headers: &HeaderMap) -> Option<&str> {
     headers.get(api::headers::LAST_EVENT_ID)?.to_str().ok().filter(|id| !id.is_empty())
 }
 
-/// Answers with `events` until they end or the server drains. The client sees a clean end either
-/// way, and reconnects with the last id it saw.
+/// Streams `events` until they end or the server drains. In both cases the body ends cleanly, and
+/// the client reconnects with the last ID that it received.
 pub fn response(
-    events: impl Stream<Item: Into<Piece>> + Send + 'static,
+    events: impl Stream<Item: Into<Chunk>> + Send + 'static,
     draining: &CancellationToken,
 ) -> Response {
     let body = EventStream {
         events,
-        held: Bytes::new(),
+        pending: Bytes::new(),
         draining: draining.clone().cancelled_owned(),
         keep_alive: sleep(KEEP_ALIVE),
-        quiet_since: Instant::now(),
+        idle_since: Instant::now(),
         opened: false,
         ended: false,
     };
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static(api::headers::EVENT_STREAM)),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        // nginx would hold events back in its buffer.
+        // Disables nginx's response buffering.
         (header::HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
     ];
     let mut response = (headers, axum::body::Body::new(body)).into_response();
@@ -205,8 +205,7 @@ pub fn response(
     response
 }
 
-/// In the extensions of a response: its body goes on for as long as the client wants, so it has a place among
-/// those that wait (`limits.max_waiting`).
+/// A response extension that marks an unbounded stream, which counts against `limits.max_waiting`.
 #[derive(Clone, Copy, Debug)]
 pub struct Endless;
 
@@ -214,19 +213,19 @@ pin_project! {
     struct EventStream<S> {
         #[pin]
         events: S,
-        // What goes out next, whatever else is there.
-        held: Bytes,
+        // Encoded events that must be sent before any others.
+        pending: Bytes,
         #[pin]
         draining: WaitForCancellationFutureOwned,
         #[pin]
         keep_alive: Sleep,
-        quiet_since: Instant,
+        idle_since: Instant,
         opened: bool,
         ended: bool,
     }
 }
 
-impl<S: Stream<Item: Into<Piece>>> Body for EventStream<S> {
+impl<S: Stream<Item: Into<Chunk>>> Body for EventStream<S> {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -239,60 +238,61 @@ impl<S: Stream<Item: Into<Piece>>> Body for EventStream<S> {
             return Poll::Ready(None);
         }
         if !std::mem::replace(this.opened, true) {
-            // Something at once: the client knows that it is connected, and buffers let go.
+            // An immediate comment confirms the connection to the client and flushes proxy buffers.
             return Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(b": open\n\n")))));
         }
         let text = if this.draining.as_mut().poll(cx).is_ready() {
             *this.ended = true;
             Bytes::from_static(b": draining, reconnect\n\n")
         } else {
-            match ready_events(this.events, this.held, this.ended, cx) {
+            match ready_events(this.events, this.pending, this.ended, cx) {
                 Some(text) => text,
                 None if *this.ended => return Poll::Ready(None),
                 None => {
-                    ready!(poll_silence(this.keep_alive, *this.quiet_since, cx));
+                    ready!(poll_keep_alive(this.keep_alive, *this.idle_since, cx));
                     Bytes::from_static(b": keep-alive\n\n")
                 }
             }
         };
-        *this.quiet_since = Instant::now();
+        *this.idle_since = Instant::now();
         Poll::Ready(Some(Ok(Frame::data(text))))
     }
 }
 
-/// Until nothing was sent for [`KEEP_ALIVE`]. Setting the timer anew with everything that is sent
-/// would cost more than sending it: the timer is told when it fires too early.
-fn poll_silence(mut timer: Pin<&mut Sleep>, since: Instant, cx: &mut Context<'_>) -> Poll<()> {
+/// Completes when the stream has been idle for [`KEEP_ALIVE`]. Resetting the timer on every frame
+/// would cost more than sending the frame, so it is reset only when it fires early.
+fn poll_keep_alive(mut timer: Pin<&mut Sleep>, since: Instant, cx: &mut Context<'_>) -> Poll<()> {
     loop {
         ready!(timer.as_mut().poll(cx));
-        let over = since + KEEP_ALIVE;
-        if over <= Instant::now() {
+        let due = since + KEEP_ALIVE;
+        if Instant::now() >= due {
             timer.reset(Instant::now() + KEEP_ALIVE);
             return Poll::Ready(());
         }
-        timer.as_mut().reset(over);
+        timer.as_mut().reset(due);
     }
 }
 
-/// What is there, in one piece. `None`: nothing is, for now or, if `ended`, for ever.
-fn ready_events<S: Stream<Item: Into<Piece>>>(
+/// Combines the events that are ready into one frame, or returns `None` if there are none. Sets
+/// `ended` at the end of the stream.
+fn ready_events<S: Stream<Item: Into<Chunk>>>(
     mut events: Pin<&mut S>,
-    held: &mut Bytes,
+    pending: &mut Bytes,
     ended: &mut bool,
     cx: &mut Context<'_>,
 ) -> Option<Bytes> {
-    if !held.is_empty() {
-        return Some(std::mem::take(held));
+    if !pending.is_empty() {
+        return Some(std::mem::take(pending));
     }
     let mut text = BytesMut::new();
-    while text.len() < PIECE_BYTES {
+    while text.len() < MAX_FRAME_BYTES {
         match events.as_mut().poll_next(cx) {
-            Poll::Ready(Some(piece)) => match piece.into() {
-                Piece::Event(event) => event.write(&mut text),
-                Piece::Written(run) if run.is_empty() => {}
-                Piece::Written(run) if text.is_empty() => return Some(run),
-                Piece::Written(run) => {
-                    *held = run;
+            Poll::Ready(Some(chunk)) => match chunk.into() {
+                Chunk::Event(event) => event.write(&mut text),
+                Chunk::Written(batch) if batch.is_empty() => {}
+                Chunk::Written(batch) if text.is_empty() => return Some(batch),
+                Chunk::Written(batch) => {
+                    *pending = batch;
                     break;
                 }
             },
@@ -304,6 +304,20 @@ fn ready_events<S: Stream<Item: Into<Piece>>>(
         }
     }
     (!text.is_empty()).then(|| text.freeze())
+}
+
+/// The former name of [`Chunk`].
+pub use Chunk as Piece;
+
+/// The former name of [`SharedBatch`].
+#[deprecated(note = "use `SharedBatch`")]
+pub type Run = SharedBatch;
+
+/// The former name of [`resume_point`].
+#[deprecated(note = "use `resume_point`")]
+#[must_use]
+pub fn begins_at(id: impl std::fmt::Display) -> Chunk {
+    resume_point(id)
 }
 
 #[cfg(test)]
@@ -319,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_written_line_by_line() {
+    fn multiline_data_is_encoded_line_by_line() {
         let written = |event: &Event| {
             let mut text = BytesMut::new();
             event.write(&mut text);
@@ -333,14 +347,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_place_to_resume_at_is_no_event() {
-        let pieces = [begins_at("0:5"), Event::new("1").into()];
-        let response = response(stream::iter(pieces), &CancellationToken::new());
+    async fn resume_point_has_id_without_data() {
+        let chunks = [resume_point("0:5"), Event::new("1").into()];
+        let response = response(stream::iter(chunks), &CancellationToken::new());
         assert_eq!(text(response).await, ": open\n\nid: 0:5\n\ndata: 1\n\n");
     }
 
     #[tokio::test]
-    async fn a_stream_ends_with_its_events() {
+    async fn response_ends_after_last_event() {
         let events = stream::iter([Event::new("1").id(1), Event::new("2").id(2)]);
         let response = response(events, &CancellationToken::new());
         assert_eq!(response.headers()[header::CONTENT_TYPE], "text/event-stream");
@@ -348,8 +362,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_ready_travels_in_bounded_pieces() {
-        let long = "x".repeat(PIECE_BYTES / 2);
+    async fn ready_events_are_combined_into_bounded_frames() {
+        let long = "x".repeat(MAX_FRAME_BYTES / 2);
         let events = stream::iter([Event::new("1"), Event::new("2")]).chain(stream::iter([
             Event::new(&*long),
             Event::new(&*long),
@@ -366,28 +380,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_written_already_is_sent_in_order_and_not_copied() {
-        let run = written([Event::new("2").id(2), Event::new("3")]);
-        let pieces = [
+    async fn encoded_events_are_sent_in_order_without_copy() {
+        let batch = written([Event::new("2").id(2), Event::new("3")]);
+        let chunks = [
             Event::new("1").into(),
-            Piece::Written(run.clone()),
-            Piece::Written(Bytes::new()),
-            Piece::Written(run.clone()),
+            Chunk::Written(batch.clone()),
+            Chunk::Written(Bytes::new()),
+            Chunk::Written(batch.clone()),
             Event::new("4").into(),
         ];
-        let response = response(stream::iter(pieces), &CancellationToken::new());
+        let response = response(stream::iter(chunks), &CancellationToken::new());
         let mut body = response.into_body();
         let mut sent = Vec::new();
         while let Some(frame) = body.frame().await {
             sent.push(frame.unwrap().into_data().unwrap());
         }
-        let run_text = "id: 2\ndata: 2\n\ndata: 3\n\n";
-        assert_eq!(sent, [": open\n\n", "data: 1\n\n", run_text, run_text, "data: 4\n\n"]);
-        assert!([2, 3].iter().all(|&at| sent[at].as_ptr() == run.as_ptr()));
+        let batch_text = "id: 2\ndata: 2\n\ndata: 3\n\n";
+        assert_eq!(sent, [": open\n\n", "data: 1\n\n", batch_text, batch_text, "data: 4\n\n"]);
+        assert!([2, 3].iter().all(|&at| sent[at].as_ptr() == batch.as_ptr()));
     }
 
     #[tokio::test]
-    async fn a_drain_ends_an_endless_stream() {
+    async fn drain_ends_endless_stream() {
         let draining = CancellationToken::new();
         let endless = response(stream::pending::<Event>().boxed(), &draining);
         draining.cancel();
@@ -395,7 +409,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silence_is_filled_with_comments() {
+    async fn idle_stream_sends_keep_alive_comments() {
         let response = response(stream::pending::<Event>().boxed(), &CancellationToken::new());
         let mut body = response.into_body();
         body.frame().await.unwrap().unwrap();
@@ -406,18 +420,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silence_begins_with_the_last_event() {
+    async fn keep_alive_interval_restarts_after_event() {
         let late = async {
             sleep(KEEP_ALIVE / 3 * 2).await;
             Event::new("late")
         };
         let events = stream::once(late).chain(stream::pending());
         let mut body = response(events, &CancellationToken::new()).into_body();
-        let begin = Instant::now();
+        let start = Instant::now();
         let mut sent = Vec::new();
         for _ in 0..4 {
             let frame = body.frame().await.unwrap().unwrap().into_data().unwrap();
-            sent.push((frame, begin.elapsed().as_secs()));
+            sent.push((frame, start.elapsed().as_secs()));
         }
         let expected = [
             (": open\n\n", 0),

@@ -1,4 +1,4 @@
-//! Events in a row that many streams send, from any one of them on.
+//! A batch of consecutive events that is encoded once and shared by many streams.
 
 use std::ops::Range;
 
@@ -6,65 +6,65 @@ use bytes::{Bytes, BytesMut};
 
 use super::{Encoded, Event};
 
-/// Events as a stream writes them. What is taken out of it shares its memory.
+/// Consecutive events in wire format. Slices of the batch share its memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Run {
+pub struct SharedBatch {
     text: Bytes,
-    places: Vec<Place>,
+    index: Vec<Offsets>,
 }
 
-/// Where an event is in the text.
+/// The byte offsets of one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct Offsets {
     first: usize,
-    /// Behind its id.
+    /// The offset after the `id` line.
     content: usize,
 }
 
-impl Run {
-    /// How many events.
+impl SharedBatch {
+    /// The number of events.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.index.len()
     }
 
-    /// Whether there is none.
+    /// Returns true if the batch has no events.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.index.is_empty()
     }
 
-    /// The bytes of all of them.
+    /// The total size in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.text.len()
     }
 
-    /// Some of them, ids and all, for [`Piece::Written`](super::Piece::Written).
+    /// Returns a range of events with their IDs, for [`Chunk::Written`](super::Piece::Written).
     ///
     /// # Panics
     ///
-    /// If there are not so many.
+    /// If the range is out of bounds.
     #[must_use]
     pub fn written(&self, events: Range<usize>) -> Bytes {
         self.text.slice(self.first(events.start)..self.first(events.end))
     }
 
-    /// One of them without its id, for a stream that gives it another.
+    /// Returns one event without its ID, for a stream that assigns another.
     ///
     /// # Panics
     ///
-    /// If there are not so many.
+    /// If the index is out of bounds.
     #[must_use]
     pub fn encoded(&self, event: usize) -> Encoded {
-        Encoded(self.text.slice(self.places[event].content..self.first(event + 1)))
+        Encoded(self.text.slice(self.index[event].content..self.first(event + 1)))
     }
 
-    /// The data of one of them.
+    /// Returns the data of one event.
     ///
     /// # Panics
     ///
-    /// If there are not so many.
+    /// If the index is out of bounds.
     #[must_use]
     pub fn data(&self, event: usize) -> String {
         let Encoded(content) = self.encoded(event);
@@ -74,24 +74,24 @@ impl Run {
     }
 
     fn first(&self, event: usize) -> usize {
-        match self.places.get(event) {
-            Some(place) => place.first,
-            None if event == self.places.len() => self.text.len(),
-            None => panic!("event {event} of {}", self.places.len()),
+        match self.index.get(event) {
+            Some(offsets) => offsets.first,
+            None if event == self.index.len() => self.text.len(),
+            None => panic!("event {event} of {}", self.index.len()),
         }
     }
 }
 
-impl FromIterator<Event> for Run {
+impl FromIterator<Event> for SharedBatch {
     fn from_iter<I: IntoIterator<Item = Event>>(events: I) -> Self {
-        let (mut text, mut places) = (BytesMut::new(), Vec::new());
+        let (mut text, mut index) = (BytesMut::new(), Vec::new());
         for event in events {
             let first = text.len();
             event.write_id(&mut text);
-            places.push(Place { first, content: text.len() });
+            index.push(Offsets { first, content: text.len() });
             event.content.write(&mut text);
         }
-        Self { text: text.freeze(), places }
+        Self { text: text.freeze(), index }
     }
 }
 
@@ -100,17 +100,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_part_of_a_run_is_sent_from_where_it_is() {
+    fn slices_share_memory_of_batch() {
         let events = ["a", "b\nc", "d"].into_iter().zip(7..);
-        let run: Run = events.map(|(data, id)| Event::new(data).id(id)).collect();
+        let batch: SharedBatch = events.map(|(data, id)| Event::new(data).id(id)).collect();
         let all = "id: 7\ndata: a\n\nid: 8\ndata: b\ndata: c\n\nid: 9\ndata: d\n\n";
-        assert_eq!((run.len(), run.bytes()), (3, all.len()));
-        assert_eq!(run.written(0..3), all);
-        assert_eq!(run.written(1..2), "id: 8\ndata: b\ndata: c\n\n");
-        assert_eq!(run.written(3..3), "");
-        assert_eq!(run.data(1), "b\nc");
-        assert_eq!(run.encoded(1), Event::new("b\nc").encode());
-        let whole = run.written(0..3);
-        assert_eq!(run.written(1..3).as_ptr(), whole[run.written(0..1).len()..].as_ptr());
+        assert_eq!((batch.len(), batch.bytes()), (3, all.len()));
+        assert_eq!(batch.written(0..3), all);
+        assert_eq!(batch.written(1..2), "id: 8\ndata: b\ndata: c\n\n");
+        assert_eq!(batch.written(3..3), "");
+        assert_eq!(batch.data(1), "b\nc");
+        assert_eq!(batch.encoded(1), Event::new("b\nc").encode());
+        let whole = batch.written(0..3);
+        assert_eq!(batch.written(1..3).as_ptr(), whole[batch.written(0..1).len()..].as_ptr());
     }
 }

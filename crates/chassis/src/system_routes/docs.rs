@@ -11,7 +11,7 @@ use axum::response::{Html, IntoResponse, Response};
 use flate2::read::GzDecoder;
 use http::{HeaderMap, header};
 
-use super::Operations;
+use super::SystemRoutes;
 use crate::extract::Path;
 use crate::listen::routes::TrailingSlash;
 use crate::problem::Problem;
@@ -30,11 +30,11 @@ const BUNDLE_GZIP: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/swagger-ui-
 const STYLE_GZIP: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/swagger-ui.css.gz"));
 
 pub(super) async fn page(
-    State(operations): State<Operations>,
+    State(state): State<SystemRoutes>,
     trailing_slash: Option<Extension<TrailingSlash>>,
 ) -> impl IntoResponse {
     let root = if trailing_slash.is_some() { ".." } else { "." };
-    let page = PAGE.replace("{service}", operations.service).replace("{root}", root);
+    let page = PAGE.replace("{service}", state.service).replace("{root}", root);
     ([(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY)], Html(page))
 }
 

@@ -8,7 +8,7 @@ use client::etcd::ClusterIdentity;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::json;
 
-use super::Operations;
+use super::SystemRoutes;
 use crate::extract::{JsonBytes, Path, Query};
 use crate::health::Finding;
 use crate::problem::Problem;
@@ -20,10 +20,10 @@ pub(super) struct Options {
 }
 
 /// A stateful node adds its cluster identity, with which gateways tell clusters apart.
-pub(super) async fn livez(State(operations): State<Operations>) -> Response {
+pub(super) async fn livez(State(state): State<SystemRoutes>) -> Response {
     let mut response = "ok\n".into_response();
-    if let Some(identity) = operations.identity.as_deref() {
-        let identity = identity.clone().with_id(operations.cluster_id.borrow().clone());
+    if let Some(identity) = state.identity.as_deref() {
+        let identity = identity.clone().with_id(state.cluster_id.borrow().clone());
         let json = serde_json::to_vec(&identity).unwrap_or_default();
         if let Ok(value) = HeaderValue::from_bytes(&json) {
             response.headers_mut().insert(ClusterIdentity::HEADER, value);
@@ -33,22 +33,22 @@ pub(super) async fn livez(State(operations): State<Operations>) -> Response {
 }
 
 pub(super) async fn readyz(
-    State(operations): State<Operations>,
+    State(state): State<SystemRoutes>,
     Query(options): Query<Options>,
     headers: HeaderMap,
 ) -> Response {
-    answer(&operations.health.findings(), options.verbose.is_some(), &headers)
+    readiness_response(&state.health.findings(), options.verbose.is_some(), &headers)
 }
 
-/// One check by name, such as `/readyz/leader`.
+/// Evaluates one check by name, as in `/readyz/leader`.
 pub(super) async fn readyz_check(
-    State(operations): State<Operations>,
+    State(state): State<SystemRoutes>,
     Path(check): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let findings = operations.health.findings();
+    let findings = state.health.findings();
     match findings.into_iter().find(|finding| finding.name == check) {
-        Some(finding) => Ok(answer(&[finding], true, &headers)),
+        Some(finding) => Ok(readiness_response(&[finding], true, &headers)),
         None => {
             let detail =
                 format!("unknown readiness check `{check}`; GET /readyz?verbose lists all checks");
@@ -57,8 +57,8 @@ pub(super) async fn readyz_check(
     }
 }
 
-fn answer(findings: &[Finding], verbose: bool, headers: &HeaderMap) -> Response {
-    let ready = !findings.iter().any(Finding::is_in_the_way);
+fn readiness_response(findings: &[Finding], verbose: bool, headers: &HeaderMap) -> Response {
+    let ready = !findings.iter().any(Finding::blocks_readiness);
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let body = if accept.is_some_and(|accept| accept.contains("application/json")) {
@@ -77,11 +77,11 @@ fn as_json(findings: &[Finding], ready: bool) -> JsonBytes {
     let checks = findings.iter().map(|Finding { name, failure, is_notice }| {
         json!({ "name": name, "ok": failure.is_none(), "reason": failure, "notice": is_notice })
     });
-    let answer = json!({ "ready": ready, "checks": checks.collect::<Vec<_>>() });
-    JsonBytes(answer.to_string().into())
+    let response = json!({ "ready": ready, "checks": checks.collect::<Vec<_>>() });
+    JsonBytes(response.to_string().into())
 }
 
-/// What fails is always listed; what passes or only informs, when asked for.
+/// Lists failing checks, and with `verbose` also passing checks and notices.
 fn as_text(findings: &[Finding], ready: bool, verbose: bool) -> String {
     let mut text = String::new();
     for Finding { name, failure, is_notice } in findings {

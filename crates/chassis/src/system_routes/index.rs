@@ -7,7 +7,7 @@ use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderMap, header};
 use serde_json::{Map, json};
 
-use super::Operations;
+use super::SystemRoutes;
 use crate::extract::Json;
 use crate::{VERSION, forwarded};
 
@@ -30,21 +30,21 @@ const LINKS: &[Link] = &[
     Link { name: "version", path: "/version", description: "Version information" },
 ];
 
-pub(super) async fn index(State(operations): State<Operations>, headers: HeaderMap) -> Response {
-    let dashboard = (operations.service == "gateway").then_some(&DASHBOARD);
+pub(super) async fn index(State(state): State<SystemRoutes>, headers: HeaderMap) -> Response {
+    let dashboard = (state.service == "gateway").then_some(&DASHBOARD);
     let links = dashboard.into_iter().chain(LINKS);
-    let service = format!("quartet-{}", operations.service);
+    let service = format!("quartet-{}", state.service);
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let vary = [(header::VARY, "accept")];
     let prefix = forwarded::prefix(&headers);
     if accept.is_some_and(|accept| accept.contains("text/html")) {
         let policy = [(header::CONTENT_SECURITY_POLICY, POLICY)];
-        let page = page(&service, &operations.node, prefix.unwrap_or("."), links);
+        let page = page(&service, &state.node, prefix.unwrap_or("."), links);
         return (vary, policy, Html(page)).into_response();
     }
     let url = |link: &Link| format!("{}{}", prefix.unwrap_or_default(), link.path);
     let links: Map<_, _> = links.map(|link| (link.name.to_owned(), url(link).into())).collect();
-    let node = &*operations.node;
+    let node = &*state.node;
     let index = json!({ "service": service, "version": VERSION, "node": node, "links": links });
     (vary, Json(index)).into_response()
 }

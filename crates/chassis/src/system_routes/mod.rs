@@ -1,4 +1,4 @@
-//! The paths that every server has: health, metrics, version, the API's description.
+//! The system routes that every service has: health, metrics, version and API reference.
 
 mod docs;
 mod health;
@@ -22,9 +22,9 @@ use utoipa::openapi::OpenApi;
 use crate::extract::JsonBytes;
 use crate::health::Health;
 
-/// What the shared paths show.
+/// The state of the system routes.
 #[derive(Clone, Debug)]
-pub(crate) struct Operations {
+pub(crate) struct SystemRoutes {
     pub(crate) service: &'static str,
     pub(crate) node: Arc<str>,
     pub(crate) health: Health,
@@ -34,12 +34,12 @@ pub(crate) struct Operations {
     pub(crate) cluster_id: watch::Receiver<Option<String>>,
 }
 
-impl Operations {
-    /// The shared paths, except those that `openapi` says the service has itself (the coordinator
-    /// answers `/version` as etcd does).
+impl SystemRoutes {
+    /// Builds the routes, except those that `openapi` shows the service to have itself. For
+    /// example, the coordinator serves `/version` in etcd's format.
     pub(crate) fn router(self, openapi: &OpenApi) -> Router {
         let taken: BTreeSet<&str> = openapi.paths.paths.keys().map(String::as_str).collect();
-        let document = openapi::whole(self.service, openapi);
+        let document = openapi::complete(self.service, openapi);
         let text = serde_json::to_vec(&document).expect("an OpenAPI document is JSON").into();
         let document = JsonBytes(text);
         let routes: [(&str, MethodRouter<Self>); 9] = [
@@ -74,16 +74,15 @@ fn with_server(document: JsonBytes, headers: &HeaderMap) -> JsonBytes {
     JsonBytes([start.as_bytes(), &document.0[1..]].concat().into())
 }
 
-async fn metrics(State(operations): State<Operations>, headers: HeaderMap) -> Response {
+async fn metrics(State(state): State<SystemRoutes>, headers: HeaderMap) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let format = Format::for_accept(accept.unwrap_or_default());
-    let text = operations.metrics.scrape(format).await;
+    let text = state.metrics.scrape(format).await;
     ([(header::CONTENT_TYPE, format.content_type())], text).into_response()
 }
 
-async fn version(State(operations): State<Operations>) -> JsonBytes {
-    let service = format!("quartet-{}", operations.service);
-    let version =
-        json!({ "service": service, "version": crate::VERSION, "node": &*operations.node });
+async fn version(State(state): State<SystemRoutes>) -> JsonBytes {
+    let service = format!("quartet-{}", state.service);
+    let version = json!({ "service": service, "version": crate::VERSION, "node": &*state.node });
     JsonBytes(version.to_string().into())
 }

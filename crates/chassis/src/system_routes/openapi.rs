@@ -1,5 +1,5 @@
-//! `/openapi.json`: what a service says of its paths, finished. Here once is what is the same for all of them: the
-//! shared paths, how errors look, and what the standard wants of every operation.
+//! `/openapi.json`: completes a service's OpenAPI document with the system routes, the error
+//! schema, and the fields that the specification requires of every operation.
 
 use api::headers::PROBLEM_JSON;
 use api::problem::{Code, ProblemDetails};
@@ -8,13 +8,13 @@ use serde_json::{Map, Value, json};
 use utoipa::PartialSchema as _;
 use utoipa::openapi::OpenApi;
 
-/// Below it errors are problems. Other paths are those of compatible faces, which have forms of their own.
+/// The prefix of the native API, whose errors are problems. Compatible APIs have their own formats.
 const NATIVE: &str = "/v1/";
 
 const SHARED_TAG: &str = "operations";
 
-/// The service's document, with our version and the shared paths in it.
-pub(super) fn whole(service: &str, openapi: &OpenApi) -> Value {
+/// Returns the service's document with the version and the shared parts added.
+pub(super) fn complete(service: &str, openapi: &OpenApi) -> Value {
     let mut document = serde_json::to_value(openapi).unwrap_or_default();
     if document["info"]["title"].as_str().is_none_or(str::is_empty) {
         document["info"]["title"] = format!("quartet-{service}").into();
@@ -93,7 +93,7 @@ fn problem() -> Value {
 }
 
 fn finish(is_native: bool, operation: &mut Value) {
-    // Handlers are named within their module. Whoever generates a client has one name for each.
+    // Handler names are unique only within a module, but client generators need unique IDs.
     if let (Some(tag), Some(id)) =
         (operation["tags"][0].as_str(), operation["operationId"].as_str())
     {
@@ -108,12 +108,12 @@ fn finish(is_native: bool, operation: &mut Value) {
             .entry("description")
             .or_insert_with(|| reason.unwrap_or("Any other status").into());
         let is_error = status.is_some_and(|status| status.as_u16() >= 400);
-        // What generates the document takes a problem for any other JSON.
-        let says_so = response.get("content").is_some_and(|content| {
+        // utoipa labels a problem as `application/json`.
+        let is_problem = response.get("content").is_some_and(|content| {
             let schema = &content["application/json"]["schema"]["$ref"];
             schema.as_str().is_some_and(|schema| schema.ends_with("/ProblemDetails"))
         });
-        if says_so || is_native && is_error && !response.contains_key("content") {
+        if is_problem || is_native && is_error && !response.contains_key("content") {
             response.insert("content".to_owned(), problem());
         }
     }
@@ -155,14 +155,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_service_leaves_out_is_added() {
+    fn missing_parts_of_document_are_added() {
         let show = |tag: &str, responses: Value| json!({ "get": { "tags": [tag], "operationId": "show", "responses": responses } });
         let openapi = json!({ "openapi": "3.1.0", "info": { "title": "", "version": "" }, "paths": {
             "/v1/queues": show("queues", json!({ "200": { "description": "" }, "404": { "description": "gone" } })),
             "/v1/topics": show("topics", json!({})),
             "/streams": show("streams", json!({ "404": { "description": "gone" } })),
         } });
-        let document = whole("trial", &serde_json::from_value(openapi).unwrap());
+        let document = complete("trial", &serde_json::from_value(openapi).unwrap());
         let of = |path: &str| document["paths"][path]["get"].clone();
         let (queues, streams) = (of("/v1/queues"), of("/streams"));
         assert_eq!(queues["operationId"], "queues_show");

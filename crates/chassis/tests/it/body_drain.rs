@@ -1,4 +1,4 @@
-//! Answers that are ready before the request's body was read.
+//! Responses that are ready before the request body has been read.
 
 use reqwest::Client;
 use tokio::task::JoinSet;
@@ -9,7 +9,7 @@ use crate::running;
 const SIZES: [usize; 8] = [0, 1, 1_000, 16 * 1024, 65_536, 65_537, 300_000, 9_000_000];
 
 #[tokio::test]
-async fn a_pooled_client_never_meets_a_closing_connection() {
+async fn pooled_client_never_reuses_closing_connection() {
     let server = running(|_| ()).await;
     let client = Client::builder().http1_only().build().unwrap();
     let mut tasks = JoinSet::new();
@@ -22,11 +22,11 @@ async fn a_pooled_client_never_meets_a_closing_connection() {
                     let request = client.post(format!("{url}/{path}")).body(vec![b'x'; size]);
                     let request = request.header("content-type", "text/plain");
                     let expected = if size > 8 * 1024 * 1024 { 413 } else { status };
-                    let answer = request.send().await.unwrap_or_else(|error| {
+                    let response = request.send().await.unwrap_or_else(|error| {
                         panic!("{size} bytes to /{path}: {error:?}");
                     });
-                    assert_eq!(answer.status(), expected, "{size} bytes to /{path}");
-                    let text = answer.text().await.unwrap();
+                    assert_eq!(response.status(), expected, "{size} bytes to /{path}");
+                    let text = response.text().await.unwrap();
                     assert!(text.contains("\"trace_id\""), "{text}");
                 }
             }
@@ -38,7 +38,7 @@ async fn a_pooled_client_never_meets_a_closing_connection() {
 }
 
 #[tokio::test]
-async fn a_small_rest_is_read_and_the_connection_goes_on() {
+async fn small_unread_body_is_drained_and_connection_is_reused() {
     let server = running(|_| ()).await;
     let mut raw = Raw::connect(&server).await;
     for framing in ["content-length: 60000\r\n\r\n", "transfer-encoding: chunked\r\n\r\nea60\r\n"] {
@@ -47,15 +47,15 @@ async fn a_small_rest_is_read_and_the_connection_goes_on() {
         if framing.contains("chunked") {
             raw.send(b"\r\n0\r\n\r\n").await;
         }
-        let answer = raw.answer().await;
-        assert_eq!((answer.status(), answer.header("connection")), (404, None), "{answer:?}");
+        let response = raw.response().await;
+        assert_eq!((response.status(), response.header("connection")), (404, None), "{response:?}");
         raw.send(REQUEST).await;
-        assert_eq!(raw.answer().await.body, "7");
+        assert_eq!(raw.response().await.body, "7");
     }
 }
 
 #[tokio::test]
-async fn a_large_rest_ends_the_connection_and_the_answer_says_so() {
+async fn large_unread_body_gets_connection_close() {
     let server = running(|_| ()).await;
     for version in ["1.0", "1.1"] {
         let mut raw = Raw::connect(&server).await;
@@ -64,31 +64,32 @@ async fn a_large_rest_ends_the_connection_and_the_answer_says_so() {
              content-length: 5000000\r\n\r\n"
         );
         raw.send(head.as_bytes()).await;
-        // All of it is sent before the answer is looked at: a reset would overtake the answer.
+        // Send the whole body before reading. Without a lingering close, a reset would lose the
+        // response.
         raw.send(&vec![b'x'; 5_000_000]).await;
-        let answer = raw.answer().await;
-        assert_eq!(answer.status(), 404);
-        assert_eq!(answer.header("connection"), Some("close"), "{answer:?}");
+        let response = raw.response().await;
+        assert_eq!(response.status(), 404);
+        assert_eq!(response.header("connection"), Some("close"), "{response:?}");
         assert!(raw.until_closed().await.is_empty());
     }
 }
 
 #[tokio::test]
-async fn a_rest_that_does_not_come_is_not_waited_for() {
+async fn stalled_unread_body_gets_connection_close() {
     let server = running(|_| ()).await;
     let mut raw = Raw::connect(&server).await;
     raw.send(b"POST /nowhere HTTP/1.1\r\nhost: trial\r\ncontent-length: 10\r\n\r\nhalf").await;
-    let answer = raw.answer().await;
-    assert_eq!((answer.status(), answer.header("connection")), (404, Some("close")));
+    let response = raw.response().await;
+    assert_eq!((response.status(), response.header("connection")), (404, Some("close")));
 }
 
 #[tokio::test]
-async fn a_client_that_asks_first_is_not_told_to_go_on_for_nothing() {
+async fn rejected_request_gets_no_100_continue() {
     let server = running(|_| ()).await;
     let mut raw = Raw::connect(&server).await;
     let head = "POST /nowhere HTTP/1.1\r\nhost: trial\r\nexpect: 100-continue\r\n\
                 content-length: 10\r\n\r\n";
     raw.send(head.as_bytes()).await;
-    let answer = raw.answer().await;
-    assert_eq!((answer.status(), answer.header("connection")), (404, Some("close")));
+    let response = raw.response().await;
+    assert_eq!((response.status(), response.header("connection")), (404, Some("close")));
 }

@@ -4,14 +4,14 @@ use std::io::Read as _;
 use std::time::Duration;
 
 use axum::routing::get;
-use chassis::Front;
+use chassis::FastPath;
 use chassis::config::Limits;
 use chassis::extract::Body;
-use chassis::front::call;
+use chassis::fast_path::call;
 use chassis::testing::{self, Running};
 use http::Method;
 
-use crate::raw::{PATIENCE, Raw};
+use crate::raw::{Raw, TIMEOUT};
 use crate::service::{self, Config};
 
 const MIB: usize = 1 << 20;
@@ -29,7 +29,7 @@ async fn running(budget: usize, change: impl FnOnce(&mut Limits)) -> Running<Con
         let large = || async { vec![0_u8; LARGE_BYTES] };
         service.public = service.public.route("/large", get(large).post(large));
         let echo = call(&(), |Body(body): Body| async { body });
-        service.front = Some(Front::default().route(&Method::POST, "/fast/echo", echo));
+        service.front = Some(FastPath::default().route(&Method::POST, "/fast/echo", echo));
         Ok(service)
     })
     .await
@@ -41,7 +41,7 @@ async fn until_used(server: &Running<Config>, bytes: usize) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let reached = tokio::time::timeout(PATIENCE, reached).await;
+    let reached = tokio::time::timeout(TIMEOUT, reached).await;
     assert!(reached.is_ok(), "{} bytes are charged, not {bytes}", server.context.budget.used());
 }
 
@@ -66,21 +66,21 @@ fn http2() -> reqwest::Client {
 }
 
 #[tokio::test]
-async fn unfinished_uploads_exhaust_the_budget_only_for_large_bodies() {
+async fn unfinished_uploads_exhaust_budget_only_for_large_bodies() {
     let server = running(MIB, |_| ()).await;
     let hanging = upload(&server, 700_001, 700_000).await;
     until_used(&server, 700_000).await;
 
-    let rejected = upload(&server, 300_000, 0).await.answer().await;
+    let rejected = upload(&server, 300_000, 0).await.response().await;
     assert_eq!((rejected.status(), rejected.header("retry-after")), (503, Some("1")));
     let mut chunked = Raw::connect(&server).await;
     let head = "POST /fast/echo HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n";
     chunked.send(format!("{head}{:x}\r\n{}", 300_000, "x".repeat(300_000)).as_bytes()).await;
-    assert_eq!(chunked.answer().await.status(), 503);
+    assert_eq!(chunked.response().await.status(), 503);
     let url = format!("{}/fast/echo", server.url);
     assert_eq!(http2().post(&url).body(vec![0; 300_000]).send().await.unwrap().status(), 503);
 
-    assert_eq!(upload(&server, 100_000, 100_000).await.answer().await.body.len(), 100_000);
+    assert_eq!(upload(&server, 100_000, 100_000).await.response().await.body.len(), 100_000);
     until_used(&server, 700_000).await;
     let metrics = reqwest::get(format!("{}/metrics", server.url)).await.unwrap();
     let metrics = metrics.text().await.unwrap();
@@ -89,7 +89,7 @@ async fn unfinished_uploads_exhaust_the_budget_only_for_large_bodies() {
 
     drop(hanging);
     until_used(&server, 0).await;
-    assert_eq!(upload(&server, 300_000, 300_000).await.answer().await.status(), 200);
+    assert_eq!(upload(&server, 300_000, 300_000).await.response().await.status(), 200);
 }
 
 #[tokio::test]
@@ -100,12 +100,12 @@ async fn declared_bodies_use_no_budget_and_leave_permits_for_small_requests() {
         let mut raw = Raw::connect(&server).await;
         let head = "POST /echo HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\n";
         raw.send(format!("{head}content-length: 8000000\r\n\r\n").as_bytes()).await;
-        assert_eq!(raw.answer().await.status(), 100);
+        assert_eq!(raw.response().await.status(), 100);
         idle.push(raw);
     }
     assert_eq!(server.context.budget.used(), 0);
-    assert_eq!(upload(&server, 8_000_000, 0).await.answer().await.status(), 503);
-    assert_eq!(upload(&server, 10, 10).await.answer().await.status(), 200);
+    assert_eq!(upload(&server, 8_000_000, 0).await.response().await.status(), 503);
+    assert_eq!(upload(&server, 10, 10).await.response().await.status(), 200);
 }
 
 #[tokio::test]
@@ -113,12 +113,12 @@ async fn unread_responses_stay_charged_and_writes_are_rejected_only_before_they_
     let server = running(LARGE_BYTES * 3 / 2, |_| ()).await;
     let read = http2().get(format!("{}/large", server.url)).send().await.unwrap();
     until_used(&server, LARGE_BYTES).await;
-    assert_eq!(unread(&server, "GET").await.answer().await.status(), 503);
+    assert_eq!(unread(&server, "GET").await.response().await.status(), 503);
 
     let write = unread(&server, "POST").await;
     until_used(&server, 2 * LARGE_BYTES).await;
-    assert_eq!(unread(&server, "POST").await.answer().await.status(), 503);
-    assert_eq!(upload(&server, 10, 10).await.answer().await.status(), 200);
+    assert_eq!(unread(&server, "POST").await.response().await.status(), 503);
+    assert_eq!(upload(&server, 10, 10).await.response().await.status(), 200);
 
     drop(write);
     assert_eq!(read.bytes().await.unwrap().len(), LARGE_BYTES);
@@ -126,7 +126,7 @@ async fn unread_responses_stay_charged_and_writes_are_rejected_only_before_they_
 }
 
 #[tokio::test]
-async fn stalled_response_is_dropped_after_the_body_timeout() {
+async fn stalled_response_is_dropped_after_body_timeout() {
     let server = running(LARGE_BYTES, |limits| {
         (limits.body_timeout_seconds, limits.header_timeout_seconds) = (1, 2);
     })
@@ -138,7 +138,7 @@ async fn stalled_response_is_dropped_after_the_body_timeout() {
 }
 
 #[tokio::test]
-async fn compressed_body_is_decoded_within_the_limit_on_router_and_fast_path() {
+async fn compressed_body_is_decoded_within_limit_on_router_and_fast_path() {
     let server = running(MIB, |limits| limits.max_body_bytes = 100_000).await;
     let gzip = |len: usize| {
         let (content, mut encoded) = (vec![b'x'; len], Vec::new());

@@ -1,4 +1,4 @@
-//! A collector of traces that takes, refuses or hangs.
+//! A fake OTLP collector that accepts exports, rejects them or hangs.
 
 use std::sync::{Arc, Mutex};
 
@@ -13,11 +13,11 @@ use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-/// What it does with an export.
+/// The collector's reaction to an export.
 #[derive(Clone, Copy)]
-pub(crate) enum Manner {
-    Take,
-    Refuse,
+pub(crate) enum Behavior {
+    Accept,
+    Reject,
     Hang,
 }
 
@@ -30,16 +30,16 @@ pub(crate) struct Collector {
 
 #[derive(Clone)]
 struct Shared {
-    manner: Manner,
+    behavior: Behavior,
     exported: Arc<Mutex<Vec<ResourceSpans>>>,
 }
 
 impl Collector {
-    pub(crate) async fn start(manner: Manner) -> Self {
-        let state = Shared { manner, exported: Arc::default() };
+    pub(crate) async fn start(behavior: Behavior) -> Self {
+        let state = Shared { behavior, exported: Arc::default() };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let router = Router::new().route("/v1/traces", post(take)).with_state(state.clone());
+        let router = Router::new().route("/v1/traces", post(export)).with_state(state.clone());
         let mut server = JoinSet::new();
         server.spawn(async move { axum::serve(listener, router).await.unwrap() });
         Self { url, state, _server: server }
@@ -54,14 +54,14 @@ impl Collector {
     }
 }
 
-async fn take(State(state): State<Shared>, Body(body): Body) -> StatusCode {
-    match state.manner {
-        Manner::Take => {
+async fn export(State(state): State<Shared>, Body(body): Body) -> StatusCode {
+    match state.behavior {
+        Behavior::Accept => {
             let request = ExportTraceServiceRequest::decode(body).unwrap();
             state.exported.lock().unwrap().extend(request.resource_spans);
             StatusCode::OK
         }
-        Manner::Refuse => StatusCode::SERVICE_UNAVAILABLE,
-        Manner::Hang => std::future::pending().await,
+        Behavior::Reject => StatusCode::SERVICE_UNAVAILABLE,
+        Behavior::Hang => std::future::pending().await,
     }
 }

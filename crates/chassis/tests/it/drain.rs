@@ -1,4 +1,4 @@
-//! Ending without losing a request, in this process.
+//! Graceful shutdown of an in-process server.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use tokio::time::timeout;
 
 use crate::running;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test]
-async fn balancers_learn_of_the_end_before_connections_are_refused() {
+async fn readiness_fails_before_listener_closes() {
     let server = running(|base| base.drain.delay_ms = 60_000).await;
     let url = server.url.clone();
     let mut tasks = JoinSet::new();
@@ -22,13 +22,13 @@ async fn balancers_learn_of_the_end_before_connections_are_refused() {
         client.get(format!("{url}{path}")).send().await.unwrap().status().as_u16()
     };
     let not_ready = async { while status("/readyz").await != 503 {} };
-    timeout(PATIENCE, not_ready).await.expect("readiness fails at once");
+    timeout(TIMEOUT, not_ready).await.expect("readiness fails immediately");
     assert_eq!(status("/items/7").await, 200);
     assert_eq!(status("/livez").await, 200);
 }
 
 #[tokio::test]
-async fn open_streams_and_polls_end_with_the_drain_and_get_a_whole_answer() {
+async fn drain_completes_open_streams_and_long_polls() {
     let server = running(|_| ()).await;
     let url = server.url.clone();
     let client = Client::new();
@@ -43,13 +43,13 @@ async fn open_streams_and_polls_end_with_the_drain_and_get_a_whole_answer() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, arrived).await.expect("the poll arrives");
-    timeout(PATIENCE, server.stop()).await.expect("nothing holds the server");
+    timeout(TIMEOUT, arrived).await.expect("the poll arrives");
+    timeout(TIMEOUT, server.stop()).await.expect("the server stops");
     assert_eq!(events.chunk().await.unwrap().unwrap(), ": draining, reconnect\n\n");
     assert_eq!(events.chunk().await.unwrap(), None);
-    let answer = polls.join_next().await.unwrap().unwrap().unwrap();
-    assert_eq!(answer.headers()["connection"], "close");
-    assert_eq!(answer.text().await.unwrap(), "null");
+    let response = polls.join_next().await.unwrap().unwrap().unwrap();
+    assert_eq!(response.headers()["connection"], "close");
+    assert_eq!(response.text().await.unwrap(), "null");
     drop(idle);
     client.get(format!("{url}/items/7")).send().await.unwrap_err();
 }

@@ -1,11 +1,11 @@
-//! What a front answers, next to what the router does.
+//! The fast path, compared with the router.
 
 use axum::extract::MatchedPath;
 use axum::routing::{delete, get};
 use chassis::extract::{Json, Path};
-use chassis::front::call;
+use chassis::fast_path::call;
 use chassis::testing::{self, Running};
-use chassis::{Front, RouteTable};
+use chassis::{FastPath, RouteTable};
 use http::Method;
 
 use crate::service::{self, Config};
@@ -14,21 +14,22 @@ const PAIR: &str = "/pairs/{one}/{two}";
 
 type Pair = (String, String);
 
-/// Both have the path, and say who answered.
+/// Serves the same route on the fast path and the router. The response names the one that served
+/// it.
 async fn running() -> Running<Config> {
     testing::start(Config::default(), async |context| {
         let mut service = service::start(context).await?;
         let routed = |Path(pair): Path<Pair>| async { Json(("router", pair)) };
-        let fronted = |Path(pair): Path<Pair>| async { Json(("front", pair)) };
+        let fast = |Path(pair): Path<Pair>| async { Json(("front", pair)) };
         service.public = service.public.route(PAIR, get(routed));
-        service.front = Some(Front::default().route(&Method::GET, PAIR, call(&(), fronted)));
+        service.front = Some(FastPath::default().route(&Method::GET, PAIR, call(&(), fast)));
         Ok(service)
     })
     .await
 }
 
 #[tokio::test]
-async fn a_front_answers_with_the_layers_that_routes_have() {
+async fn fast_path_uses_same_middleware_as_router() {
     let service = running().await;
     let response = reqwest::get(format!("{}/pairs/a/b", service.url)).await.unwrap();
     for name in ["x-trace-id", "x-quartet-node"] {
@@ -41,7 +42,7 @@ async fn a_front_answers_with_the_layers_that_routes_have() {
 }
 
 #[tokio::test]
-async fn what_has_to_be_decoded_or_refused_is_left_to_the_router() {
+async fn encoded_path_and_other_method_fall_back_to_router() {
     let service = running().await;
     let response = reqwest::get(format!("{}/pairs/a/b%2Fc", service.url)).await.unwrap();
     assert_eq!(response.text().await.unwrap(), r#"["router",["a","b/c"]]"#);

@@ -1,15 +1,15 @@
-//! HTTP/2 frame by frame: what a peer is told, and what it may not do.
+//! HTTP/2 at the frame level: advertised limits, rapid reset and GOAWAY.
 
 use std::collections::BTreeMap;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use crate::raw::{PATIENCE, Raw};
+use crate::raw::{Raw, TIMEOUT};
 use crate::running;
 
-/// What a client says first: the preface, and settings that change nothing.
-const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// The client's connection preface with an empty SETTINGS frame.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// `GET /` of `http://trial` (RFC 7541, appendix A).
 const GET: &[u8] = b"\x82\x84\x86\x41\x05trial";
 
@@ -18,18 +18,18 @@ const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
-/// Of a ping or settings: this answers the other end's.
+/// The ACK flag of PING and SETTINGS.
 const ACK: u8 = 1;
-/// Of headers: they are whole, and so is the request.
-const WHOLE: u8 = 5;
+/// The flags `END_HEADERS` and `END_STREAM`.
+const END_REQUEST: u8 = 5;
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let len = u32::try_from(payload.len()).unwrap().to_be_bytes();
     [&len[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// The payload of the next frame of this kind. Pings are answered on the way.
-async fn next(raw: &mut Raw, wanted: u8) -> Vec<u8> {
+/// Returns the payload of the next frame of this type, acknowledging pings meanwhile.
+async fn next(raw: &mut Raw, expected: u8) -> Vec<u8> {
     let next = async {
         loop {
             let mut head = [0; 9];
@@ -37,7 +37,7 @@ async fn next(raw: &mut Raw, wanted: u8) -> Vec<u8> {
             let [a, b, c, kind, flags, ..] = head;
             let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
             raw.0.read_exact(&mut payload).await.unwrap();
-            if kind == wanted {
+            if kind == expected {
                 return payload;
             }
             if kind == PING && flags != ACK {
@@ -45,7 +45,7 @@ async fn next(raw: &mut Raw, wanted: u8) -> Vec<u8> {
             }
         }
     };
-    timeout(PATIENCE, next).await.expect("the frame comes")
+    timeout(TIMEOUT, next).await.expect("the frame arrives")
 }
 
 /// The error code of a GOAWAY.
@@ -54,10 +54,10 @@ fn reason(goaway: &[u8]) -> u32 {
 }
 
 #[tokio::test]
-async fn a_peer_is_told_its_bounds_and_is_offered_no_tunnel() {
+async fn settings_advertise_limits_and_no_extended_connect() {
     let server = running(|_| ()).await;
     let mut raw = Raw::connect(&server).await;
-    raw.send(HELLO).await;
+    raw.send(PREFACE).await;
     let settings = next(&mut raw, SETTINGS).await;
     let settings: BTreeMap<u16, u32> = settings
         .chunks(6)
@@ -67,32 +67,33 @@ async fn a_peer_is_told_its_bounds_and_is_offered_no_tunnel() {
             (name, u32::from_be_bytes(value.try_into().unwrap()))
         })
         .collect();
-    assert_eq!(settings.get(&3), Some(&200), "streams at a time: {settings:?}");
-    assert_eq!(settings.get(&6), Some(&(64 * 1024)), "bytes of a head: {settings:?}");
-    assert_eq!(settings.get(&8), None, "a CONNECT that changes the protocol: {settings:?}");
+    assert_eq!(settings.get(&3), Some(&200), "MAX_CONCURRENT_STREAMS: {settings:?}");
+    assert_eq!(settings.get(&6), Some(&(64 * 1024)), "MAX_HEADER_LIST_SIZE: {settings:?}");
+    assert_eq!(settings.get(&8), None, "ENABLE_CONNECT_PROTOCOL: {settings:?}");
 }
 
 #[tokio::test]
-async fn requests_that_are_taken_back_at_once_end_the_connection() {
+async fn rapid_reset_closes_connection() {
     const ENHANCE_YOUR_CALM: u32 = 11;
     let server = running(|_| ()).await;
     let mut raw = Raw::connect(&server).await;
-    let taken_back = (0..1000_u32).flat_map(|n| {
+    let resets = (0..1000_u32).flat_map(|n| {
         let stream = 2 * n + 1;
-        [frame(HEADERS, WHOLE, stream, GET), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])].concat()
+        [frame(HEADERS, END_REQUEST, stream, GET), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])]
+            .concat()
     });
-    raw.send(&HELLO.iter().copied().chain(taken_back).collect::<Vec<_>>()).await;
+    raw.send(&PREFACE.iter().copied().chain(resets).collect::<Vec<_>>()).await;
     assert_eq!(reason(&next(&mut raw, GOAWAY).await), ENHANCE_YOUR_CALM);
 }
 
 #[tokio::test]
-async fn a_client_is_told_to_go_elsewhere_before_the_end() {
+async fn shutdown_sends_goaway_without_error() {
     let server = running(|_| ()).await;
     let mut raw = Raw::connect(&server).await;
-    raw.send(HELLO).await;
-    raw.send(&frame(HEADERS, WHOLE, 1, GET)).await;
+    raw.send(PREFACE).await;
+    raw.send(&frame(HEADERS, END_REQUEST, 1, GET)).await;
     next(&mut raw, HEADERS).await;
-    let told = async { reason(&next(&mut raw, GOAWAY).await) };
-    let (told, ()) = tokio::join!(told, server.stop());
-    assert_eq!(told, 0, "no error");
+    let error_code = async { reason(&next(&mut raw, GOAWAY).await) };
+    let (error_code, ()) = tokio::join!(error_code, server.stop());
+    assert_eq!(error_code, 0, "no error");
 }

@@ -1,4 +1,4 @@
-//! What the accept loop does with peers that are slow, silent, many or modern.
+//! The listener's timeouts, connection limits and protocols.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
-use crate::raw::{PATIENCE, REQUEST, Raw};
+use crate::raw::{REQUEST, Raw, TIMEOUT};
 use crate::running;
 use crate::service::{self, Config};
 
 #[tokio::test]
-async fn one_byte_at_a_time_does_not_buy_more_time() {
+async fn trickled_headers_do_not_extend_header_timeout() {
     let server = running(|base| base.limits.header_timeout_seconds = 1).await;
     let mut raw = Raw::connect(&server).await;
     let drip = async {
@@ -26,37 +26,37 @@ async fn one_byte_at_a_time_does_not_buy_more_time() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, drip).await.expect("the connection breaks while the head still arrives");
+    timeout(TIMEOUT, drip).await.expect("the server closes the connection");
 }
 
 #[tokio::test]
-async fn a_connection_serves_many_requests() {
+async fn connection_is_reused_for_many_requests() {
     let server = running(|_| ()).await;
     let mut raw = Raw::connect(&server).await;
     for _ in 0..3 {
         raw.send(REQUEST).await;
-        assert_eq!(raw.answer().await.body, "7");
+        assert_eq!(raw.response().await.body, "7");
     }
 }
 
 #[tokio::test]
-async fn an_idle_connection_is_closed() {
+async fn idle_connection_is_closed() {
     let server = running(|base| base.limits.idle_timeout_seconds = 1).await;
     let mut raw = Raw::connect(&server).await;
     raw.send(REQUEST).await;
-    assert_eq!(raw.answer().await.body, "7");
+    assert_eq!(raw.response().await.body, "7");
     assert!(raw.until_closed().await.is_empty());
 }
 
 #[tokio::test]
-async fn a_stream_may_be_silent_for_longer_than_a_connection_may_be_idle() {
+async fn paused_response_stream_outlasts_idle_timeout() {
     let server = running(|base| base.limits.idle_timeout_seconds = 1).await;
-    let whole = reqwest::get(format!("{}/quiet", server.url)).await.unwrap();
-    assert_eq!(whole.text().await.unwrap(), "first,last");
+    let stream = reqwest::get(format!("{}/quiet", server.url)).await.unwrap();
+    assert_eq!(stream.text().await.unwrap(), "first,last");
 }
 
 #[tokio::test]
-async fn http_2_works_without_an_upgrade() {
+async fn http2_works_with_prior_knowledge() {
     let server = running(|_| ()).await;
     let client = Client::builder().http2_prior_knowledge().build().unwrap();
     let response = client.get(format!("{}/items/7", server.url)).send().await.unwrap();
@@ -65,59 +65,63 @@ async fn http_2_works_without_an_upgrade() {
 }
 
 #[tokio::test]
-async fn a_connection_beyond_the_bound_waits_for_its_turn() {
+async fn connection_over_limit_waits_for_permit() {
     let server = running(|base| base.limits.max_connections = 1).await;
     let mut first = Raw::connect(&server).await;
     first.send(REQUEST).await;
-    assert_eq!(first.answer().await.body, "7");
+    assert_eq!(first.response().await.body, "7");
     let mut second = Raw::connect(&server).await;
     second.send(REQUEST).await;
     first.send(REQUEST).await;
-    assert_eq!(first.answer().await.body, "7");
+    assert_eq!(first.response().await.body, "7");
     drop(first);
-    assert_eq!(second.answer().await.body, "7");
+    assert_eq!(second.response().await.body, "7");
 }
 
 #[tokio::test]
-async fn no_address_takes_every_place() {
+async fn per_ip_connection_limit_leaves_capacity_for_other_addresses() {
     let server = running(|base| base.limits.max_connections = 4).await;
-    let mut silent = Vec::new();
+    let mut idle = Vec::new();
     for _ in 0..2 {
-        silent.push(Raw::connect(&server).await);
+        idle.push(Raw::connect(&server).await);
     }
-    // Connections are accepted in their order.
+    // Connections are accepted in order.
     for _ in 0..6 {
-        let mut refused = Raw::connect(&server).await;
-        let answer = refused.answer().await;
-        assert_eq!((answer.status(), answer.header("retry-after")), (429, Some("1")), "{answer:?}");
-        silent.push(refused);
+        let mut rejected = Raw::connect(&server).await;
+        let response = rejected.response().await;
+        assert_eq!(
+            (response.status(), response.header("retry-after")),
+            (429, Some("1")),
+            "{response:?}"
+        );
+        idle.push(rejected);
     }
-    // Somebody else on this machine.
+    // A client with another loopback address.
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
     let mut other = Raw(socket.connect(server.context.listen).await.unwrap());
     other.send(REQUEST).await;
-    assert_eq!(other.answer().await.body, "7");
-    silent.clear();
+    assert_eq!(other.response().await.body, "7");
+    idle.clear();
     let again = async {
         while reqwest::get(format!("{}/items/7", server.url)).await.unwrap().status() != 200 {}
     };
-    timeout(PATIENCE, again).await.expect("places come back");
+    timeout(TIMEOUT, again).await.expect("the permits are released");
 }
 
 #[tokio::test]
-async fn a_body_that_stops_arriving_is_given_up() {
+async fn stalled_request_body_gets_408() {
     let server = running(|base| base.limits.body_timeout_seconds = 1).await;
     for part in ["", "half"] {
         let mut raw = Raw::connect(&server).await;
         let head = "POST /echo HTTP/1.1\r\nhost: trial\r\ncontent-length: 10\r\n\r\n";
         raw.send(format!("{head}{part}").as_bytes()).await;
-        assert_eq!(raw.answer().await.status(), 408, "{part:?}");
+        assert_eq!(raw.response().await.status(), 408, "{part:?}");
     }
 }
 
 #[tokio::test]
-async fn a_body_is_the_same_in_however_many_pieces_it_comes() {
+async fn body_is_intact_regardless_of_chunk_boundaries() {
     let server = running(|_| ()).await;
     let mut raw = Raw::connect(&server).await;
     for len in [0, 1, 10, 16 * 1024, 16 * 1024 + 1, 100_000] {
@@ -126,17 +130,17 @@ async fn a_body_is_the_same_in_however_many_pieces_it_comes() {
             let head =
                 format!("POST /echo HTTP/1.1\r\nhost: trial\r\ncontent-length: {len}\r\n\r\n");
             raw.send(head.as_bytes()).await;
-            for piece in [&body[..at], &body[at..]] {
+            for chunk in [&body[..at], &body[at..]] {
                 tokio::task::yield_now().await;
-                raw.send(piece.as_bytes()).await;
+                raw.send(chunk.as_bytes()).await;
             }
-            assert!(raw.answer().await.body == body, "{len} bytes in pieces at {at}");
+            assert!(raw.response().await.body == body, "{len} bytes split at {at}");
         }
     }
 }
 
 #[tokio::test]
-async fn peers_may_stream_without_end() {
+async fn peer_listener_has_no_body_size_limit() {
     let server = chassis::testing::start(Config::default(), |context| async move {
         let mut service = service::start(context).await?;
         let length = post(|Body(body): Body| async move { body.len().to_string() });
@@ -148,19 +152,19 @@ async fn peers_may_stream_without_end() {
     let send = async |url: &str, path: &str| {
         Client::new().post(format!("{url}{path}")).body(vec![7; len]).send().await.unwrap()
     };
-    let answer = send(&server.peer_url, "/length").await;
-    assert_eq!(answer.text().await.unwrap(), len.to_string());
+    let response = send(&server.peer_url, "/length").await;
+    assert_eq!(response.text().await.unwrap(), len.to_string());
     assert_eq!(send(&server.url, "/echo").await.status(), 413);
 }
 
-/// As a node does that finds everything it needs on its disk.
+/// A node starts like this if it finds all its state on disk.
 #[tokio::test]
-async fn peers_are_let_in_also_by_a_service_that_starts_at_once() {
+async fn peer_gate_opens_when_service_starts_immediately() {
     let server = chassis::testing::start(Config::default(), |context| async move {
         context.peers.open(Router::new().route("/hello", post(|| async { "peer" })));
         service::start(context).await
     })
     .await;
-    let answer = Client::new().post(format!("{}/hello", server.peer_url)).send().await.unwrap();
-    assert_eq!(answer.text().await.unwrap(), "peer");
+    let response = Client::new().post(format!("{}/hello", server.peer_url)).send().await.unwrap();
+    assert_eq!(response.text().await.unwrap(), "peer");
 }

@@ -1,4 +1,4 @@
-//! Long polls and event streams: bounded apart from the requests that have something to do.
+//! The separate limit on long polls and SSE streams.
 
 use std::net::Ipv4Addr;
 
@@ -7,33 +7,33 @@ use telemetry::metrics::Format;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
-use crate::raw::{Answer, PATIENCE, REQUEST, Raw};
+use crate::raw::{REQUEST, Raw, RawResponse, TIMEOUT};
 use crate::running;
 use crate::service::Config;
 
-/// Somebody on this machine.
-async fn from(last: u8, server: &Running<Config>) -> Raw {
+/// Connects from the address `127.0.0.<last>`.
+async fn connect_from(last: u8, server: &Running<Config>) -> Raw {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((Ipv4Addr::new(127, 0, 0, last), 0).into()).unwrap();
     Raw(socket.connect(server.context.listen).await.unwrap())
 }
 
-async fn ask(raw: &mut Raw, path: &str) {
+async fn send_get(raw: &mut Raw, path: &str) {
     raw.send(format!("GET {path} HTTP/1.1\r\nhost: trial\r\n\r\n").as_bytes()).await;
 }
 
 #[track_caller]
-fn check(answer: &Answer, status: u16, code: &str) {
-    assert_eq!(answer.status(), status, "{answer:?}");
-    assert!(answer.body.contains(&format!("\"code\":\"{code}\"")), "{answer:?}");
-    assert!(answer.body.contains("`limits.max_waiting`"), "{answer:?}");
-    assert!(answer.header("retry-after").is_some(), "{answer:?}");
+fn check(response: &RawResponse, status: u16, code: &str) {
+    assert_eq!(response.status(), status, "{response:?}");
+    assert!(response.body.contains(&format!("\"code\":\"{code}\"")), "{response:?}");
+    assert!(response.body.contains("`limits.max_waiting`"), "{response:?}");
+    assert!(response.header("retry-after").is_some(), "{response:?}");
 }
 
-/// Waits until so many wait.
+/// Waits until the server has admitted the stream, or has `count` long polls.
 async fn until_waiting(path: &str, raw: &mut Raw, count: usize, server: &Running<Config>) {
     if path == "/events" {
-        assert_eq!(raw.answer().await.status(), 200);
+        assert_eq!(raw.response().await.status(), 200);
         return;
     }
     let line = format!("http_server_active_requests {count}");
@@ -42,11 +42,11 @@ async fn until_waiting(path: &str, raw: &mut Raw, count: usize, server: &Running
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, arrived).await.expect("the poll arrives");
+    timeout(TIMEOUT, arrived).await.expect("the poll arrives");
 }
 
 #[tokio::test]
-async fn those_who_wait_are_bounded_and_keep_nobody_else_out() {
+async fn long_polls_are_limited_and_do_not_starve_other_requests() {
     for path in ["/poll", "/events"] {
         let server = running(|base| {
             base.limits.max_waiting = 4;
@@ -55,28 +55,28 @@ async fn those_who_wait_are_bounded_and_keep_nobody_else_out() {
         .await;
         let mut waiting = Vec::new();
         for (count, last) in (1..).zip([1, 1, 2, 2]) {
-            let mut raw = from(last, &server).await;
-            ask(&mut raw, path).await;
+            let mut raw = connect_from(last, &server).await;
+            send_get(&mut raw, path).await;
             until_waiting(path, &mut raw, count, &server).await;
             waiting.push(raw);
         }
-        let mut worker = from(1, &server).await;
+        let mut worker = connect_from(1, &server).await;
         worker.send(REQUEST).await;
-        assert_eq!(worker.answer().await.body, "7", "waiting is no work");
-        ask(&mut worker, path).await;
-        check(&worker.answer().await, 429, "rate-limited");
-        let mut late = from(3, &server).await;
-        ask(&mut late, path).await;
-        check(&late.answer().await, 503, "overloaded");
+        assert_eq!(worker.response().await.body, "7", "long polls hold no in-flight permit");
+        send_get(&mut worker, path).await;
+        check(&worker.response().await, 429, "rate-limited");
+        let mut late = connect_from(3, &server).await;
+        send_get(&mut late, path).await;
+        check(&late.response().await, 503, "overloaded");
         drop(waiting);
         let again = async {
             loop {
-                ask(&mut late, "/events").await;
-                if late.answer().await.status() == 200 {
+                send_get(&mut late, "/events").await;
+                if late.response().await.status() == 200 {
                     return;
                 }
             }
         };
-        timeout(PATIENCE, again).await.expect("places come back");
+        timeout(TIMEOUT, again).await.expect("the permits are released");
     }
 }

@@ -1,4 +1,4 @@
-//! The chassis over real sockets: a small service started as every service is.
+//! Integration tests of the chassis, with a small service on real sockets.
 
 #[cfg(test)]
 mod auth;
@@ -43,7 +43,7 @@ mod trial;
 use chassis::config::Base;
 use chassis::testing::{self, Running};
 
-/// The service with default settings, changed by `change`.
+/// Starts the test service with the default settings, modified by `change`.
 #[cfg(test)]
 async fn running(change: impl FnOnce(&mut Base)) -> Running<service::Config> {
     let mut config = service::Config::default();

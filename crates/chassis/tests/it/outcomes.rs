@@ -6,10 +6,10 @@ use api::problem::Code;
 use axum::body::Body;
 use axum::response::IntoResponse as _;
 use axum::routing::get;
-use chassis::Front;
+use chassis::FastPath;
 use chassis::access_log::{AccessLog, Entry, Outcome};
 use chassis::config::Limits;
-use chassis::faces::Render;
+use chassis::error_formats::Render;
 use chassis::testing::{self, Running};
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
@@ -17,7 +17,7 @@ use telemetry::metrics::Format;
 use telemetry::testing::{RecordedSpan, record};
 use tokio::sync::mpsc;
 
-use crate::raw::{PATIENCE, REQUEST, Raw};
+use crate::raw::{REQUEST, Raw, TIMEOUT};
 use crate::service::{self, Config};
 
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ impl Fixture {
             context.faces.set_header("x-teapot", teapot);
             let mut service = service::start(context).await?;
             service.public = service.public.route("/broken", get(broken));
-            service.front = Some(Front::default().access_log(ChannelLog(sender)));
+            service.front = Some(FastPath::default().access_log(ChannelLog(sender)));
             Ok(service)
         });
         Self { server: server.await, outcomes }
@@ -71,7 +71,7 @@ impl Fixture {
 
     /// Checks the next outcome, which must be the only one with its status.
     async fn check(&mut self, status: u16, code: Option<Code>) -> RecordedSpan {
-        let outcome = tokio::time::timeout(PATIENCE, self.outcomes.recv()).await.unwrap().unwrap();
+        let outcome = tokio::time::timeout(TIMEOUT, self.outcomes.recv()).await.unwrap().unwrap();
         assert_eq!((outcome.status, outcome.code), (status, code));
         let metrics = self.server.context.metrics.encode(Format::OpenMetrics);
         let series = format!("http_response_status_code=\"{status}\"}} 1");
@@ -103,7 +103,7 @@ async fn replaced_responses_are_reported_with_final_status() {
         ("GET /nowhere HTTP/1.1\r\nx-teapot: yes\r\n\r\n", 418, Code::NotFound),
         ("GET /items/7 HT", 408, Code::RequestTimeout),
     ] {
-        assert_eq!(fixture.send(request).await.answer().await.status(), status);
+        assert_eq!(fixture.send(request).await.response().await.status(), status);
         assert_eq!(fixture.check(status, Some(code)).await.failed, status >= 500);
     }
 }
@@ -115,7 +115,7 @@ async fn connection_over_address_limit_is_reported_as_429() {
     let mut first = Raw::connect(&fixture.server).await;
     first.send(REQUEST).await;
     fixture.check(200, None).await;
-    assert_eq!(Raw::connect(&fixture.server).await.answer().await.status(), 429);
+    assert_eq!(Raw::connect(&fixture.server).await.response().await.status(), 429);
     fixture.check(429, Some(Code::RateLimited)).await;
 }
 

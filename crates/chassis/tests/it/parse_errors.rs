@@ -1,21 +1,21 @@
-//! Heads that never become a request, and what is told to whoever sent them.
+//! Responses to malformed, oversized and slow request headers.
 
 use api::headers;
 use api::problem::ProblemDetails;
 
-use crate::raw::{Answer, REQUEST, Raw};
+use crate::raw::{REQUEST, Raw, RawResponse};
 use crate::running;
 
 #[track_caller]
-fn check(answer: &Answer, status: u16, code: &str) {
-    assert_eq!(answer.status(), status, "{answer:?}");
-    assert_eq!(answer.header("content-type"), Some(headers::PROBLEM_JSON), "{answer:?}");
-    assert_eq!(answer.header("connection"), Some("close"), "{answer:?}");
-    assert_eq!(answer.header(headers::NODE), Some("trial-1"), "{answer:?}");
-    assert!(answer.header("date").is_some(), "{answer:?}");
-    let details: ProblemDetails = serde_json::from_str(&answer.body).unwrap();
+fn check(response: &RawResponse, status: u16, code: &str) {
+    assert_eq!(response.status(), status, "{response:?}");
+    assert_eq!(response.header("content-type"), Some(headers::PROBLEM_JSON), "{response:?}");
+    assert_eq!(response.header("connection"), Some("close"), "{response:?}");
+    assert_eq!(response.header(headers::NODE), Some("trial-1"), "{response:?}");
+    assert!(response.header("date").is_some(), "{response:?}");
+    let details: ProblemDetails = serde_json::from_str(&response.body).unwrap();
     assert_eq!((details.status, details.code.as_str()), (status, code));
-    assert_eq!(details.trace_id.as_deref(), answer.header(headers::TRACE_ID));
+    assert_eq!(details.trace_id.as_deref(), response.header(headers::TRACE_ID));
     assert_eq!(details.trace_id.unwrap().len(), 32);
 }
 
@@ -38,25 +38,25 @@ fn malformed() -> Vec<(Vec<u8>, u16, &'static str)> {
 }
 
 #[tokio::test]
-async fn a_head_that_cannot_be_read_is_answered_with_a_problem() {
+async fn malformed_request_gets_problem() {
     let server = running(|_| ()).await;
     for (head, status, code) in malformed() {
         let mut raw = Raw::connect(&server).await;
         raw.send(&head).await;
-        check(&raw.answer().await, status, code);
+        check(&raw.response().await, status, code);
         assert!(raw.until_closed().await.is_empty());
     }
 }
 
 #[tokio::test]
-async fn so_is_one_after_a_request_or_right_behind_it() {
+async fn malformed_request_after_valid_or_pipelined_one_gets_problem() {
     let server = running(|_| ()).await;
     for (head, status, code) in malformed() {
         let mut raw = Raw::connect(&server).await;
         raw.send(REQUEST).await;
-        assert_eq!(raw.answer().await.body, "7");
+        assert_eq!(raw.response().await.body, "7");
         raw.send(&head).await;
-        check(&raw.answer().await, status, code);
+        check(&raw.response().await, status, code);
     }
     let mut raw = Raw::connect(&server).await;
     raw.send(&[REQUEST, b"GARBAGE\r\n\r\n"].concat()).await;
@@ -67,20 +67,20 @@ async fn so_is_one_after_a_request_or_right_behind_it() {
 }
 
 #[tokio::test]
-async fn a_head_that_takes_too_long_is_answered_with_a_problem() {
+async fn header_timeout_gets_408_problem() {
     let server = running(|base| base.limits.header_timeout_seconds = 1).await;
-    for beginning in [&b"P"[..], b"PRI * HT", b"GET /items/7 HT", b"GET / HTTP/1.1\r\nx: y"] {
+    for partial in [&b"P"[..], b"PRI * HT", b"GET /items/7 HT", b"GET / HTTP/1.1\r\nx: y"] {
         let mut raw = Raw::connect(&server).await;
-        raw.send(beginning).await;
-        check(&raw.answer().await, 408, "request-timeout");
+        raw.send(partial).await;
+        check(&raw.response().await, 408, "request-timeout");
         assert!(raw.until_closed().await.is_empty());
     }
-    // Nobody asked anything: an answer would be taken for that to the next request.
+    // A client that has sent nothing would take a 408 for the response to its next request.
     assert!(Raw::connect(&server).await.until_closed().await.is_empty());
 }
 
 #[tokio::test]
-async fn what_a_service_says_is_not_touched_whatever_it_looks_like() {
+async fn body_resembling_parse_error_is_not_replaced() {
     let server = running(|_| ()).await;
     let lookalike = "HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
     for body in [lookalike.to_owned(), lookalike.repeat(20_000)] {
@@ -89,7 +89,7 @@ async fn what_a_service_says_is_not_touched_whatever_it_looks_like() {
         for _ in 0..3 {
             raw.send(head.as_bytes()).await;
             raw.send(body.as_bytes()).await;
-            assert!(raw.answer().await.body == body);
+            assert!(raw.response().await.body == body);
         }
     }
 }

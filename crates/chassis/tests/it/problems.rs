@@ -1,4 +1,4 @@
-//! Whatever goes wrong, the answer is a problem document with a trace id.
+//! Every error response is a problem document with a trace ID.
 
 use api::headers;
 use api::problem::ProblemDetails;
@@ -6,7 +6,7 @@ use reqwest::{Client, RequestBuilder};
 
 use crate::running;
 
-/// Sends the request and checks the answer's form; gives it back for more.
+/// Sends the request, checks that the response is a problem with `code`, and returns it.
 #[track_caller]
 fn check(request: RequestBuilder, code: &'static str) -> impl Future<Output = reqwest::Response> {
     let location = std::panic::Location::caller();
@@ -33,7 +33,7 @@ fn check(request: RequestBuilder, code: &'static str) -> impl Future<Output = re
 }
 
 #[tokio::test]
-async fn an_unknown_path_or_method_says_what_there_is() {
+async fn unknown_path_gets_404_and_unknown_method_gets_405_with_allow() {
     let server = running(|_| ()).await;
     let (client, url) = (Client::new(), &server.url);
     check(client.get(format!("{url}/nowhere")), "not-found").await;
@@ -43,7 +43,7 @@ async fn an_unknown_path_or_method_says_what_there_is() {
 }
 
 #[tokio::test]
-async fn malformed_input_says_what_does_not_fit() {
+async fn malformed_input_gets_matching_problem_code() {
     let server = running(|_| ()).await;
     let (client, url) = (Client::new(), &server.url);
     check(client.get(format!("{url}/items/seven")), "invalid-request").await;
@@ -61,7 +61,7 @@ async fn malformed_input_says_what_does_not_fit() {
 }
 
 #[tokio::test]
-async fn a_body_beyond_the_limit_is_refused_early_and_late() {
+async fn oversized_body_is_rejected_with_or_without_content_length() {
     let server = running(|base| base.limits.max_body_bytes = 16).await;
     let (client, url) = (Client::new(), format!("{}/echo", server.url));
     check(client.post(&url).body(vec![b'x'; 17]), "too-large").await;
@@ -73,7 +73,7 @@ async fn a_body_beyond_the_limit_is_refused_early_and_late() {
 }
 
 #[tokio::test]
-async fn a_panic_costs_one_request_and_tells_no_secret() {
+async fn panic_fails_one_request_and_hides_its_message() {
     let server = running(|_| ()).await;
     let (client, url) = (Client::new(), &server.url);
     let response = check(client.get(format!("{url}/panic")), "internal").await;
@@ -82,7 +82,7 @@ async fn a_panic_costs_one_request_and_tells_no_secret() {
 }
 
 #[tokio::test]
-async fn time_that_is_over_is_told_apart_from_an_unknown_outcome() {
+async fn timeout_is_deadline_exceeded_for_reads_and_indeterminate_for_writes() {
     let server = running(|_| ()).await;
     let (client, url) = (Client::new(), format!("{}/slow", server.url));
     let limited = |request: RequestBuilder| request.header(headers::DEADLINE_MS, "30");
@@ -94,17 +94,17 @@ async fn time_that_is_over_is_told_apart_from_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn a_full_server_refuses_at_once_but_still_says_that_it_lives() {
+async fn overloaded_server_sheds_requests_but_stays_live() {
     let server = running(|base| base.limits.max_in_flight = 1).await;
     let (client, url) = (Client::new(), server.url.clone());
-    let mut held = tokio::task::JoinSet::new();
-    held.spawn(client.get(format!("{url}/slow")).send());
-    // The held request counts once it has arrived: ask until it has.
+    let mut slow = tokio::task::JoinSet::new();
+    slow.spawn(client.get(format!("{url}/slow")).send());
+    // Poll until the slow request has arrived and holds the permit.
     let full = async {
         while client.get(format!("{url}/items/1")).send().await.unwrap().status() != 503 {}
     };
     let minute = std::time::Duration::from_secs(60);
-    tokio::time::timeout(minute, full).await.expect("the held request arrives");
+    tokio::time::timeout(minute, full).await.expect("the slow request arrives");
     check(client.get(format!("{url}/items/1")), "overloaded").await;
     assert_eq!(client.get(format!("{url}/livez")).send().await.unwrap().status(), 200);
 }

@@ -1,16 +1,16 @@
-//! Starting and ending as a process: exit codes, signals, the last spans.
+//! Startup and shutdown of a real process: exit codes, signals and the final span export.
 
 use chassis::config::Tls;
 use reqwest::Client;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::collector::{Collector, Manner};
+use crate::collector::{Behavior, Collector};
 use crate::tls::certificate;
 use crate::trial::{Trial, command, with_files};
 
 #[tokio::test]
-async fn sigterm_ends_a_process_with_everything_open() {
+async fn sigterm_stops_process_with_open_streams_and_polls() {
     let trial = Trial::start(command()).await;
     let client = Client::new();
     let url = trial.url.clone();
@@ -21,16 +21,16 @@ async fn sigterm_ends_a_process_with_everything_open() {
     polls.spawn(client.get(format!("{url}/poll")).send());
     until_active(&client, &url, 1).await;
     trial.signal("TERM");
-    let (status, said) = trial.end().await;
-    assert!(status.success(), "{status}\n{said}");
+    let (status, output) = trial.end().await;
+    assert!(status.success(), "{status}\n{output}");
     assert_eq!(events.chunk().await.unwrap().unwrap(), ": draining, reconnect\n\n");
     assert_eq!(polls.join_next().await.unwrap().unwrap().unwrap().text().await.unwrap(), "null");
 }
 
-/// Waits until this many requests are in progress.
+/// Waits until `count` requests are in flight.
 async fn until_active(client: &Client, url: &str, count: usize) {
     let line = format!("http_server_active_requests {count}");
-    bounded(async {
+    with_timeout(async {
         loop {
             let metrics = client.get(format!("{url}/metrics")).send().await.unwrap();
             if metrics.text().await.unwrap().contains(&line) {
@@ -41,14 +41,14 @@ async fn until_active(client: &Client, url: &str, count: usize) {
     .await;
 }
 
-/// Waits for what must come, but not for ever.
-async fn bounded(wait: impl Future<Output = ()>) {
+/// Awaits a future with a timeout.
+async fn with_timeout(wait: impl Future<Output = ()>) {
     let minute = std::time::Duration::from_secs(60);
-    tokio::time::timeout(minute, wait).await.expect("it comes in time");
+    tokio::time::timeout(minute, wait).await.expect("the condition is met in time");
 }
 
 #[tokio::test]
-async fn a_second_signal_ends_at_once() {
+async fn second_signal_exits_immediately() {
     let mut command = command();
     command.args(["--set", "drain.timeout_seconds=3600"]);
     let trial = Trial::start(command).await;
@@ -56,17 +56,17 @@ async fn a_second_signal_ends_at_once() {
     requests.spawn(Client::new().get(format!("{}/slow", trial.url)).send());
     until_active(&Client::new(), &trial.url, 1).await;
     trial.signal("TERM");
-    // Refused connections say that the first signal has arrived.
+    // A refused connection shows that the first signal has arrived.
     let refused =
         async { while Client::new().get(format!("{}/livez", trial.url)).send().await.is_ok() {} };
-    bounded(refused).await;
+    with_timeout(refused).await;
     trial.signal("INT");
-    let (status, said) = trial.end().await;
-    assert_eq!(status.code(), Some(130), "{said}");
+    let (status, output) = trial.end().await;
+    assert_eq!(status.code(), Some(130), "{output}");
 }
 
 #[tokio::test]
-async fn a_flood_that_takes_every_file_is_waited_out() {
+async fn listener_backs_off_and_recovers_from_file_descriptor_exhaustion() {
     const FAILED: &str = "accept failed";
     let mut trial = Trial::start(with_files(64)).await;
     let address = trial.url.strip_prefix("http://").unwrap().to_owned();
@@ -75,31 +75,31 @@ async fn a_flood_that_takes_every_file_is_waited_out() {
     for _ in 0..100 {
         flood.push(TcpStream::connect(&address).await.unwrap());
     }
-    trial.until_said(FAILED).await;
-    // Long enough to see whether it asks without a pause.
-    trial.until_said(FAILED).await;
+    trial.wait_for_line(FAILED).await;
+    // Wait for a second failure, which shows whether the accept loop spins.
+    trial.wait_for_line(FAILED).await;
     drop(flood);
-    let answer = Client::new().get(format!("{}/items/7", trial.url)).send().await.unwrap();
-    assert_eq!(answer.text().await.unwrap(), "7");
+    let response = Client::new().get(format!("{}/items/7", trial.url)).send().await.unwrap();
+    assert_eq!(response.text().await.unwrap(), "7");
     let passed = since.elapsed().as_millis();
     trial.signal("TERM");
-    let (status, said) = trial.end().await;
-    assert!(status.success(), "{said}");
-    let more = said.matches(FAILED).count();
+    let (status, output) = trial.end().await;
+    assert!(status.success(), "{output}");
+    let more = output.matches(FAILED).count();
     assert!(more as u128 <= passed / 100, "{more} more in {passed} ms");
 }
 
 #[tokio::test]
-async fn a_service_that_cannot_go_on_ends_its_process_and_says_why() {
+async fn fatal_error_exits_with_code_1_and_cause() {
     let trial = Trial::start(command()).await;
     let _ = Client::new().post(format!("{}/fail", trial.url)).send().await;
-    let (status, said) = trial.end().await;
-    assert_eq!(status.code(), Some(1), "{said}");
-    assert!(said.contains("quartet-trial: the log cannot be written: no space left"), "{said}");
+    let (status, output) = trial.end().await;
+    assert_eq!(status.code(), Some(1), "{output}");
+    assert!(output.contains("quartet-trial: the log cannot be written: no space left"), "{output}");
 }
 
 #[tokio::test]
-async fn what_cannot_start_says_what_to_change() {
+async fn startup_error_names_remedy() {
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = taken.local_addr().unwrap().to_string();
     for (arguments, code, text) in [
@@ -109,14 +109,14 @@ async fn what_cannot_start_says_what_to_change() {
     ] {
         let mut command = command();
         let output = command.args(arguments).output().await.unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(code), "{said}");
-        assert!(said.contains(text), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(code), "{stderr}");
+        assert!(stderr.contains(text), "{stderr}");
     }
 }
 
 #[tokio::test]
-async fn a_check_opens_the_files_that_settings_name() {
+async fn check_config_validates_referenced_files() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.toml");
     let check = async || {
@@ -125,24 +125,24 @@ async fn a_check_opens_the_files_that_settings_name() {
         let output = command.args(["--set", &file, "check-config"]).output().await.unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    let (code, said) = check().await;
-    assert_eq!(code, Some(2), "{said}");
+    let (code, stderr) = check().await;
+    assert_eq!(code, Some(2), "{stderr}");
     let missing = format!("auth.tokens_file={}", file.display());
     let elsewhere =
         command().args(["check-config", "--other-host", "--set", &missing]).output().await;
     assert!(elsewhere.unwrap().status.success());
     std::fs::write(&file, "token = 1").unwrap();
-    let (code, said) = check().await;
-    assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("is not a valid tokens file"), "{said}");
+    let (code, stderr) = check().await;
+    assert_eq!(code, Some(2), "{stderr}");
+    assert!(stderr.contains("is not a valid tokens file"), "{stderr}");
     std::fs::write(&file, "\u{feff}# No tokens.\r\n").unwrap();
     assert_eq!(check().await, (Some(0), String::new()));
-    // As one that somebody else keeps to themselves.
+    // A directory stands in for a file without read permission.
     std::fs::remove_file(&file).unwrap();
     std::fs::create_dir(&file).unwrap();
-    let (code, said) = check().await;
-    assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("cannot read"), "{said}");
+    let (code, stderr) = check().await;
+    assert_eq!(code, Some(2), "{stderr}");
+    assert!(stderr.contains("cannot read"), "{stderr}");
 }
 
 #[tokio::test]
@@ -188,7 +188,7 @@ async fn check_config_passes_while_service_runs_and_warns_about_unknown_variable
 }
 
 #[tokio::test]
-async fn a_healthcheck_answers_by_its_exit_code() {
+async fn healthcheck_reports_readiness_in_exit_code() {
     let dir = tempfile::tempdir().unwrap();
     for tls in [Tls::default(), certificate(dir.path())] {
         let command = || {
@@ -225,7 +225,7 @@ async fn check_config_accepts_grpc_target_masks_credentials_and_reports_ignored_
     assert!(text.contains("OTEL_BSP_SCHEDULE_DELAY: ignoring `soon`"), "{text}");
 }
 
-/// A request of a caller that samples, then SIGTERM.
+/// Sends one sampled request and then SIGTERM.
 async fn one_traced_request(collector: &Collector) -> (std::process::ExitStatus, String) {
     let mut command = command();
     command.env("OTEL_EXPORTER_OTLP_ENDPOINT", collector.url());
@@ -239,13 +239,13 @@ async fn one_traced_request(collector: &Collector) -> (std::process::ExitStatus,
 }
 
 #[tokio::test]
-async fn the_last_spans_are_exported_before_the_process_ends() {
-    let collector = Collector::start(Manner::Take).await;
-    let (status, said) = one_traced_request(&collector).await;
-    assert!(status.success(), "{said}");
+async fn last_spans_are_exported_before_exit() {
+    let collector = Collector::start(Behavior::Accept).await;
+    let (status, output) = one_traced_request(&collector).await;
+    assert!(status.success(), "{output}");
     assert!(
-        said.contains(&format!("OTLP http/protobuf -> {}/v1/traces", collector.url())),
-        "{said}"
+        output.contains(&format!("OTLP http/protobuf -> {}/v1/traces", collector.url())),
+        "{output}"
     );
     let exported = collector.exported();
     let spans: Vec<_> = exported.iter().flat_map(|request| &request.scope_spans).collect();
@@ -261,10 +261,10 @@ async fn the_last_spans_are_exported_before_the_process_ends() {
 }
 
 #[tokio::test]
-async fn a_collector_that_hangs_or_refuses_keeps_no_process_from_ending() {
-    for manner in [Manner::Hang, Manner::Refuse] {
-        let collector = Collector::start(manner).await;
-        let (status, said) = one_traced_request(&collector).await;
-        assert!(status.success(), "{said}");
+async fn hanging_or_failing_collector_does_not_block_exit() {
+    for behavior in [Behavior::Hang, Behavior::Reject] {
+        let collector = Collector::start(behavior).await;
+        let (status, output) = one_traced_request(&collector).await;
+        assert!(status.success(), "{output}");
     }
 }

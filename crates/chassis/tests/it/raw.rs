@@ -1,4 +1,4 @@
-//! A client that sends exactly these bytes and sees exactly those.
+//! A raw TCP client, for tests that need exact control over the bytes.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use tokio::time::timeout;
 
 use crate::service::Config;
 
-/// Longer than anything here takes; what has not happened by then does not happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// The timeout for anything that a test waits for.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A request that is answered with `7`.
+/// A request whose response body is `7`.
 pub(crate) const REQUEST: &[u8] = b"GET /items/7 HTTP/1.1\r\nhost: trial\r\n\r\n";
 
 pub(crate) struct Raw(pub(crate) TcpStream);
 
-/// One answer, taken apart.
+/// A parsed HTTP/1 response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct RawResponse {
     pub(crate) head: String,
     pub(crate) body: String,
 }
@@ -29,44 +29,44 @@ impl Raw {
         Self(TcpStream::connect(server.context.listen).await.unwrap())
     }
 
-    /// The server may have stopped listening halfway: that is its right.
+    /// Sends bytes and ignores errors, because the server may close the connection early.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
         let _ = self.0.write_all(bytes).await;
     }
 
-    /// Reads until the peer closes. A reset is a way of closing.
+    /// Reads until the server closes or resets the connection.
     pub(crate) async fn until_closed(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let _ = timeout(PATIENCE, self.0.read_to_end(&mut bytes)).await.expect("closed in time");
+        let _ = timeout(TIMEOUT, self.0.read_to_end(&mut bytes)).await.expect("closed in time");
         bytes
     }
 
-    /// Reads one answer with a `content-length`.
+    /// Reads one response with a `content-length`.
     #[track_caller]
-    pub(crate) fn answer(&mut self) -> impl Future<Output = Answer> {
+    pub(crate) fn response(&mut self) -> impl Future<Output = RawResponse> {
         let location = std::panic::Location::caller();
         async move {
             let mut bytes = Vec::new();
             loop {
-                if let Some(answer) = Answer::parse(&bytes) {
-                    return answer;
+                if let Some(response) = RawResponse::parse(&bytes) {
+                    return response;
                 }
-                let read = timeout(PATIENCE, self.0.read_buf(&mut bytes)).await;
-                let read = read.expect("an answer in time").unwrap();
+                let read = timeout(TIMEOUT, self.0.read_buf(&mut bytes)).await;
+                let read = read.expect("the response arrives in time").unwrap();
                 assert_ne!(read, 0, "{location}: {}", String::from_utf8_lossy(&bytes));
             }
         }
     }
 }
 
-impl Answer {
-    /// `None` while it is not complete.
+impl RawResponse {
+    /// Returns `None` if the response is incomplete.
     fn parse(bytes: &[u8]) -> Option<Self> {
         let text = String::from_utf8_lossy(bytes);
         let (head, body) = text.split_once("\r\n\r\n")?;
-        let answer = Self { head: head.to_owned(), body: body.to_owned() };
-        let len: usize = answer.header("content-length").map_or(0, |len| len.parse().unwrap());
-        (len <= body.len()).then_some(answer)
+        let response = Self { head: head.to_owned(), body: body.to_owned() };
+        let len: usize = response.header("content-length").map_or(0, |len| len.parse().unwrap());
+        (len <= body.len()).then_some(response)
     }
 
     pub(crate) fn status(&self) -> u16 {

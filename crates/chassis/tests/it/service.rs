@@ -1,4 +1,4 @@
-//! A service that does what handlers may do, good and bad.
+//! The test service, with handlers that succeed, hang, stream and panic.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ async fn fail(State(trial): State<Trial>) {
     trial.broken.notify_one();
 }
 
-/// What of the request travels from hop to hop.
+/// Echoes the request headers.
 async fn headers(headers: HeaderMap) -> Json<BTreeMap<String, String>> {
     let text = |(name, value): (&HeaderName, &HeaderValue)| {
         (name.to_string(), value.to_str().unwrap_or_default().to_owned())
@@ -101,7 +101,7 @@ async fn headers(headers: HeaderMap) -> Json<BTreeMap<String, String>> {
     Json(headers.iter().map(text).collect())
 }
 
-/// Calls `/headers` of this very server, as a service calls another one.
+/// Calls this server's `/headers` as a service would call another.
 async fn hop(State(trial): State<Trial>) -> Result<JsonBytes, Problem> {
     let url = format!("http://{}", trial.context.listen);
     let url = client::Url::parse(&url).map_err(|error| Problem::internal(&error))?;
@@ -139,14 +139,14 @@ async fn events(State(Trial { context, .. }): State<Trial>) -> axum::response::R
     )
 }
 
-/// Says something, nothing for a long time, and then the rest.
+/// Streams one chunk, pauses for 4 seconds, and streams another.
 async fn quiet() -> axum::body::Body {
-    let pieces = futures_util::stream::unfold(0, async |at| {
+    let chunks = futures_util::stream::unfold(0, async |at| {
         if at == 1 {
             tokio::time::sleep(Duration::from_secs(4)).await;
         }
-        let piece = ["first,", "last"].get(at).copied()?;
-        Some((Ok::<_, std::convert::Infallible>(piece), at + 1))
+        let chunk = ["first,", "last"].get(at).copied()?;
+        Some((Ok::<_, std::convert::Infallible>(chunk), at + 1))
     });
-    axum::body::Body::from_stream(pieces)
+    axum::body::Body::from_stream(chunks)
 }

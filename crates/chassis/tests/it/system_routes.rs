@@ -1,4 +1,4 @@
-//! The paths that every server has.
+//! The system routes: health, metrics, version and API reference.
 
 use std::sync::Arc;
 
@@ -18,13 +18,13 @@ async fn get(url: &str, path: &str) -> (StatusCode, String) {
 }
 
 #[tokio::test]
-async fn a_service_that_starts_lives_but_is_not_ready() {
-    let (told, listen) = oneshot::channel();
-    let go_on = Arc::new(Notify::new());
-    let waiting = Arc::clone(&go_on);
+async fn starting_service_is_live_but_not_ready() {
+    let (sender, listen) = oneshot::channel();
+    let resume = Arc::new(Notify::new());
+    let waiting = Arc::clone(&resume);
     let mut tasks = JoinSet::new();
     tasks.spawn(testing::start(Config::default(), async move |context| {
-        let _ = told.send(context.listen);
+        let _ = sender.send(context.listen);
         waiting.notified().await;
         service::start(context).await
     }));
@@ -36,14 +36,14 @@ async fn a_service_that_starts_lives_but_is_not_ready() {
     let (status, text) = get(&url, "/items/7").await;
     assert_eq!(status, 503);
     assert!(text.contains("\"code\":\"unavailable\""), "{text}");
-    go_on.notify_one();
+    resume.notify_one();
     let _server = tasks.join_next().await.unwrap().unwrap();
     assert_eq!(get(&url, "/readyz").await, (StatusCode::OK, "ok\n".into()));
     assert_eq!(get(&url, "/items/7").await, (StatusCode::OK, "7".into()));
 }
 
 #[tokio::test]
-async fn readiness_names_what_is_missing() {
+async fn readyz_names_failing_checks() {
     let server = running(|_| ()).await;
     let leader = server.context.health.check("leader", "no leader is known");
     let (status, text) = get(&server.url, "/readyz?verbose").await;
@@ -59,8 +59,8 @@ async fn readiness_names_what_is_missing() {
     let response = request.header("accept", "application/json").send().await.unwrap();
     assert_eq!(response.status(), 503);
     assert_eq!(response.headers()["retry-after"], "1");
-    let answer: Value = response.json().await.unwrap();
-    assert_eq!(answer["ready"], false);
+    let document: Value = response.json().await.unwrap();
+    assert_eq!(document["ready"], false);
     leader.pass();
     server.context.health.notice("clock", || Err("it is wrong".to_owned()));
     assert_eq!(get(&server.url, "/readyz").await, (StatusCode::OK, "ok\n".into()));
@@ -70,7 +70,7 @@ async fn readiness_names_what_is_missing() {
 }
 
 #[tokio::test]
-async fn the_api_describes_itself() {
+async fn openapi_docs_and_version_are_served() {
     let server = running(|_| ()).await;
     let (_, text) = get(&server.url, "/openapi.json").await;
     let document: Value = serde_json::from_str(&text).unwrap();
@@ -134,7 +134,7 @@ async fn trailing_slash_gets_same_response_and_authorization() {
 }
 
 #[tokio::test]
-async fn a_request_can_be_followed_from_its_trace_id_to_the_metrics() {
+async fn trace_id_links_response_span_and_exemplar() {
     let recorder = telemetry::testing::record();
     let server = running(|_| ()).await;
     let caller = TraceContext { sampled: true, ..TraceContext::random() };
@@ -158,7 +158,7 @@ async fn a_request_can_be_followed_from_its_trace_id_to_the_metrics() {
     assert!(!classic.text().await.unwrap().contains("trace_id"));
 }
 
-/// Prometheus refuses all of them otherwise.
+/// Prometheus rejects the whole scrape if a metric is described twice.
 #[tokio::test]
 async fn every_metric_is_described_once() {
     let server = testing::start(Config::default(), async |context| {
@@ -167,23 +167,23 @@ async fn every_metric_is_described_once() {
     })
     .await;
     let (_, text) = get(&server.url, "/metrics").await;
-    let mut seen = std::collections::BTreeSet::new();
+    let mut received = std::collections::BTreeSet::new();
     for described in text.lines().filter(|line| line.starts_with("# HELP")) {
-        assert!(seen.insert(described), "twice: {described}");
+        assert!(received.insert(described), "twice: {described}");
     }
-    assert!(!seen.is_empty(), "{text}");
+    assert!(!received.is_empty(), "{text}");
 }
 
 #[tokio::test]
-async fn a_call_made_in_a_handler_carries_the_trace_and_what_is_left_of_the_deadline() {
+async fn outgoing_call_propagates_trace_and_remaining_deadline() {
     let server = running(|_| ()).await;
     let caller = TraceContext::random();
     let request = Client::new().get(format!("{}/hop", server.url));
     let request = request.header("traceparent", caller.to_string());
     let response = request.header("x-request-timeout", "10s").send().await.unwrap();
-    let seen: Value = response.json().await.unwrap();
+    let received: Value = response.json().await.unwrap();
     let trace_id = caller.trace_id.to_string();
-    assert!(seen["traceparent"].as_str().unwrap().contains(&trace_id), "{seen}");
-    let left: u64 = seen["x-deadline-ms"].as_str().unwrap().parse().unwrap();
-    assert!((1..=10_000).contains(&left), "{seen}");
+    assert!(received["traceparent"].as_str().unwrap().contains(&trace_id), "{received}");
+    let left: u64 = received["x-deadline-ms"].as_str().unwrap().parse().unwrap();
+    assert!((1..=10_000).contains(&left), "{received}");
 }

@@ -1,4 +1,4 @@
-//! The trial service as a process of its own (`examples/trial.rs`).
+//! Runs the test service as a child process (`examples/trial.rs`).
 
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -8,8 +8,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
 
-/// A process that has not ended by then hangs.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// A process that takes longer is considered hung.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running process, killed when dropped.
 pub(crate) struct Trial {
@@ -18,7 +18,7 @@ pub(crate) struct Trial {
     stderr: BufReader<ChildStderr>,
 }
 
-/// `trial` on free ports, without this process's settings.
+/// The command for `trial` on free ports, with an empty environment.
 pub(crate) fn command() -> Command {
     let tests = std::env::current_exe().unwrap();
     let target: PathBuf = tests.ancestors().nth(2).unwrap().into();
@@ -35,7 +35,7 @@ pub(crate) fn command() -> Command {
     command
 }
 
-/// The same, allowed to have so many files and connections open.
+/// Like [`command`], with a limit on open file descriptors.
 pub(crate) fn with_files(max: usize) -> Command {
     let trial = command();
     let trial = trial.as_std();
@@ -53,16 +53,16 @@ pub(crate) fn with_files(max: usize) -> Command {
 }
 
 impl Trial {
-    /// Starts it and waits until it says where it listens.
+    /// Starts the process and reads its address from the banner.
     pub(crate) async fn start(mut command: Command) -> Self {
         let mut child = command.spawn().unwrap();
         let mut stderr = BufReader::new(child.stderr.take().unwrap());
-        let mut seen = String::new();
+        let mut output = String::new();
         let url = loop {
-            let from = seen.len();
-            let read = timeout(PATIENCE, stderr.read_line(&mut seen)).await.expect("a banner");
-            assert_ne!(read.unwrap(), 0, "it ended:\n{seen}");
-            if let Some(url) = seen[from..].trim().strip_prefix("listen") {
+            let from = output.len();
+            let read = timeout(TIMEOUT, stderr.read_line(&mut output)).await.expect("a banner");
+            assert_ne!(read.unwrap(), 0, "the process exited:\n{output}");
+            if let Some(url) = output[from..].trim().strip_prefix("listen") {
                 break url.trim().to_owned();
             }
         };
@@ -70,29 +70,29 @@ impl Trial {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let pid = self.child.id().expect("it still runs").to_string();
+        let pid = self.child.id().expect("the process is running").to_string();
         let sent = std::process::Command::new("kill").args([&format!("-{name}"), &pid]).status();
         assert!(sent.unwrap().success());
     }
 
-    /// Waits until it says this.
-    pub(crate) async fn until_said(&mut self, text: &str) {
-        let mut said = String::new();
-        while !said.contains(text) {
-            said.clear();
-            let read = timeout(PATIENCE, self.stderr.read_line(&mut said)).await;
-            assert_ne!(read.expect("it says so").unwrap(), 0, "it ended");
+    /// Waits for a line of standard error that contains `text`.
+    pub(crate) async fn wait_for_line(&mut self, text: &str) {
+        let mut output = String::new();
+        while !output.contains(text) {
+            output.clear();
+            let read = timeout(TIMEOUT, self.stderr.read_line(&mut output)).await;
+            assert_ne!(read.expect("the line appears in time").unwrap(), 0, "the process exited");
         }
     }
 
-    /// Waits for its end; gives what it said after the line with its address.
+    /// Waits for the process to exit, and returns its status and the rest of its standard error.
     pub(crate) async fn end(mut self) -> (ExitStatus, String) {
-        let mut said = String::new();
+        let mut output = String::new();
         let end = async {
-            self.stderr.read_to_string(&mut said).await.unwrap();
+            self.stderr.read_to_string(&mut output).await.unwrap();
             self.child.wait().await.unwrap()
         };
-        let status = timeout(PATIENCE, end).await.expect("it ends in time");
-        (status, said)
+        let status = timeout(TIMEOUT, end).await.expect("the process exits in time");
+        (status, output)
     }
 }

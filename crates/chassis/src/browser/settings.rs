@@ -1,4 +1,4 @@
-//! The `[browser]` settings, which [`crate::browser`] enforces.
+//! The `[browser]` settings and their validation.
 
 use std::net::Ipv6Addr;
 
@@ -18,7 +18,7 @@ pub struct Browser {
 }
 
 impl Browser {
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         if let Some(host) = self.hosts.iter().find(|host| !is_host(host)) {
             return Err(format!(
                 "browser.hosts: {host:?} must be a host name such as quartet.example.com, without \

@@ -1,0 +1,45 @@
+//! The connection properties and the matched route of a request, read from its extensions.
+
+use std::net::SocketAddr;
+
+use axum::extract::MatchedPath;
+
+/// A request extension with the properties of the request's connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestInfo {
+    /// The remote address.
+    pub(crate) address: SocketAddr,
+    /// The listener has already received the whole body.
+    pub(crate) is_body_received: bool,
+    /// The connection uses TLS.
+    pub(crate) is_secure: bool,
+    /// The route pattern of a fast-path request, which has no `MatchedPath`.
+    pub(crate) route: Option<&'static str>,
+}
+
+/// Returns the remote address of a request's connection.
+#[must_use]
+pub fn peer_address(extensions: &http::Extensions) -> Option<SocketAddr> {
+    extensions.get::<RequestInfo>().map(|info| info.address)
+}
+
+/// Returns true if a request arrived over TLS.
+#[must_use]
+pub fn is_secure(extensions: &http::Extensions) -> bool {
+    extensions.get::<RequestInfo>().is_some_and(|info| info.is_secure)
+}
+
+/// Returns true if the listener received the whole request body together with the headers.
+#[must_use]
+pub fn is_body_received(extensions: &http::Extensions) -> bool {
+    extensions.get::<RequestInfo>().is_some_and(|info| info.is_body_received)
+}
+
+/// Returns the route pattern that a request matched, such as `/v1/kv/{*key}`.
+#[must_use]
+pub fn route(extensions: &http::Extensions) -> Option<&str> {
+    match extensions.get::<RequestInfo>().and_then(|info| info.route) {
+        Some(route) => Some(route),
+        None => extensions.get::<MatchedPath>().map(MatchedPath::as_str),
+    }
+}
