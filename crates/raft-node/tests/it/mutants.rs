@@ -9,7 +9,7 @@ use super::backfill;
 
 /// Returns true if `test` fails with `mutant` enabled.
 fn is_found(mutant: Mutant, test: impl Future<Output = ()>) -> bool {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
     plant(Some(mutant));
     let outcome = catch_unwind(AssertUnwindSafe(|| runtime.block_on(test)));
     plant(None);
