@@ -1,7 +1,7 @@
-//! What the policies add to one call, which every proxied request pays:
+//! Per-call overhead of the policies, which every proxied request pays:
 //! `cargo bench -p resilience`.
 //!
-//! Target: all of them together below 3 µs, a twentieth of what a proxied request costs.
+//! Target: less than 3 µs for all policies together, which is 5% of the cost of a proxied request.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use resilience::breaker::{self, CircuitBreaker, Outcome};
 use resilience::budget::{self, Budget};
 use resilience::deadline::{Deadline, parse_ms};
 use resilience::hedge::{self, Latencies};
-use resilience::limit::Places;
+use resilience::limit::PermitCounter;
 use resilience::rate::{KeyedLimit, Quota, RateLimit};
 use resilience::retry::{BodyState, Call, Failure, Policy, Repeat};
 use resilience::throttle::{self, ClientThrottle};
@@ -41,7 +41,7 @@ fn retry(c: &mut Criterion) {
 fn budget(c: &mut Criterion) {
     let start = sim::start();
     let (mut calls, budget) = (0_u32, Budget::new(budget::Config::default(), start));
-    // A million calls a second.
+    // Simulates 1,000,000 calls per second.
     let mut now = || {
         calls += 1;
         start + Duration::from_micros(u64::from(calls))
@@ -74,7 +74,8 @@ fn balance(c: &mut Criterion) {
         b.iter(|| {
             now += MILLISECOND;
             let cost = |index: usize| loads[index].cost(now);
-            let index = least_latency(8, |_| true, cost, rng.next_u64()).expect("eight of them");
+            let index =
+                least_latency(8, |_| true, cost, rng.next_u64()).expect("the set is not empty");
             loads[index].begin().finish(Sample::Answered(MILLISECOND), now);
         });
     });
@@ -88,7 +89,8 @@ fn balance(c: &mut Criterion) {
     for (name, strategy) in strategies {
         c.bench_function(&format!("balance/set of 8, {name}, pick and report, real clock"), |b| {
             b.iter(|| {
-                let picked = set.pick_by(strategy, &Tried::default()).expect("all are well");
+                let picked =
+                    set.pick_by(strategy, &Tried::default()).expect("all endpoints are healthy");
                 picked.report(Report::Answered);
             });
         });
@@ -117,7 +119,7 @@ fn admission(c: &mut Criterion) {
     let limit = AdaptiveLimit::new(adaptive::Config::default(), start);
     c.bench_function("adaptive/begin and finish", |b| {
         b.iter(|| {
-            limit.try_begin(Priority::Normal).expect("one at a time");
+            limit.try_begin(Priority::Normal).expect("only one call is in flight");
             limit.finish(Some(MILLISECOND), now());
         });
     });
@@ -125,7 +127,7 @@ fn admission(c: &mut Criterion) {
     c.bench_function("throttle/send and accept", |b| {
         b.iter(|| {
             let now = now();
-            throttle.try_send(now, rng.next_u64()).expect("all are accepted");
+            throttle.try_send(now, rng.next_u64()).expect("every call is accepted");
             throttle.accepted(now);
         });
     });
@@ -142,12 +144,12 @@ fn deadline_and_limit(c: &mut Criterion) {
     let now: Instant = sim::start();
     c.bench_function("deadline/parse and forward", |b| {
         b.iter(|| {
-            let left = parse_ms(black_box("15000")).expect("a number");
-            Deadline::after(now, left).header(now + MILLISECOND)
+            let remaining = parse_ms(black_box("15000")).expect("the header is valid");
+            Deadline::after(now, remaining).header(now + MILLISECOND)
         });
     });
-    let places = Places::new(1024);
-    c.bench_function("limit/enter and leave", |b| b.iter(|| drop(places.try_enter())));
+    let permits = PermitCounter::new(1024);
+    c.bench_function("limit/enter and leave", |b| b.iter(|| drop(permits.try_enter())));
 }
 
 criterion_group!(benches, retry, budget, breaker, balance, admission, deadline_and_limit);

@@ -21,15 +21,15 @@ impl BandwidthThrottle {
         Self { bytes_per_second: bytes_per_second.max(1), max_delay: None, busy_until: None }
     }
 
-    /// Ends every reservation within `max_delay`, even if the transfer then exceeds the rate. Use it
-    /// when the receiver has an idle timeout.
+    /// Ends every reservation within `max_delay`, even if the transfer then exceeds the rate. Use
+    /// it when the receiver has an idle timeout.
     #[must_use]
     pub fn with_max_delay(self, max_delay: Duration) -> Self {
         Self { max_delay: Some(max_delay), ..self }
     }
 
-    /// Reserves the interval that a chunk of `bytes` occupies. The caller either waits for its start
-    /// before it sends the chunk, or waits for its end before it sends the next one.
+    /// Reserves the interval that a chunk of `bytes` occupies. The caller either waits for its
+    /// start before it sends the chunk, or waits for its end before it sends the next one.
     pub fn reserve(&mut self, bytes: usize, now: Instant) -> Range<Instant> {
         let start = self.busy_until.map_or(now, |busy_until| busy_until.max(now));
         let end = start + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);

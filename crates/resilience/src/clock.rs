@@ -1,13 +1,14 @@
-//! Where the layers get the time and the randomness that the pure states take as inputs.
+//! Sources of time and randomness for the layers. The policies themselves take both as inputs.
 
 use std::time::Instant;
 
-/// Says what time it is. Cheap: called several times for every request.
+/// A source of the current time. It must be cheap, because each request reads it several times.
 pub trait Clock: Clone + Send + Sync + 'static {
+    /// Returns the current time.
     fn now(&self) -> Instant;
 }
 
-/// The clock of the runtime: real time, or the time a paused test runtime moves.
+/// The tokio clock: real time, or simulated time in a paused test runtime.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
@@ -17,10 +18,10 @@ impl Clock for SystemClock {
     }
 }
 
-/// A source of uniformly distributed bits. [`system_random`] outside tests.
+/// A source of uniformly distributed bits. Production code uses [`system_random`].
 pub type Random = fn() -> u64;
 
-/// Bits from the thread's generator, which the operating system seeds.
+/// Returns 64 bits from the thread-local generator, which the operating system seeds.
 #[must_use]
 pub fn system_random() -> u64 {
     rand::random()

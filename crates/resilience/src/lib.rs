@@ -1,19 +1,58 @@
-//! How a caller treats a service that may be slow, overloaded or gone.
+//! Resilience policies for calls to a service that may be slow, overloaded or down.
 //!
-//! Each policy is a folder: `mod.rs` holds its state and its arithmetic, `layer.rs` puts it around
-//! a call. They compose from the outside in: [`deadline`], [`rate`], [`throttle`], [`limit`] or
-//! [`adaptive`], [`retry`] and [`hedge`] (both paying from a [`budget`]), [`balance`], [`breaker`]. Retry
-//! sits outside the choice of an endpoint, so every attempt may go somewhere else.
+//! ```
+//! use std::time::{Duration, Instant};
+//! use resilience::breaker::{CircuitBreaker, Config, Outcome};
 //!
-//! Contract: the caller says what time it is (`now`) and brings the randomness (a uniformly
-//! distributed `u64`); the policy answers what to do. The same inputs give the same answers, so a
-//! test replays a day in a millisecond.
+//! let now = Instant::now();
+//! let breaker = CircuitBreaker::new(Config::default(), now);
 //!
-//! **Invariant:** no `mod.rs` below reads a clock, draws a random number, waits, or names tokio.
-//! **Invariant:** extra calls (retries, hedges) of a service all pay from one budget.
-//! **Invariant:** nothing is retried once a byte of its answer went downstream.
+//! // Five consecutive failures open the breaker.
+//! for _ in 0..5 {
+//!     let permit = breaker.try_admit(now)?;
+//!     breaker.record(permit, Outcome::Failure, now, resilience::system_random());
+//! }
+//! assert!(breaker.try_admit(now).is_err());
+//!
+//! // Time is an input, so nothing has to sleep: 2 seconds later, one probe is admitted.
+//! let later = now + Duration::from_secs(2);
+//! assert!(breaker.try_admit(later).is_ok());
+//! assert!(breaker.try_admit(later).is_err());
+//! # Ok::<(), resilience::breaker::Rejected>(())
+//! ```
+//!
+//! # Modules
+//!
+//! The policies compose in this order, outermost first. Retries wrap the load balancer, so each
+//! attempt can go to a different endpoint.
+//!
+//! - [`deadline`]: deadline propagation.
+//! - [`rate`]: rate limiting (GCRA). [`share`] divides one limit among several instances.
+//! - [`throttle`]: client-side throttling of calls that an overloaded service would reject.
+//! - [`limit`], [`adaptive`]: fixed and latency-based concurrency limits.
+//! - [`retry`], [`hedge`]: retries with backoff and hedged requests, both limited by a [`budget`].
+//! - [`balance`]: load balancing and outlier detection.
+//! - [`breaker`]: per-endpoint circuit breakers.
+//!
+//! [`bandwidth`] throttles bulk transfers. The private modules are `clock` (sources of time and
+//! randomness), `window` (a lock-free sliding window) and `compat` (deprecated names).
+//!
+//! # Contract
+//!
+//! A policy's `mod.rs` contains its state and arithmetic. The caller passes in the time (`now`) and
+//! randomness (a uniformly distributed `u64`), and the policy returns a decision. Equal inputs give
+//! equal decisions, so a test can simulate a day in a millisecond. The policy's `layer.rs` adds the
+//! clock and wraps it around a call, usually as a tower layer.
+//!
+//! **Invariant:** no policy's `mod.rs` reads a clock, generates a random number, sleeps or uses
+//! tokio.
+//!
+//! **Invariant:** all retries and hedged requests to one service draw on one budget.
+//!
+//! **Invariant:** a request is never retried after any of its response has been sent downstream.
 
 mod clock;
+mod compat;
 mod window;
 
 pub mod deadline;
@@ -34,9 +73,9 @@ pub mod breaker;
 
 pub use clock::{Clock, Random, SystemClock, system_random};
 
-/// Maps 64 uniformly distributed bits onto `0 <= x < 1`.
+/// Maps 64 uniformly distributed bits to the interval `[0, 1)`.
 fn unit(random: u64) -> f64 {
-    // 53 bits is all an f64 holds.
+    // An `f64` has 53 bits of precision.
     (random >> 11) as f64 / (1_u64 << 53) as f64
 }
 
@@ -45,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_unit_interval_is_half_open() {
+    fn unit_interval_is_half_open() {
         assert_eq!(unit(0), 0.0);
         assert!(unit(u64::MAX) < 1.0);
     }

@@ -1,20 +1,20 @@
-//! Two counts for each of the last few slots of time, changed without a lock.
+//! Lock-free sliding window of two counters.
 //!
-//! A slot is one word that packs (epoch, calls, marked), changed by compare and swap. What is
-//! marked is up to the owner: failures, accepted calls, extra ones. A slot whose epoch is over is
-//! worth nothing, so nobody has to clear it.
+//! Each time slot is one atomic word that packs (epoch, calls, marked) and is updated by
+//! compare-and-swap. The user of the window decides what "marked" means: failed, slow, accepted or
+//! retried calls. A slot from an earlier epoch reads as zero, so slots never need to be cleared.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-/// The counts of one slot, or of several.
+/// The counters of one slot, or their sum over several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub calls: u64,
     pub marked: u64,
 }
 
-/// The last `SLOTS` slots of time.
+/// A ring of the last `SLOTS` time slots.
 #[derive(Debug)]
 pub(crate) struct Window<const SLOTS: usize> {
     start: Instant,
@@ -23,21 +23,22 @@ pub(crate) struct Window<const SLOTS: usize> {
 }
 
 impl<const SLOTS: usize> Window<SLOTS> {
-    /// An empty one; its first slot begins at `start` and takes `slot`, a microsecond at least.
+    /// Creates an empty window that starts at `start`. `slot` is the slot length, at least 1 µs.
     pub(crate) fn new(slot: Duration, start: Instant) -> Self {
         let slot_nanos = u64::try_from(slot.as_nanos()).unwrap_or(u64::MAX).max(1_000);
         Self { start, slot_nanos, slots: [const { Slot(AtomicU64::new(0)) }; SLOTS] }
     }
 
-    /// The number of the slot that `now` is in.
+    /// Returns the number of the slot that contains `now`.
     pub(crate) fn number(&self, now: Instant) -> u64 {
-        // A clock that is read on another core may lag behind `start` by a little.
-        let passed = now.saturating_duration_since(self.start).as_nanos();
-        u64::try_from(passed).unwrap_or(u64::MAX) / self.slot_nanos
+        // A time that was read on another core may be slightly before `start`.
+        let elapsed = now.saturating_duration_since(self.start).as_nanos();
+        u64::try_from(elapsed).unwrap_or(u64::MAX) / self.slot_nanos
     }
 
-    /// Changes the counts of a slot and returns them; `None` if the slot belongs to a newer time:
-    /// this caller was suspended, and nothing changes.
+    /// Updates the counters of slot `number` and returns them. Returns `None` and changes nothing
+    /// if the slot has been reused for a later time, which happens if the calling thread was
+    /// suspended.
     pub(crate) fn update(&self, number: u64, change: impl Fn(&mut Counts)) -> Option<Counts> {
         let (slot, epoch) = self.slot(number);
         slot.update(epoch, change)
@@ -51,11 +52,11 @@ impl<const SLOTS: usize> Window<SLOTS> {
         });
     }
 
-    /// All that counts in the slot `number` and those before it.
+    /// Returns the sum over the window that ends with slot `number`.
     pub(crate) fn sum(&self, number: u64) -> Counts {
         let mut total = Counts::default();
-        for past in 0..(SLOTS as u64).min(number + 1) {
-            let (slot, epoch) = self.slot(number - past);
+        for age in 0..(SLOTS as u64).min(number + 1) {
+            let (slot, epoch) = self.slot(number - age);
             let counts = unpack(slot.0.load(SeqCst), epoch);
             total.calls += counts.calls;
             total.marked += counts.marked;
@@ -63,25 +64,25 @@ impl<const SLOTS: usize> Window<SLOTS> {
         total
     }
 
-    /// Forgets everything.
+    /// Resets all counters.
     pub(crate) fn clear(&self) {
         self.slots.iter().for_each(|slot| slot.0.store(0, SeqCst));
     }
 
-    /// Numbers of one slot differ by `SLOTS`. The epoch is stored plus one, so that a word of zeros
-    /// is no epoch at all.
+    /// Returns the ring entry and the epoch of slot `number`. Epochs start at 1, so that a zero
+    /// word belongs to no epoch.
     fn slot(&self, number: u64) -> (&Slot, u64) {
         let slots = SLOTS as u64;
         (&self.slots[(number % slots) as usize], (number / slots + 1) & EPOCH_MASK)
     }
 }
 
-/// 20 bits of epoch, 22 bits of calls, 22 of marked ones.
+/// One word: 20 bits of epoch, 22 bits of calls and 22 bits of marked calls.
 #[derive(Debug)]
 struct Slot(AtomicU64);
 
 const COUNT_BITS: u32 = 22;
-/// The largest count of one slot; more than four million are counted as that many.
+/// The value at which a slot's counters saturate, about 4 million.
 const COUNT_MAX: u64 = (1 << COUNT_BITS) - 1;
 const EPOCH_MASK: u64 = (1 << (64 - 2 * COUNT_BITS)) - 1;
 
@@ -130,7 +131,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_slot_holds_no_more_than_its_bits() {
+    fn slot_counters_saturate() {
         let window = Window::<10>::new(SECOND, sim::start());
         window.update(7, |counts| *counts = Counts { calls: u64::MAX, marked: u64::MAX });
         assert_eq!(window.sum(7), Counts { calls: COUNT_MAX, marked: COUNT_MAX });
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn who_overslept_changes_nothing() {
+    fn update_with_stale_time_changes_nothing() {
         let window = Window::<10>::new(SECOND, sim::start());
         window.update(10, |counts| counts.calls += 1);
         assert_eq!(window.update(0, |counts| counts.calls += 1), None);
@@ -147,12 +148,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_equals_one_that_remembers_everything(
+        fn window_matches_naive_model(
             steps in proptest::collection::vec((0_u64..4_000, any::<bool>()), 1..200),
         ) {
             let start = sim::start();
             let window = Window::<10>::new(SECOND, start);
-            let (mut all, mut ms) = (Vec::new(), 0);
+            let (mut history, mut ms) = (Vec::new(), 0);
             for (gap, mark) in steps {
                 ms += gap;
                 let number = window.number(start + Duration::from_millis(ms));
@@ -160,8 +161,8 @@ mod tests {
                     counts.calls += 1;
                     counts.marked += u64::from(mark);
                 });
-                all.push((ms / 1000, mark));
-                let recent = all.iter().filter(|(at, _)| ms / 1000 < at + 10);
+                history.push((ms / 1000, mark));
+                let recent = history.iter().filter(|(at, _)| ms / 1000 < at + 10);
                 let expected = recent.fold(Counts::default(), |sum, (_, mark)| Counts {
                     calls: sum.calls + 1,
                     marked: sum.marked + u64::from(*mark),

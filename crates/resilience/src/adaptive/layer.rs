@@ -1,4 +1,4 @@
-//! The adaptive limit around a service.
+//! Tower layer and shared handle for the adaptive concurrency limit.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use tower::{Layer, Service, ServiceExt};
 use super::{AdaptiveLimit, Busy, Config, Priority};
 use crate::{Clock, SystemClock};
 
-/// A limit with its clock. Clones share it.
+/// An [`AdaptiveLimit`] with its clock. Clones share the limit.
 #[derive(Clone, Debug)]
 pub struct AdaptiveHandle<C = SystemClock> {
     shared: Arc<Shared>,
@@ -23,8 +23,8 @@ pub struct AdaptiveHandle<C = SystemClock> {
 #[derive(Debug)]
 struct Shared {
     limit: AdaptiveLimit,
-    /// A call has ended.
-    ended: Notify,
+    /// Notified whenever a call finishes.
+    call_finished: Notify,
     waiting: AtomicUsize,
 }
 
@@ -32,16 +32,16 @@ impl<C: Clock> AdaptiveHandle<C> {
     #[must_use]
     pub fn new(config: Config, clock: C) -> Self {
         let limit = AdaptiveLimit::new(config, clock.now());
-        let (ended, waiting) = (Notify::new(), AtomicUsize::new(0));
-        Self { shared: Arc::new(Shared { limit, ended, waiting }), clock }
+        let shared = Shared { limit, call_finished: Notify::new(), waiting: AtomicUsize::new(0) };
+        Self { shared: Arc::new(shared), clock }
     }
 
-    /// Begins a call, after a wait if need be: a burst that is over in a moment is no reason to refuse
-    /// anybody. Only so many wait, and none that could as well come later.
+    /// Admits a call, and waits up to `wait` for capacity so that a short burst is not rejected. At
+    /// most `max_waiting` calls wait. Background calls never wait.
     ///
     /// # Errors
     ///
-    /// When there are as many calls as make sense, and too many who wait or none that ended in time.
+    /// Returns [`Busy`] if the limit is reached and the call may not wait, or its wait times out.
     pub async fn begin(
         &self,
         priority: Priority,
@@ -50,52 +50,52 @@ impl<C: Clock> AdaptiveHandle<C> {
     ) -> Result<Ticket<C>, Busy> {
         let busy = match self.try_begin(priority) {
             Err(busy) if priority != Priority::Background => busy,
-            begun => return begun,
+            result => return result,
         };
-        let waiting = Waiting::begin(&self.shared.waiting);
+        let waiting = WaiterGuard::new(&self.shared.waiting);
         if waiting.count > max_waiting {
             return Err(busy);
         }
-        let turn = async {
+        let admission = async {
             loop {
-                // One that ends now is remembered for the next who asks.
-                self.shared.ended.notified().await;
+                // `Notify` stores a permit, so a call that finishes just before this wait is not
+                // missed.
+                self.shared.call_finished.notified().await;
                 if let Ok(ticket) = self.try_begin(priority) {
                     return ticket;
                 }
             }
         };
-        tokio::time::timeout(wait, turn).await.map_err(|_elapsed| busy)
+        tokio::time::timeout(wait, admission).await.map_err(|_elapsed| busy)
     }
 
-    /// Begins a call.
+    /// Admits a call without waiting.
     ///
     /// # Errors
     ///
-    /// When there are as many as make sense.
+    /// Returns [`Busy`] if the limit for `priority` is reached.
     pub fn try_begin(&self, priority: Priority) -> Result<Ticket<C>, Busy> {
         self.shared.limit.try_begin(priority)?;
-        Ok(Ticket { handle: self.clone(), began: self.clock.now(), measured: false })
+        Ok(Ticket { handle: self.clone(), started_at: self.clock.now(), measured: false })
     }
 
-    /// The limit itself, for display.
+    /// Returns the underlying limit, for status reports.
     #[must_use]
     pub fn limit(&self) -> &AdaptiveLimit {
         &self.shared.limit
     }
 }
 
-/// A call that is being worked on. Dropped without [`Ticket::done`], it says nothing about how long
-/// calls take.
+/// An admitted call. If it is dropped without [`Ticket::done`], no latency is recorded.
 #[derive(Debug)]
 pub struct Ticket<C: Clock = SystemClock> {
     handle: AdaptiveHandle<C>,
-    began: Instant,
+    started_at: Instant,
     measured: bool,
 }
 
 impl<C: Clock> Ticket<C> {
-    /// The service answered, or did not in time.
+    /// Records the latency of a call that received a response or timed out.
     pub fn done(mut self) {
         self.measured = true;
     }
@@ -104,32 +104,32 @@ impl<C: Clock> Ticket<C> {
 impl<C: Clock> Drop for Ticket<C> {
     fn drop(&mut self) {
         let now = self.handle.clock.now();
-        let took = self.measured.then(|| now.saturating_duration_since(self.began));
-        self.handle.shared.limit.finish(took, now);
-        self.handle.shared.ended.notify_one();
+        let latency = self.measured.then(|| now.saturating_duration_since(self.started_at));
+        self.handle.shared.limit.finish(latency, now);
+        self.handle.shared.call_finished.notify_one();
     }
 }
 
-/// One who waits, for as long as that lasts.
-struct Waiting<'a> {
-    all: &'a AtomicUsize,
-    /// With this one.
+/// Counts a call as waiting until it is dropped.
+struct WaiterGuard<'a> {
+    waiters: &'a AtomicUsize,
+    /// Number of waiting calls, including this one.
     count: usize,
 }
 
-impl<'a> Waiting<'a> {
-    fn begin(all: &'a AtomicUsize) -> Self {
-        Self { count: all.fetch_add(1, Relaxed) + 1, all }
+impl<'a> WaiterGuard<'a> {
+    fn new(waiters: &'a AtomicUsize) -> Self {
+        Self { count: waiters.fetch_add(1, Relaxed) + 1, waiters }
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        self.all.fetch_sub(1, Relaxed);
+        self.waiters.fetch_sub(1, Relaxed);
     }
 }
 
-/// Puts [`Adaptive`] around a service.
+/// Wraps a service in [`Adaptive`].
 #[derive(Clone, Debug)]
 pub struct AdaptiveLayer<C = SystemClock>(AdaptiveHandle<C>);
 
@@ -148,21 +148,21 @@ impl<S, C: Clock> Layer<S> for AdaptiveLayer<C> {
     }
 }
 
-/// Gives `inner` as many calls at once as make sense, and refuses the rest. A [`Priority`] among the
-/// extensions of an HTTP request counts; other requests are normal.
+/// Rejects the calls to `inner` that exceed the adaptive limit. A request has the [`Priority`] in
+/// its extensions, or the normal priority.
 #[derive(Clone, Debug)]
 pub struct Adaptive<S, C = SystemClock> {
     inner: S,
     handle: AdaptiveHandle<C>,
 }
 
-/// Why there is no answer.
+/// Error of an [`Adaptive`] service.
 #[derive(Debug, thiserror::Error)]
 pub enum AdaptiveError<E> {
-    /// The call was not made.
+    /// The call was rejected and not sent.
     #[error(transparent)]
     Busy(#[from] Busy),
-    /// The call failed.
+    /// The inner service failed.
     #[error("the call failed")]
     Inner(#[source] E),
 }
@@ -187,9 +187,9 @@ where
         let (inner, ticket) = (self.inner.clone(), self.handle.try_begin(priority));
         Box::pin(async move {
             let ticket = ticket?;
-            let answer = inner.oneshot(request).await;
+            let result = inner.oneshot(request).await;
             ticket.done();
-            answer.map_err(AdaptiveError::Inner)
+            result.map_err(AdaptiveError::Inner)
         })
     }
 }
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_busy_service_cannot_do_is_refused() {
+    async fn call_above_limit_is_rejected() {
         let config = Config { initial: 1, min: 1, ..Config::default() };
         let handle = AdaptiveHandle::new(config, SystemClock);
         let echo = tower::service_fn(async |request: Request<u32>| {
@@ -212,24 +212,24 @@ mod tests {
         let service = AdaptiveLayer::new(handle.clone()).layer(echo);
         assert_eq!(service.clone().oneshot(Request::new(7)).await.unwrap(), 7);
         let other = handle.try_begin(Priority::Normal).unwrap();
-        let refused = service.clone().oneshot(Request::new(7)).await;
-        assert!(matches!(refused, Err(AdaptiveError::Busy(Busy { in_flight: 1 }))));
+        let rejected = service.clone().oneshot(Request::new(7)).await;
+        assert!(matches!(rejected, Err(AdaptiveError::Busy(Busy { in_flight: 1 }))));
         drop(other);
         assert_eq!(service.oneshot(Request::new(7)).await.unwrap(), 7);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_waits_for_another_to_end_but_not_for_long() {
-        const WAIT: Duration = Duration::from_millis(50);
+    async fn begin_waits_for_capacity_until_timeout() {
+        const WAIT_TIMEOUT: Duration = Duration::from_millis(50);
         let handle = AdaptiveHandle::new(Config::default(), SystemClock);
         let mut tickets = Vec::new();
         while let Ok(ticket) = handle.try_begin(Priority::Normal) {
             tickets.push(ticket);
         }
-        assert!(handle.begin(Priority::Normal, 1, WAIT).await.is_err());
-        assert!(handle.begin(Priority::Normal, 0, WAIT).await.is_err());
-        let (next, ()) = tokio::join!(handle.begin(Priority::Normal, 1, WAIT), async {
-            tokio::time::sleep(WAIT / 2).await;
+        assert!(handle.begin(Priority::Normal, 1, WAIT_TIMEOUT).await.is_err());
+        assert!(handle.begin(Priority::Normal, 0, WAIT_TIMEOUT).await.is_err());
+        let (next, ()) = tokio::join!(handle.begin(Priority::Normal, 1, WAIT_TIMEOUT), async {
+            tokio::time::sleep(WAIT_TIMEOUT / 2).await;
             drop(tickets.pop());
         });
         assert!(next.is_ok());

@@ -1,17 +1,15 @@
-//! How many calls at once a service can take, found out by watching how long they take.
+//! Adaptive concurrency limit, based on Gradient2 from Netflix's concurrency-limits.
 //!
-//! A service has a number of calls beyond which each further one only waits in it: answers take
-//! longer and no more of them come. The limit looks for that number by comparing how long calls took
-//! lately with how long they take in the long run (Gradient2 of Netflix's concurrency-limits): while
-//! both are alike it grows in each window by its square root, and when the recent ones take much longer
-//! it shrinks in proportion. Nobody has to guess the number, and it follows when the
-//! service is scaled: from 20 to 500 within four seconds.
+//! Beyond some level of concurrency, additional calls only queue inside a service: latency rises
+//! and throughput does not. The limiter searches for that level by comparing short-term with
+//! long-term latency. While the two are similar, the limit grows by its square root in each window.
+//! When short-term latency is much higher, the limit shrinks in proportion. The limit needs no
+//! tuning and follows a service that is scaled: it grows from 20 to 500 within 4 seconds.
 //!
-//! The long run is an average over ten minutes and not a minimum: a minimum has to be
-//! measured anew now and then with hardly any calls, which sheds load from a service that is well.
+//! Long-term latency is a 10-minute average instead of a minimum. A minimum would have to be
+//! measured again periodically at very low concurrency, which sheds load from a healthy service.
 //!
-//! Not every call may use the whole limit: see [`Priority`]. When it gets tight, what can wait is
-//! refused before what cannot.
+//! Low-priority calls may use only part of the limit, so they are shed first: see [`Priority`].
 
 mod layer;
 
@@ -24,21 +22,22 @@ use std::time::{Duration, Instant};
 
 pub use layer::{Adaptive, AdaptiveError, AdaptiveHandle, AdaptiveLayer, Ticket};
 
-/// Bounds and patience.
+/// Settings of an [`AdaptiveLimit`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Config {
-    /// Calls at once to begin with.
+    /// Initial limit.
     pub initial: u32,
-    /// Never fewer. Enough that a service which slowed down for another reason still gets work.
+    /// Minimum limit. It ensures that a service which is slow for reasons other than load still
+    /// receives calls.
     pub min: u32,
-    /// Never more.
+    /// Maximum limit.
     pub max: u32,
-    /// Calls may take this much longer than in the long run before the limit shrinks: 1.5 is half
-    /// as long again.
+    /// Ratio of short-term to long-term latency above which the limit shrinks. 1.5 tolerates a 50%
+    /// increase.
     pub tolerance: f64,
-    /// How long calls are watched before the limit moves.
+    /// Length of a sampling window. The limit changes once per window.
     pub window: Duration,
-    /// But not with fewer calls than this.
+    /// Minimum number of samples in a window. The window is extended until it has that many.
     pub min_samples: u32,
 }
 
@@ -55,19 +54,19 @@ impl Default for Config {
     }
 }
 
-/// What is refused first when there is too much: RFC 9218's urgency, in three classes.
+/// Load-shedding priority: the urgency of RFC 9218 in three classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// Nobody waits for it: `u=5` to `u=7`.
+    /// `u=5` to `u=7`. These calls are shed first.
     Background,
     #[default]
     Normal,
-    /// Others depend on it: `u=0` and `u=1`.
+    /// `u=0` and `u=1`. These calls are shed last.
     Critical,
 }
 
 impl Priority {
-    /// By the urgency of the header `Priority`: 0 is the most urgent, 7 the least.
+    /// Maps the urgency of a `Priority` header, from 0 (most urgent) to 7.
     #[must_use]
     pub const fn from_urgency(urgency: u8) -> Self {
         match urgency {
@@ -77,7 +76,7 @@ impl Priority {
         }
     }
 
-    /// How much of a limit its calls may fill, in per mille.
+    /// Returns the share of the limit that calls of this priority may use, in per mille.
     #[must_use]
     pub const fn share_permille(self) -> u32 {
         match self {
@@ -88,7 +87,7 @@ impl Priority {
     }
 }
 
-/// The service has as much work as it can do.
+/// Error for a call that exceeds the adaptive limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the adaptive concurrency limit is reached with {in_flight} requests in flight; retry shortly"
@@ -97,47 +96,47 @@ pub struct Busy {
     pub in_flight: u32,
 }
 
-/// The limit of one service. A call takes no lock; one call in each window moves the limit.
+/// The adaptive limit of one service. Calls are lock-free, except for the one that closes a window.
 #[derive(Debug)]
 pub struct AdaptiveLimit {
     config: Config,
     start: Instant,
     limit: AtomicU32,
     in_flight: AtomicU32,
-    /// Microseconds that calls of this window took, 40 bits, and how many they were, 24 bits.
+    /// Samples of the current window: total latency in microseconds (40 bits) and count (24 bits).
     samples: AtomicU64,
-    /// The most that were in flight in this window.
+    /// Peak concurrency in the current window.
     peak: AtomicU32,
-    /// When the window ends, in microseconds since the start.
+    /// End of the current window, in microseconds since `start`.
     window_end: AtomicU64,
-    trend: Mutex<Trend>,
+    gradient: Mutex<Gradient>,
 }
 
-/// What moves from window to window.
+/// The Gradient2 state, which is updated once per window.
 #[derive(Debug)]
-struct Trend {
+struct Gradient {
     limit: f64,
-    /// How long calls take in the long run, in microseconds.
-    long: f64,
+    /// Long-term average latency, in microseconds.
+    long_latency: f64,
     windows: u32,
 }
 
 const COUNT_BITS: u32 = 24;
 const COUNT_MASK: u64 = (1 << COUNT_BITS) - 1;
-/// Windows that the long run remembers while calls become slower.
+/// Number of windows in the long-term average while latency is rising.
 const LONG_WINDOWS: u32 = 6_000;
-/// Windows that say how long calls take to begin with, and later that they have become faster.
-const FIRST_WINDOWS: u32 = 10;
-/// Calls that may wait in the service: with none it would idle between two.
-const QUEUE: f64 = 4.0;
-/// How much of a step down is made at once: one slow window may be chance.
+/// Number of windows in the long-term average during warm-up and while latency is falling.
+const SHORT_WINDOWS: u32 = 10;
+/// Number of calls that may queue inside the service, so that it does not idle between calls.
+const QUEUE_SIZE: f64 = 4.0;
+/// Fraction of a decrease that is applied per window, since one slow window may be noise.
 const SMOOTHING: f64 = 0.2;
 
 impl AdaptiveLimit {
     #[must_use]
     pub fn new(config: Config, start: Instant) -> Self {
         let limit = config.initial.clamp(config.min, config.max.max(config.min));
-        let trend = Trend { limit: f64::from(limit), long: 0.0, windows: 0 };
+        let gradient = Gradient { limit: f64::from(limit), long_latency: 0.0, windows: 0 };
         Self {
             config,
             start,
@@ -146,24 +145,24 @@ impl AdaptiveLimit {
             samples: AtomicU64::new(0),
             peak: AtomicU32::new(0),
             window_end: AtomicU64::new(micros(config.window)),
-            trend: Mutex::new(trend),
+            gradient: Mutex::new(gradient),
         }
     }
 
-    /// Begins a call. Every one that begins has to end: [`AdaptiveLimit::finish`].
+    /// Admits a call. The caller must end each admitted call with [`AdaptiveLimit::finish`].
     ///
     /// # Errors
     ///
-    /// When there are as many as make sense.
+    /// Returns [`Busy`] if the limit for `priority` is reached.
     pub fn try_begin(&self, priority: Priority) -> Result<(), Busy> {
         let limit = u64::from(self.limit.load(Acquire)) * u64::from(priority.share_permille());
-        // Whatever the share, a service without work gets some.
+        // An idle service admits at least one call of any priority.
         let limit = (limit / 1000).max(1) as u32;
-        let one_more = |in_flight| (in_flight < limit).then_some(in_flight + 1);
-        match self.in_flight.fetch_update(AcqRel, Acquire, one_more) {
-            Ok(before) => {
-                if self.peak.load(Relaxed) <= before {
-                    self.peak.fetch_max(before + 1, Relaxed);
+        let increment = |in_flight| (in_flight < limit).then_some(in_flight + 1);
+        match self.in_flight.fetch_update(AcqRel, Acquire, increment) {
+            Ok(previous) => {
+                if self.peak.load(Relaxed) <= previous {
+                    self.peak.fetch_max(previous + 1, Relaxed);
                 }
                 Ok(())
             }
@@ -171,32 +170,32 @@ impl AdaptiveLimit {
         }
     }
 
-    /// Ends a call. `took`: how long it took, if that says something about the service; a call that
-    /// ran into its timeout took that long, one whose caller left says nothing.
-    pub fn finish(&self, took: Option<Duration>, now: Instant) {
+    /// Ends a call. `latency` is its duration, even if it timed out, or `None` if the client
+    /// cancelled it.
+    pub fn finish(&self, latency: Option<Duration>, now: Instant) {
         self.in_flight.fetch_sub(1, AcqRel);
-        let Some(took) = took else { return };
-        // A sum of an hour's length fits; a window is over long before.
-        let sample = micros(took.min(Duration::from_secs(60))) << COUNT_BITS | 1;
+        let Some(latency) = latency else { return };
+        // The cap keeps the sum within 40 bits, which hold far more than one window's worth.
+        let sample = micros(latency.min(Duration::from_secs(60))) << COUNT_BITS | 1;
         let samples = self.samples.fetch_add(sample, AcqRel) + sample;
         let now = micros(now.saturating_duration_since(self.start));
         let window_end = self.window_end.load(Acquire);
-        if window_end <= now && u64::from(self.config.min_samples) <= samples & COUNT_MASK {
+        if now >= window_end && samples & COUNT_MASK >= u64::from(self.config.min_samples) {
             let next = now + micros(self.config.window);
-            // Of those that see the window end, one closes it.
+            // Only one of the threads that observe the end of the window closes it.
             if self.window_end.compare_exchange(window_end, next, AcqRel, Acquire).is_ok() {
                 self.close_window();
             }
         }
     }
 
-    /// Calls at once that are allowed now.
+    /// Returns the current limit.
     #[must_use]
     pub fn limit(&self) -> u32 {
         self.limit.load(Acquire)
     }
 
-    /// Calls that are being worked on.
+    /// Returns the number of calls in flight.
     #[must_use]
     pub fn in_flight(&self) -> u32 {
         self.in_flight.load(Acquire)
@@ -209,32 +208,33 @@ impl AdaptiveLimit {
         if count == 0 {
             return;
         }
-        let mut trend = self.trend.lock().expect("the mutex is not poisoned");
-        trend.close(&self.config, sum as f64 / count as f64, f64::from(peak));
-        self.limit.store(trend.limit as u32, Release);
+        let mut gradient = self.gradient.lock().expect("the mutex is not poisoned");
+        gradient.update(&self.config, sum as f64 / count as f64, f64::from(peak));
+        self.limit.store(gradient.limit as u32, Release);
     }
 }
 
-impl Trend {
-    /// `short`: how long calls took in this window, in microseconds.
-    fn close(&mut self, config: &Config, short: f64, peak: f64) {
-        let short = short.max(1.0);
+impl Gradient {
+    /// Computes the next limit. `short_latency` is the average latency of the window, in
+    /// microseconds.
+    fn update(&mut self, config: &Config, short_latency: f64, peak: f64) {
+        let short_latency = short_latency.max(1.0);
         self.windows = self.windows.saturating_add(1);
-        // After an overload the long run is far too long: it is corrected faster than it grew.
-        let is_slower = self.windows > FIRST_WINDOWS && self.long < short;
-        let windows = if is_slower { LONG_WINDOWS } else { self.windows.min(FIRST_WINDOWS) };
-        self.long += (short - self.long) / f64::from(windows);
-        // With half of it unused, how long calls take says nothing about the limit.
+        // An overload inflates the long-term average, so the average falls faster than it rises.
+        let is_slower = self.windows > SHORT_WINDOWS && self.long_latency < short_latency;
+        let windows = if is_slower { LONG_WINDOWS } else { self.windows.min(SHORT_WINDOWS) };
+        self.long_latency += (short_latency - self.long_latency) / f64::from(windows);
+        // While less than half of the limit is in use, latency is no evidence for changing it.
         if peak < self.limit / 2.0 {
             return;
         }
-        let gradient = (config.tolerance * self.long / short).clamp(0.5, 1.0);
-        let more = if gradient < 1.0 { QUEUE } else { self.limit.sqrt() };
-        let next = gradient * self.limit + more;
-        let share = if next < self.limit { SMOOTHING } else { 1.0 };
+        let gradient = (config.tolerance * self.long_latency / short_latency).clamp(0.5, 1.0);
+        let headroom = if gradient < 1.0 { QUEUE_SIZE } else { self.limit.sqrt() };
+        let next = gradient * self.limit + headroom;
+        let weight = if next < self.limit { SMOOTHING } else { 1.0 };
         let (min, max) =
             (f64::from(config.min.max(1)), f64::from(config.max.max(config.min).max(1)));
-        self.limit = (self.limit + (next - self.limit) * share).clamp(min, max);
+        self.limit = (self.limit + (next - self.limit) * weight).clamp(min, max);
     }
 }
 

@@ -1,14 +1,16 @@
+//! Tests of the adaptive limit against a simulated service.
+
 use std::collections::BinaryHeap;
 
 use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// A service that works on `workers` calls at once, each for `work`; further ones wait in it. Keeps as
-/// many calls in flight as the limit allows, for `seconds`.
+/// Keeps as many calls in flight as the limit allows, for `seconds`. The simulated service has
+/// `workers` workers that each need `work` per call; further calls queue.
 fn saturate(limit: &AdaptiveLimit, now: &mut Instant, workers: u64, work: Duration, seconds: u64) {
     let end = *now + Duration::from_secs(seconds);
-    // Ends of calls, soonest first, and when each began.
+    // End and start time of each call in flight, earliest end first.
     let mut calls = BinaryHeap::new();
     let mut free_at: BinaryHeap<_> = (0..workers).map(|_| std::cmp::Reverse(*now)).collect();
     while *now < end {
@@ -18,9 +20,9 @@ fn saturate(limit: &AdaptiveLimit, now: &mut Instant, workers: u64, work: Durati
             free_at.push(std::cmp::Reverse(done));
             calls.push(std::cmp::Reverse((done, *now)));
         }
-        let std::cmp::Reverse((done, began)) = calls.pop().unwrap();
+        let std::cmp::Reverse((done, start)) = calls.pop().unwrap();
         *now = done;
-        limit.finish(Some(done - began), done);
+        limit.finish(Some(done - start), done);
     }
     for std::cmp::Reverse((done, _)) in calls {
         *now = done;
@@ -29,23 +31,23 @@ fn saturate(limit: &AdaptiveLimit, now: &mut Instant, workers: u64, work: Durati
 }
 
 #[test]
-fn it_finds_what_a_service_can_do_and_follows_it() {
+fn limit_converges_and_follows_capacity_changes() {
     let mut now = sim::start();
     let limit = AdaptiveLimit::new(Config::default(), now);
     saturate(&limit, &mut now, 100, 100 * MS, 300);
-    let found = limit.limit();
-    assert!((100..=250).contains(&found), "{found} for 100 workers");
-    // It loses most of its workers.
+    let initial = limit.limit();
+    assert!((100..=250).contains(&initial), "{initial} for 100 workers");
+    // The service loses most of its workers.
     saturate(&limit, &mut now, 30, 100 * MS, 60);
-    let fewer = limit.limit();
-    assert!((30..=found / 2).contains(&fewer), "{fewer} for 30 workers");
+    let reduced = limit.limit();
+    assert!((30..=initial / 2).contains(&reduced), "{reduced} for 30 workers");
     saturate(&limit, &mut now, 200, 100 * MS, 300);
-    let more = limit.limit();
-    assert!((200..=500).contains(&more), "{more} for 200 workers");
+    let increased = limit.limit();
+    assert!((200..=500).contains(&increased), "{increased} for 200 workers");
 }
 
 #[test]
-fn a_service_that_can_do_much_gets_it_within_seconds() {
+fn limit_grows_to_500_within_4_seconds() {
     let mut now = sim::start();
     let limit = AdaptiveLimit::new(Config::default(), now);
     saturate(&limit, &mut now, 600, 20 * MS, 4);
@@ -53,7 +55,7 @@ fn a_service_that_can_do_much_gets_it_within_seconds() {
 }
 
 #[test]
-fn a_service_that_is_hardly_used_keeps_its_limit() {
+fn underused_limit_stays_unchanged() {
     let mut now = sim::start();
     let limit = AdaptiveLimit::new(Config { initial: 100, ..Config::default() }, now);
     for call in 0..100_000_u32 {
@@ -65,7 +67,7 @@ fn a_service_that_is_hardly_used_keeps_its_limit() {
 }
 
 #[test]
-fn what_can_wait_is_refused_first() {
+fn low_priority_calls_are_shed_first() {
     let limit = AdaptiveLimit::new(Config { initial: 100, ..Config::default() }, sim::start());
     let fill = |priority| (0..).take_while(|_| limit.try_begin(priority).is_ok()).count();
     assert_eq!(fill(Priority::Background), 70);
@@ -79,7 +81,7 @@ fn what_can_wait_is_refused_first() {
 }
 
 #[test]
-fn many_threads_never_exceed_it_and_all_calls_end() {
+fn concurrent_calls_never_exceed_limit() {
     let now = sim::start();
     let limit = AdaptiveLimit::new(Config { initial: 20, max: 20, ..Config::default() }, now);
     std::thread::scope(|scope| {

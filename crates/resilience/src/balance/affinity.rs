@@ -1,18 +1,19 @@
-//! The same endpoint for the same key, as far as it can take it.
+//! Consistent hashing with bounded loads.
 //!
-//! Rendezvous hashing (Thaler, Ravishankar, 1998): every endpoint gets a number that depends on it and
-//! on the key, and the highest wins. All who know the same endpoints choose the same one, nothing has to
-//! be stored, and when one leaves only its own keys move. The numbers are stretched by weight.
+//! This is weighted rendezvous hashing (Thaler and Ravishankar, 1998): each endpoint gets a score
+//! that depends on the endpoint and the key, and the highest score wins. All clients with the same
+//! endpoint set make the same choice without storing anything, and removing an endpoint moves only
+//! its own keys.
 //!
-//! A popular key would drown its endpoint. So none gets more than a quarter above its share of the calls
-//! in flight ("consistent hashing with bounded loads", Mirrokni, Thorup, Zadimoghaddam, 2016): beyond it
-//! the key's next endpoint takes the call.
+//! A hot key would overload its endpoint, so no endpoint gets more than 25% above its share of the
+//! calls in flight ("Consistent Hashing with Bounded Loads", Mirrokni, Thorup and Zadimoghaddam,
+//! 2016). Further calls overflow to the endpoint with the next-highest score.
 
 use std::hash::{Hash, Hasher as _};
 
 use xxhash_rust::xxh3::Xxh3;
 
-/// The number by which callers and endpoints know `value`: the same in every process.
+/// Hashes a key or an endpoint name. The result is the same in every process.
 #[must_use]
 pub fn hash_of(value: &(impl Hash + ?Sized)) -> u64 {
     let mut hasher = Xxh3::new();
@@ -20,44 +21,46 @@ pub fn hash_of(value: &(impl Hash + ?Sized)) -> u64 {
     hasher.finish()
 }
 
-/// An endpoint in the eyes of a key.
+/// The inputs to an endpoint's score and load bound.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate {
-    /// A hash of what names the endpoint, equal for everybody.
+    /// Hash of the endpoint's name, which is the same for all clients.
     pub(super) seed: u64,
     pub(super) weight: u32,
     pub(super) pending: u32,
 }
 
-/// How much more than its share an endpoint may have in flight.
-const BOUND: f64 = 1.25;
+/// Maximum ratio of an endpoint's calls in flight to its fair share.
+const MAX_LOAD_FACTOR: f64 = 1.25;
 
-/// Who of `candidates` takes a key's next call.
+/// Returns the candidate that receives the next call for `key`.
 pub(super) fn pick<T>(
     key: u64,
     candidates: impl Iterator<Item = (T, Candidate)> + Clone,
 ) -> Option<T> {
-    let (pending, weight) = candidates.clone().fold((1.0, 0.0), |(pending, weight), (_, one)| {
-        (pending + f64::from(one.pending), weight + f64::from(one.weight))
-    });
-    let fits = |one: &Candidate| {
-        f64::from(one.pending) < (BOUND * pending * f64::from(one.weight) / weight).ceil()
+    let (pending, weight) =
+        candidates.clone().fold((1.0, 0.0), |(pending, weight), (_, endpoint)| {
+            (pending + f64::from(endpoint.pending), weight + f64::from(endpoint.weight))
+        });
+    let has_capacity = |endpoint: &Candidate| {
+        f64::from(endpoint.pending)
+            < (MAX_LOAD_FACTOR * pending * f64::from(endpoint.weight) / weight).ceil()
     };
-    let scored = |(who, one): (T, Candidate)| (score(key, one), fits(&one), who);
-    // The highest of those with room. Somebody always has less than the average.
-    let best = candidates
-        .map(scored)
-        .max_by(|one, other| one.1.cmp(&other.1).then(one.0.total_cmp(&other.0)));
-    best.map(|(.., who)| who)
+    let scored =
+        |(id, candidate): (T, Candidate)| (score(key, candidate), has_capacity(&candidate), id);
+    // Pick the highest score among the candidates with capacity. There always is one, because some
+    // candidate is below the average load.
+    let best = candidates.map(scored).max_by(|a, b| a.1.cmp(&b.1).then(a.0.total_cmp(&b.0)));
+    best.map(|(.., id)| id)
 }
 
 fn score(key: u64, candidate: Candidate) -> f64 {
-    // Above 0 and below 1, so that the logarithm is negative and finite.
-    let draw = (crate::unit(mix(key ^ candidate.seed)) + f64::EPSILON).min(1.0 - f64::EPSILON);
-    -f64::from(candidate.weight) / draw.ln()
+    // Strictly between 0 and 1, so that the logarithm is negative and finite.
+    let uniform = (crate::unit(mix(key ^ candidate.seed)) + f64::EPSILON).min(1.0 - f64::EPSILON);
+    -f64::from(candidate.weight) / uniform.ln()
 }
 
-/// Spreads every bit over all (the finalizer of SplitMix64).
+/// Mixes the bits of a word (the SplitMix64 finalizer).
 pub(super) const fn mix(bits: u64) -> u64 {
     let bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -90,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_spread_by_weight() {
+    fn keys_are_distributed_by_weight() {
         let equal = shares(&endpoints(&[1; 4]));
         assert!(equal.iter().all(|share| (2_300..2_700).contains(share)), "{equal:?}");
         let heavy = shares(&endpoints(&[1, 3]));
@@ -98,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn when_one_leaves_only_its_keys_move() {
+    fn removing_endpoint_moves_only_its_keys() {
         let (five, four) = (endpoints(&[1; 5]), endpoints(&[1; 4]));
         for key in (0..1_000).map(mix) {
             let before = pick(key, all(&five)).unwrap();
@@ -108,14 +111,14 @@ mod tests {
     }
 
     #[test]
-    fn a_popular_key_overflows_to_others() {
+    fn hot_key_overflows_to_other_endpoints() {
         let mut endpoints = endpoints(&[1; 4]);
         for _ in 0..100 {
             let picked = pick(7, all(&endpoints)).unwrap();
             endpoints[picked].pending += 1;
         }
-        let most = endpoints.iter().map(|one| one.pending).max().unwrap();
-        assert!((26..=33).contains(&most), "{endpoints:?}");
+        let max_pending = endpoints.iter().map(|endpoint| endpoint.pending).max().unwrap();
+        assert!((26..=33).contains(&max_pending), "{endpoints:?}");
         assert_eq!(pick(7, all(&[])), None);
     }
 }

@@ -1,4 +1,4 @@
-//! One endpoint of a set, what is known about it, and the right to call it.
+//! An endpoint with its load, breaker and health, and the guard for one call to it.
 
 use std::hash::Hash;
 use std::sync::atomic::{
@@ -9,21 +9,23 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::affinity::hash_of;
-use super::outlier::Record;
+use super::outlier::OutlierStats;
 use super::{InFlight, Load, Sample};
 use crate::breaker::{BreakerHandle, Guard, Outcome, State};
 use crate::{Clock, SystemClock};
 
-/// What a set is told about an endpoint.
+/// The description of an endpoint that is passed to
+/// [`EndpointSet::replace`](super::EndpointSet::replace).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member<K> {
     pub key: K,
-    /// How many calls it gets next to the others. Zero counts as one.
+    /// Relative weight. 0 is treated as 1.
     pub weight: u32,
-    /// Whether it is where the caller is: those are preferred while enough of them are well.
+    /// True if the endpoint is in the client's zone. Local endpoints are preferred while enough of
+    /// them are healthy.
     pub is_near: bool,
-    /// What [`Strategy::Affinity`](super::Strategy::Affinity) knows it by: equal for all callers, and
-    /// for as long as it is the same endpoint.
+    /// Identity for [`Strategy::Affinity`](super::Strategy::Affinity). It must be the same for all
+    /// clients and stable for the lifetime of the endpoint.
     pub seed: u64,
 }
 
@@ -34,95 +36,96 @@ impl<K: Hash> From<K> for Member<K> {
     }
 }
 
-/// One address of a service, with what is known about it. `K` names it, `V` is what the caller
-/// needs to call it (a URL, a connection pool).
+/// One address of a service, with its load and health. `K` identifies it, and `V` is the data
+/// needed to call it, such as a URL or a connection pool.
 #[derive(Debug)]
 pub struct Endpoint<K, V, C = SystemClock> {
     pub key: K,
     pub value: V,
     pub(super) load: Arc<Load>,
     pub(super) breaker: BreakerHandle<C>,
-    pub(super) record: Record,
-    pub(super) unwell: AtomicBool,
+    pub(super) record: OutlierStats,
+    pub(super) unhealthy: AtomicBool,
 }
 
 impl<K, V, C: Clock> Endpoint<K, V, C> {
-    /// Its breaker's state, for display.
+    /// Returns the state of the endpoint's breaker.
     #[must_use]
     pub fn state(&self) -> State {
         self.breaker.state()
     }
 
-    /// How long its breaker still rejects calls, for display; `None` when it does not.
+    /// Returns the time for which the breaker will reject calls, or `None` if it admits them.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         self.breaker.retry_after()
     }
 
-    /// What somebody found out who asked it how it is. An unwell one gets no calls as long as half of its
-    /// set is well.
-    pub fn set_well(&self, is_well: bool) {
-        self.unwell.store(!is_well, Release);
+    /// Records the result of an active health check. An unhealthy endpoint receives no calls as
+    /// long as at least half of its set is healthy.
+    pub fn set_healthy(&self, is_healthy: bool) {
+        self.unhealthy.store(!is_healthy, Release);
     }
 
-    /// What [`Endpoint::set_well`] said last.
+    /// Returns the result of the last health check, initially true.
     #[must_use]
-    pub fn is_well(&self) -> bool {
-        !self.unwell.load(Acquire)
+    pub fn is_healthy(&self) -> bool {
+        !self.unhealthy.load(Acquire)
     }
 
-    /// Calls in flight, for display.
+    /// Returns the number of calls in flight.
     #[must_use]
     pub fn pending(&self) -> u32 {
         self.load.pending()
     }
 
-    /// The estimate of its latency, for display.
+    /// Returns the latency estimate.
     #[must_use]
     pub fn latency(&self, now: Instant) -> Duration {
         self.load.latency(now)
     }
 }
 
-/// The endpoints that one request has tried. Shared by its attempts.
+/// The endpoints that one request has tried. All its attempts share this value.
 #[derive(Debug, Default)]
-pub struct Tried(Mutex<Places>);
+pub struct Tried(Mutex<TriedEndpoints>);
 
 impl Tried {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Places> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, TriedEndpoints> {
         self.0.lock().expect("the mutex is not poisoned")
     }
 }
 
-/// The last so many. More attempts are rare, and then the first may have its turn again.
-const PLACES: usize = 8;
+/// Number of attempts that are remembered. More are rare, and then the oldest endpoint counts as
+/// untried again.
+const TRIED_MAX: usize = 8;
 
-/// Where endpoints are in memory: nothing has to be kept alive or compared for the one attempt that is
-/// enough. One that has left and given its place to another makes that look as if it had been tried,
-/// which matters only while there are more.
+/// A ring of the memory addresses of the tried endpoints. Using addresses avoids reference counting
+/// and key comparisons in the common case of one attempt. A new endpoint that reuses the address of
+/// a removed one wrongly counts as tried, which only makes the others preferred.
 #[derive(Debug, Default)]
-pub(super) struct Places {
-    last: [usize; PLACES],
+pub(super) struct TriedEndpoints {
+    addresses: [usize; TRIED_MAX],
     count: usize,
     /// Bit `i` is set once a failure of the endpoint in `last[i]` has been counted.
     counted: u8,
 }
 
-impl Places {
-    pub(super) fn has<K, V, C>(&self, endpoint: &Arc<Endpoint<K, V, C>>) -> bool {
-        self.last[..self.count.min(PLACES)].contains(&Arc::as_ptr(endpoint).addr())
+impl TriedEndpoints {
+    pub(super) fn contains<K, V, C>(&self, endpoint: &Arc<Endpoint<K, V, C>>) -> bool {
+        self.addresses[..self.count.min(TRIED_MAX)].contains(&Arc::as_ptr(endpoint).addr())
     }
 
     pub(super) fn push<K, V, C>(&mut self, endpoint: &Arc<Endpoint<K, V, C>>) {
-        self.last[self.count % PLACES] = Arc::as_ptr(endpoint).addr();
-        self.counted &= !(1 << (self.count % PLACES));
+        self.addresses[self.count % TRIED_MAX] = Arc::as_ptr(endpoint).addr();
+        self.counted &= !(1 << (self.count % TRIED_MAX));
         self.count += 1;
     }
 
     /// Marks an endpoint as failed. Returns false if it was already marked.
     fn mark_failed<K, V, C>(&mut self, endpoint: &Arc<Endpoint<K, V, C>>) -> bool {
         let address = Arc::as_ptr(endpoint).addr();
-        let slots = (0..PLACES).filter(|slot| self.last[*slot] == address);
+        let slots = (0..TRIED_MAX).filter(|slot| self.addresses[*slot] == address);
         let mask = slots.fold(0_u8, |mask, slot| mask | 1 << slot);
         let is_first = self.counted & mask == 0;
         self.counted |= mask;
@@ -130,32 +133,33 @@ impl Places {
     }
 }
 
-/// How a call to a picked endpoint ended.
+/// The result of a call to a picked endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// It answered, with whatever status that is the caller's concern.
+    /// The endpoint responded normally, including with a client error.
     Answered,
-    /// It answered after a wait that was asked for, as in a long poll: how long that took says
-    /// nothing about it.
+    /// The endpoint responded after an intentional wait, such as a long poll. The latency is not
+    /// recorded.
     Waited,
-    /// It answered that it does not take this call, as with 429: it is well, but what is refused at once
-    /// does not make it fast.
+    /// The endpoint rejected this call, for example with 429. It counts as healthy, but the quick
+    /// rejection does not count as a fast response.
     Refused,
-    /// It answered with an error of its own, as with 500. Its breaker stays closed, for it may serve other
-    /// calls; if it does this more often than the others, it is left out.
+    /// The endpoint responded with a server error such as 500. Its breaker stays closed, because it
+    /// may serve other calls, but outlier detection ejects it if it fails more often than its
+    /// peers.
     Erred,
-    /// It did not answer, or said that it cannot serve.
+    /// The endpoint did not respond, or reported that it is unavailable.
     Failed { retry_after: Option<Duration> },
 }
 
-/// An endpoint with the right to call it once. Dropped without a report, the call counts as
-/// cancelled: no failure, no measurement.
+/// An endpoint with permission for one call. If it is dropped without a report, the call counts as
+/// cancelled: no failure and no latency are recorded.
 #[derive(Debug)]
 pub struct Picked<K, V, C: Clock = SystemClock> {
     pub endpoint: Arc<Endpoint<K, V, C>>,
     in_flight: InFlight,
     permit: Option<Guard<C>>,
-    began: Instant,
+    started_at: Instant,
     clock: C,
 }
 
@@ -166,16 +170,21 @@ impl<K, V, C: Clock> Picked<K, V, C> {
         clock: &C,
     ) -> Self {
         let in_flight = endpoint.load.begin();
-        let (endpoint, began) = (Arc::clone(endpoint), clock.now());
-        Self { endpoint, in_flight, permit, began, clock: clock.clone() }
+        Self {
+            endpoint: Arc::clone(endpoint),
+            in_flight,
+            permit,
+            started_at: clock.now(),
+            clock: clock.clone(),
+        }
     }
 
-    /// Ends the call: at the head of its answer, or when it failed.
+    /// Ends the call. Call it when the response headers arrive or the call fails.
     pub fn report(self, report: Report) {
         let now = self.clock.now();
         let (sample, outcome) = match report {
             Report::Answered => {
-                (Sample::Answered(now.saturating_duration_since(self.began)), Outcome::Success)
+                (Sample::Answered(now.saturating_duration_since(self.started_at)), Outcome::Success)
             }
             Report::Waited => (Sample::Cancelled, Outcome::Waited),
             Report::Refused | Report::Erred => (Sample::Refused, Outcome::Waited),
@@ -209,7 +218,7 @@ impl<K, V, C: Clock> Picked<K, V, C> {
     /// elapsed time is a lower bound of the endpoint's latency, so it may raise the estimate.
     pub fn abandon(self) {
         let now = self.clock.now();
-        let elapsed = now.saturating_duration_since(self.began);
+        let elapsed = now.saturating_duration_since(self.started_at);
         if elapsed > self.endpoint.latency(now) {
             self.in_flight.finish(Sample::Answered(elapsed), now);
         }

@@ -1,16 +1,18 @@
-//! Which endpoint takes the next attempt.
+//! Load balancing: picks the endpoint for each attempt.
 //!
-//! - [`Strategy::LeastLatency`] draws two and takes the one whose [`Load`] costs less: nearly as good as
-//!   looking at all, and callers that look at the same moment do not all run to the same endpoint.
-//! - [`Strategy::RoundRobin`] goes through them in turn, heavy ones more often.
-//! - [`Strategy::Affinity`] sends the same key to the same endpoint.
+//! - [`Strategy::LeastLatency`] uses the power of two choices: it samples two endpoints and picks
+//!   the one with the lower [`Load`]. That is nearly as good as comparing all of them, and
+//!   concurrent clients do not herd to one endpoint.
+//! - [`Strategy::RoundRobin`] is a weighted round robin.
+//! - [`Strategy::Affinity`] is consistent hashing: the same key goes to the same endpoint.
 //!
-//! All of them leave out, as long as others are left: endpoints that were tried already, those whose
-//! breaker rejects, those that do worse than the rest (`outlier.rs`) or are unwell, and those that are far
-//! away while enough are near.
+//! No strategy picks an endpoint whose circuit breaker is open. As long as there is an alternative,
+//! each also skips endpoints that the request has already tried, outliers, unhealthy endpoints, and
+//! endpoints in other zones.
 //!
-//! Where fewer than half are well, nobody is left out but by its breaker: a check may be wrong, and the few
-//! would break down under the load of all.
+//! If fewer than half of the endpoints are healthy, health checks and outlier detection are ignored
+//! (Envoy's panic mode): the checks may be wrong, and the remaining endpoints would collapse under
+//! the full load.
 
 mod affinity;
 mod endpoint;
@@ -25,15 +27,16 @@ pub use outlier::Config as OutlierConfig;
 pub use peak_ewma::{InFlight, Load, LoadConfig, Sample};
 pub use set::{Config, EndpointSet, Endpoints, PickError, Strategy};
 
-/// The cheaper of two that are drawn from the eligible ones among `count`.
+/// Samples two eligible indices below `count` and returns the one with the lower cost (power of two
+/// choices).
 pub fn least_latency(
     count: usize,
     eligible: impl Fn(usize) -> bool,
     cost: impl Fn(usize) -> f64,
     random: u64,
 ) -> Option<usize> {
-    // Mostly all are eligible, and the first two that are drawn will do.
-    let (one, other) = draw_two(random, count)?;
+    // Fast path: usually all endpoints are eligible, so the first two samples can be used.
+    let (one, other) = sample_two(random, count)?;
     if one == other {
         return eligible(one).then_some(one);
     }
@@ -41,27 +44,27 @@ pub fn least_latency(
         (one, other)
     } else {
         let usable = (0..count).filter(|index| eligible(*index)).count();
-        let (one, other) = draw_two(random, usable)?;
+        let (one, other) = sample_two(random, usable)?;
         let nth = |n| (0..count).filter(|index| eligible(*index)).nth(n);
-        // What was eligible a moment ago may not be now: then the first will do.
+        // Eligibility may have changed since the count, so fall back to the first eligible index.
         let first = nth(one).or_else(|| nth(0))?;
         (first, nth(other).unwrap_or(first))
     };
     Some(if cost(second) < cost(first) { second } else { first })
 }
 
-/// Two different numbers below `count`, or the same one twice if there is no other.
-fn draw_two(random: u64, count: usize) -> Option<(usize, usize)> {
+/// Returns two distinct random indices below `count`, or the same index twice if `count` is 1.
+fn sample_two(random: u64, count: usize) -> Option<(usize, usize)> {
     if count == 0 {
         return None;
     }
-    // Two independent halves of the bits; the second draw leaves the first one's place out.
+    // Each sample uses its own half of the bits. The second sample skips the first index.
     let first = scale(random >> 32, count);
     if count == 1 {
         return Some((first, first));
     }
     let second = scale(random & u64::from(u32::MAX), count - 1);
-    Some((first, second + usize::from(first <= second)))
+    Some((first, second + usize::from(second >= first)))
 }
 
 /// Maps 32 random bits onto `0..count`.
@@ -74,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_ruled_out_is_never_picked() {
+    fn least_latency_never_picks_ineligible_endpoint() {
         for random in 0..100 {
             let bits = 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(random);
             assert_eq!(least_latency(3, |index| index == 2, |_| 1.0, bits), Some(2));
@@ -84,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_two_draws_differ_and_the_cheaper_one_wins() {
+    fn least_latency_picks_cheaper_of_two_endpoints() {
         let costs = [5.0, 1.0];
         for random in (0..1000).map(|n: u64| n.wrapping_mul(0x9e37_79b9_7f4a_7c15)) {
             let picked = least_latency(2, |_| true, |index| costs[index], random);
@@ -93,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dearest_of_many_is_never_picked_and_the_others_all_are() {
+    fn least_latency_spreads_load_and_avoids_most_expensive_endpoint() {
         let mut picked = [0_u32; 4];
         for random in (0..4000).map(|n: u64| n.wrapping_mul(0x9e37_79b9_7f4a_7c15)) {
             let cost = |index| if index == 3 { 9.0 } else { 1.0 };

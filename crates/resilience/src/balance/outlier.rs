@@ -1,13 +1,13 @@
-//! Leaves out, for a while, endpoints that do worse than the others of their set.
+//! Outlier detection: temporarily ejects endpoints that fail more often than their peers.
 //!
-//! A breaker looks at one endpoint and trips when it hardly works. One that fails a tenth of its calls
-//! while its peers fail none never trips a breaker, and still it hurts: here all of them are compared,
-//! by the rules of gRFC A50, whose numbers are Envoy's. Every ten seconds those are left out whose
-//! success rate is far below the mean, and those that fail nearly always while others do not. The first
-//! time for half a minute, and longer if it happens again.
+//! A circuit breaker sees one endpoint and opens only when most calls fail. An endpoint that fails
+//! 10% of its calls while its peers fail none never opens it. This module compares the endpoints by
+//! the rules of gRFC A50, with Envoy's defaults. Every 10 seconds it ejects endpoints whose success
+//! rate is far below the mean, and endpoints that fail almost always while others do not. The first
+//! ejection lasts 30 seconds, and repeated ones last longer.
 //!
-//! At most half of a set is left out. If more than half of it is unwell, the fault is elsewhere, and
-//! calls to all of them are better than all calls to a few.
+//! At most half of a set is ejected. If more are failing, the fault probably lies elsewhere, and
+//! spreading the load is better than concentrating it on a few endpoints.
 
 use std::sync::atomic::{
     AtomicU32, AtomicU64,
@@ -15,24 +15,26 @@ use std::sync::atomic::{
 };
 use std::time::{Duration, Instant};
 
-/// Whom to leave out, and for how long.
+/// Settings of outlier detection.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Config {
-    /// Between two comparisons.
+    /// Time between two sweeps.
     pub interval: Duration,
-    /// With fewer endpoints that had enough calls a mean says nothing: only who fails nearly always is left
-    /// out.
+    /// Minimum number of endpoints with `min_calls` for the comparison with the mean. With fewer,
+    /// only `failure_permille` applies.
     pub min_endpoints: usize,
-    /// Calls in an interval that make a success rate.
+    /// Minimum number of calls in an interval for an endpoint to be evaluated.
     pub min_calls: u32,
-    /// So many standard deviations below the mean is too far.
+    /// Ejects an endpoint whose success rate is this many standard deviations below the mean.
     pub deviations: f64,
-    /// So large a share of failures, in per mille, is too much, unless all have it.
+    /// Ejects an endpoint whose failure rate exceeds this value, in per mille, unless that of all
+    /// endpoints does.
     pub failure_permille: u32,
-    /// How long the first time lasts; the second lasts twice as long, and so on.
+    /// Duration of the first ejection. The nth consecutive ejection lasts n times as long.
     pub ejection_min: Duration,
+    /// Maximum duration of an ejection.
     pub ejection_max: Duration,
-    /// The most of a set that is left out, in per mille.
+    /// Maximum share of a set that is ejected, in per mille.
     pub ejected_max_permille: u32,
 }
 
@@ -51,110 +53,123 @@ impl Default for Config {
     }
 }
 
-/// What is remembered of one endpoint.
+/// The outlier detection state of one endpoint.
 #[derive(Debug, Default)]
-pub(super) struct Record {
-    /// Calls since the last comparison in the upper half, those that failed in the lower.
+pub(super) struct OutlierStats {
+    /// Calls (high 32 bits) and failures (low 32 bits) since the last sweep.
     counts: AtomicU64,
-    /// In milliseconds since the start of the set; 0: it is not left out.
+    /// End of the ejection, in milliseconds since the detector was created. 0 if the endpoint was
+    /// never ejected.
     ejected_until: AtomicU64,
-    /// How often it was left out, less the comparisons it has passed since.
-    times: AtomicU32,
+    /// Multiplier of the ejection time. An ejection increments it, and each other sweep that
+    /// evaluates the endpoint decrements it.
+    multiplier: AtomicU32,
 }
 
-impl Record {
+impl OutlierStats {
     pub(super) fn count(&self, failed: bool) {
         self.counts.fetch_add(1 << 32 | u64::from(failed), Relaxed);
     }
 }
 
-/// Compares the endpoints of one set.
+/// The outlier detector of one endpoint set.
 #[derive(Debug)]
-pub(super) struct Outliers {
+pub(super) struct OutlierDetector {
     config: Config,
     start: Instant,
-    next: AtomicU64,
+    next_sweep_ms: AtomicU64,
 }
 
-impl Outliers {
+impl OutlierDetector {
     pub(super) fn new(config: Config, start: Instant) -> Self {
-        Self { config, start, next: AtomicU64::new(millis(config.interval)) }
+        Self { config, start, next_sweep_ms: AtomicU64::new(millis(config.interval)) }
     }
 
-    /// How long an endpoint is still left out; `None` if it is not.
-    pub(super) fn ejected_for(&self, record: &Record, now: Instant) -> Option<Duration> {
-        let left = record.ejected_until.load(Acquire).checked_sub(self.millis(now))?;
-        (left > 0).then(|| Duration::from_millis(left))
+    /// Returns the remaining ejection time, or `None` if the endpoint is not ejected.
+    pub(super) fn ejected_for(&self, record: &OutlierStats, now: Instant) -> Option<Duration> {
+        let remaining_ms = record.ejected_until.load(Acquire).checked_sub(self.millis(now))?;
+        (remaining_ms > 0).then(|| Duration::from_millis(remaining_ms))
     }
 
-    /// Compares them if it is time to. One of those who ask does it.
+    /// Evaluates the endpoints if the interval has elapsed. Only one concurrent caller does the
+    /// work.
     pub(super) fn sweep<'a>(
         &self,
-        records: impl Iterator<Item = &'a Record> + Clone,
+        records: impl Iterator<Item = &'a OutlierStats> + Clone,
         now: Instant,
     ) {
         let now_ms = self.millis(now);
-        let next = self.next.load(Acquire);
-        let following = now_ms + millis(self.config.interval);
-        if next <= now_ms && self.next.compare_exchange(next, following, AcqRel, Acquire).is_ok() {
-            self.compare(records, now_ms);
+        let next_sweep_ms = self.next_sweep_ms.load(Acquire);
+        let following_ms = now_ms + millis(self.config.interval);
+        if now_ms >= next_sweep_ms
+            && self
+                .next_sweep_ms
+                .compare_exchange(next_sweep_ms, following_ms, AcqRel, Acquire)
+                .is_ok()
+        {
+            self.eject_outliers(records, now_ms);
         }
     }
 
-    fn compare<'a>(&self, records: impl Iterator<Item = &'a Record> + Clone, now_ms: u64) {
+    fn eject_outliers<'a>(
+        &self,
+        records: impl Iterator<Item = &'a OutlierStats> + Clone,
+        now_ms: u64,
+    ) {
         let mut rates = Vec::new();
         for record in records.clone() {
             let counts = record.counts.swap(0, AcqRel);
             let (calls, failed) = (counts >> 32, counts & u64::from(u32::MAX));
-            if u64::from(self.config.min_calls) <= calls {
+            if calls >= u64::from(self.config.min_calls) {
                 rates.push((record, 1.0 - failed as f64 / calls as f64));
             }
         }
-        let lowest = self.lowest(rates.iter().map(|(_, rate)| *rate));
-        // The worst first, as there may be no room for all.
-        rates.sort_by(|(_, one), (_, other)| one.total_cmp(other));
+        let threshold = self.threshold(rates.iter().map(|(_, rate)| *rate));
+        // Worst first, because the ejection limit may not allow all of them.
+        rates.sort_by(|(_, a), (_, b)| a.total_cmp(b));
         let total = records.clone().count();
-        let out = records.filter(|record| now_ms < record.ejected_until.load(Acquire)).count();
-        let most = total * self.config.ejected_max_permille as usize / 1000;
-        let mut room = most.saturating_sub(out);
+        let ejected = records.filter(|record| now_ms < record.ejected_until.load(Acquire)).count();
+        let max_ejected = total * self.config.ejected_max_permille as usize / 1000;
+        let mut allowance = max_ejected.saturating_sub(ejected);
         for (record, rate) in rates {
-            let is_out = now_ms < record.ejected_until.load(Acquire);
-            match lowest {
-                Some(lowest) if rate < lowest && !is_out => {
-                    if room > 0 {
-                        room -= 1;
+            let is_ejected = now_ms < record.ejected_until.load(Acquire);
+            match threshold {
+                Some(threshold) if rate < threshold && !is_ejected => {
+                    if allowance > 0 {
+                        allowance -= 1;
                         self.eject(record, now_ms);
                     }
                 }
                 _ => {
-                    let fewer = |times: u32| Some(times.saturating_sub(1));
-                    let _ = record.times.fetch_update(AcqRel, Acquire, fewer);
+                    let decrement = |multiplier: u32| Some(multiplier.saturating_sub(1));
+                    let _ = record.multiplier.fetch_update(AcqRel, Acquire, decrement);
                 }
             }
         }
     }
 
-    /// The success rate below which one is left out.
-    fn lowest(&self, rates: impl Iterator<Item = f64> + Clone) -> Option<f64> {
+    /// Returns the success rate below which an endpoint is ejected, or `None` if all endpoints are
+    /// failing.
+    fn threshold(&self, rates: impl Iterator<Item = f64> + Clone) -> Option<f64> {
         let count = rates.clone().count();
-        let always = 1.0 - f64::from(self.config.failure_permille) / 1000.0;
-        if rates.clone().all(|rate| rate < always) {
+        let floor = 1.0 - f64::from(self.config.failure_permille) / 1000.0;
+        if rates.clone().all(|rate| rate < floor) {
             return None;
         }
         if count < self.config.min_endpoints {
-            return Some(always);
+            return Some(floor);
         }
         let mean = rates.clone().sum::<f64>() / count as f64;
         let variance = rates.map(|rate| (rate - mean).powi(2)).sum::<f64>() / count as f64;
-        let far = mean - self.config.deviations * variance.sqrt();
-        Some(far.max(always))
+        let below_mean = mean - self.config.deviations * variance.sqrt();
+        Some(below_mean.max(floor))
     }
 
-    fn eject(&self, record: &Record, now_ms: u64) {
-        let times = record.times.fetch_add(1, AcqRel) + 1;
-        let longest = self.config.ejection_max.max(self.config.ejection_min);
-        let lasts = self.config.ejection_min.saturating_mul(times).min(longest);
-        record.ejected_until.store(now_ms + millis(lasts), Release);
+    fn eject(&self, record: &OutlierStats, now_ms: u64) {
+        let multiplier = record.multiplier.fetch_add(1, AcqRel) + 1;
+        let max_duration = self.config.ejection_max.max(self.config.ejection_min);
+        let duration = self.config.ejection_min.saturating_mul(multiplier).min(max_duration);
+        record.ejected_until.store(now_ms + millis(duration), Release);
     }
 
     fn millis(&self, now: Instant) -> u64 {
@@ -172,20 +187,20 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    struct Bench {
-        outliers: Outliers,
-        records: Vec<Record>,
+    struct Fixture {
+        outliers: OutlierDetector,
+        records: Vec<OutlierStats>,
         now: Instant,
     }
 
-    impl Bench {
+    impl Fixture {
         fn new(endpoints: usize) -> Self {
             let now = sim::start();
-            let records = (0..endpoints).map(|_| Record::default()).collect();
-            Self { outliers: Outliers::new(Config::default(), now), records, now }
+            let records = (0..endpoints).map(|_| OutlierStats::default()).collect();
+            Self { outliers: OutlierDetector::new(Config::default(), now), records, now }
         }
 
-        /// An interval in which each has a hundred calls, of which so many fail.
+        /// Simulates one interval with 100 calls per endpoint, of which `failures` fail.
         fn interval(&mut self, failures: &[u32]) {
             for (record, failures) in self.records.iter().zip(failures) {
                 (0..100).for_each(|call| record.count(call < *failures));
@@ -194,56 +209,56 @@ mod tests {
             self.outliers.sweep(self.records.iter(), self.now);
         }
 
-        fn out(&self) -> Vec<usize> {
-            let is_out = |index: &usize| {
+        fn ejected(&self) -> Vec<usize> {
+            let is_ejected = |index: &usize| {
                 self.outliers.ejected_for(&self.records[*index], self.now).is_some()
             };
-            (0..self.records.len()).filter(is_out).collect()
+            (0..self.records.len()).filter(is_ejected).collect()
         }
     }
 
     #[test]
-    fn one_that_does_worse_than_the_others_is_left_out_and_comes_back() {
-        let mut bench = Bench::new(6);
-        bench.interval(&[1, 0, 0, 1, 10, 0]);
-        assert_eq!(bench.out(), [4]);
-        bench.now += 30 * SECOND;
-        assert_eq!(bench.out(), [0; 0]);
-        bench.interval(&[1, 0, 0, 1, 10, 0]);
-        bench.now += 30 * SECOND;
-        assert_eq!(bench.out(), [4], "longer than the first time");
+    fn outlier_is_ejected_for_increasing_durations() {
+        let mut fixture = Fixture::new(6);
+        fixture.interval(&[1, 0, 0, 1, 10, 0]);
+        assert_eq!(fixture.ejected(), [4]);
+        fixture.now += 30 * SECOND;
+        assert_eq!(fixture.ejected(), [0; 0]);
+        fixture.interval(&[1, 0, 0, 1, 10, 0]);
+        fixture.now += 30 * SECOND;
+        assert_eq!(fixture.ejected(), [4], "the second ejection is longer");
     }
 
     #[test]
-    fn equals_are_left_alone() {
+    fn endpoints_with_equal_failure_rates_are_not_ejected() {
         for failures in [20, 100] {
-            let mut bench = Bench::new(6);
-            bench.interval(&[failures; 6]);
-            assert_eq!(bench.out(), [0; 0]);
+            let mut fixture = Fixture::new(6);
+            fixture.interval(&[failures; 6]);
+            assert_eq!(fixture.ejected(), [0; 0]);
         }
     }
 
     #[test]
-    fn of_few_only_one_that_fails_nearly_always_is_left_out() {
-        let mut few = Bench::new(2);
-        few.interval(&[0, 80]);
-        assert_eq!(few.out(), [0; 0]);
-        few.interval(&[100, 100]);
-        assert_eq!(few.out(), [0; 0]);
-        few.interval(&[0, 100]);
-        assert_eq!(few.out(), [1]);
-        let mut alone = Bench::new(1);
-        alone.interval(&[100]);
-        assert_eq!(alone.out(), [0; 0]);
+    fn small_set_ejects_only_endpoint_that_almost_always_fails() {
+        let mut pair = Fixture::new(2);
+        pair.interval(&[0, 80]);
+        assert_eq!(pair.ejected(), [0; 0]);
+        pair.interval(&[100, 100]);
+        assert_eq!(pair.ejected(), [0; 0]);
+        pair.interval(&[0, 100]);
+        assert_eq!(pair.ejected(), [1]);
+        let mut single = Fixture::new(1);
+        single.interval(&[100]);
+        assert_eq!(single.ejected(), [0; 0]);
     }
 
     #[test]
-    fn never_more_than_half_are_out() {
-        let mut bench = Bench::new(6);
+    fn at_most_half_of_endpoints_are_ejected() {
+        let mut fixture = Fixture::new(6);
         for _ in 0..5 {
-            bench.interval(&[100, 100, 100, 100, 95, 0]);
-            assert!(bench.out().len() <= 3, "{:?}", bench.out());
+            fixture.interval(&[100, 100, 100, 100, 95, 0]);
+            assert!(fixture.ejected().len() <= 3, "{:?}", fixture.ejected());
         }
-        assert_eq!(bench.out().len(), 3);
+        assert_eq!(fixture.ejected().len(), 3);
     }
 }

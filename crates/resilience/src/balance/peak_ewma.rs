@@ -1,32 +1,34 @@
-//! What an endpoint costs now: how long its answers took lately, times how many it owes.
+//! Peak EWMA load estimate, as in Finagle: an endpoint's cost is its recent latency times its calls
+//! in flight.
 //!
-//! The average follows a rise at once and a fall slowly (peak EWMA), and decays while nothing is
-//! measured, so that an endpoint that once was slow is tried again. A failure counts as a long
-//! answer: one that refuses everything at once would otherwise look like the fastest of all, and
-//! draw the traffic it cannot serve.
+//! The average jumps to a higher sample immediately and falls slowly. It also decays without
+//! samples, so that an endpoint that was once slow is tried again. A failure counts as a slow
+//! response. Otherwise an endpoint that fails fast would look like the fastest one and attract
+//! traffic that it cannot serve.
 //!
-//! An answer that refuses is less certain: what is full may be one queue of many, what is broken one page
-//! of a site. In the average it counts as the same long answer, but makes the estimate jump only if
-//! nothing else was answered lately. So one refusal does not send everybody elsewhere, a tenth of
-//! refusals makes an endpoint dearer by a tenth of the penalty, and where all refuse alike all stay equal.
+//! A rejection is weaker evidence than a failure, because it may concern only one full queue or one
+//! broken page. It enters the average with the same penalty, but makes the estimate jump only after
+//! several consecutive rejections. A single rejection therefore does not divert all traffic, a 10%
+//! rejection rate adds 10% of the penalty, and endpoints that reject equally stay equal.
 //!
-//! One word holds (estimate, time of its last change), a second one the calls in flight, each on
-//! its own cache line: a pick reads them without a lock.
+//! One atomic word holds the estimate and the time of its last update, and another the calls in
+//! flight. Each has its own cache line, and a pick reads both without a lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// How to measure.
+/// Settings of a [`Load`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LoadConfig {
-    /// How fast old samples fade.
+    /// Time constant of the exponential decay.
     pub decay: Duration,
-    /// The estimate before the first sample: a new endpoint is tried, but not by everyone.
+    /// Initial estimate. It is low enough that a new endpoint is tried, and high enough that it is
+    /// not flooded.
     pub seed: Duration,
-    /// What a failure counts as, unless its `Retry-After` says more.
+    /// Latency that is recorded for a failure, unless its `Retry-After` is longer.
     pub penalty: Duration,
-    /// The most a failure can count as.
+    /// Maximum latency that is recorded for a failure.
     pub penalty_max: Duration,
 }
 
@@ -41,45 +43,45 @@ impl Default for LoadConfig {
     }
 }
 
-/// How one call ended.
+/// The result of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sample {
-    /// An answer after this time.
+    /// The endpoint responded with this latency.
     Answered(Duration),
-    /// An answer that refuses this call, or is an error.
+    /// The endpoint rejected the call or responded with an error.
     Refused,
-    /// No answer, or one that says it could not serve anybody.
+    /// The endpoint did not respond, or reported that it is unavailable.
     Failed { retry_after: Option<Duration> },
-    /// The caller left: nothing was measured.
+    /// The client cancelled the call, so there is no measurement.
     Cancelled,
 }
 
-/// So many refusals in a row are about the endpoint, not about what was asked for.
-const REFUSALS: u32 = 5;
+/// Number of consecutive rejections after which they are attributed to the endpoint instead of the
+/// requests.
+const REJECTIONS_BEFORE_JUMP: u32 = 5;
 
-/// One endpoint's load.
+/// The load estimate of one endpoint.
 #[derive(Debug)]
 pub struct Load {
     config: LoadConfig,
     start: Instant,
-    /// Refusals in a row.
-    refusals: AtomicU32,
+    consecutive_rejections: AtomicU32,
     estimate: Padded<AtomicU64>,
     pending: Padded<AtomicU32>,
 }
 
-/// Keeps two counters from sharing a cache line.
+/// Prevents false sharing between two counters.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Padded<T>(T);
 
 impl Load {
-    /// An endpoint of which nothing is known.
+    /// Creates the estimate of a new endpoint.
     #[must_use]
     pub fn new(config: LoadConfig, now: Instant) -> Self {
         let estimate = Padded(AtomicU64::new(pack(config.seed.as_secs_f32(), 0)));
-        let (refusals, pending) = Default::default();
-        Self { config, start: now, refusals, estimate, pending }
+        let (consecutive_rejections, pending) = Default::default();
+        Self { config, start: now, consecutive_rejections, estimate, pending }
     }
 
     /// Counts a call as in flight until the guard is dropped.
@@ -89,77 +91,79 @@ impl Load {
         InFlight(Arc::clone(self))
     }
 
-    /// Calls in flight.
+    /// Returns the number of calls in flight.
     #[must_use]
     pub fn pending(&self) -> u32 {
         self.pending.0.load(Relaxed)
     }
 
-    /// The estimate as it has decayed by now.
+    /// Returns the latency estimate, decayed to `now`.
     #[must_use]
     pub fn latency(&self, now: Instant) -> Duration {
         let (estimate, tick) = unpack(self.estimate.0.load(Relaxed));
-        Duration::from_secs_f32(estimate * self.remains(tick, self.tick(now)))
+        Duration::from_secs_f32(estimate * self.decay_factor(tick, self.tick(now)))
     }
 
-    /// What one more call would cost here. Comparable between endpoints, otherwise without a unit.
+    /// Returns the cost of one more call. The value is meaningful only in comparison with other
+    /// endpoints.
     #[must_use]
     pub fn cost(&self, now: Instant) -> f64 {
         self.latency(now).as_secs_f64() * f64::from(self.pending() + 1)
     }
 
-    /// Takes one measurement.
+    /// Records the result of a call.
     pub fn record(&self, sample: Sample, now: Instant) {
-        let (took, may_jump) = match sample {
+        let (latency, may_jump) = match sample {
             Sample::Cancelled => return,
-            Sample::Answered(took) => {
-                // Read first: who only writes when there is something to write shares the line.
-                if self.refusals.load(Relaxed) != 0 {
-                    self.refusals.store(0, Relaxed);
+            Sample::Answered(latency) => {
+                // Skip the store if possible, because a write invalidates the cache line on other
+                // cores.
+                if self.consecutive_rejections.load(Relaxed) != 0 {
+                    self.consecutive_rejections.store(0, Relaxed);
                 }
-                (took, true)
+                (latency, true)
             }
             Sample::Refused => {
-                let before = self.refusals.fetch_add(1, Relaxed);
-                (self.config.penalty, before.saturating_add(1) >= REFUSALS)
+                let previous = self.consecutive_rejections.fetch_add(1, Relaxed);
+                (self.config.penalty, previous.saturating_add(1) >= REJECTIONS_BEFORE_JUMP)
             }
             Sample::Failed { retry_after } => {
                 let penalty = retry_after.unwrap_or_default().max(self.config.penalty);
                 (penalty.min(self.config.penalty_max), true)
             }
         };
-        let seconds = took.as_secs_f32();
+        let seconds = latency.as_secs_f32();
         let tick = self.tick(now);
         let blend = |word| {
             let (old, since) = unpack(word);
-            let keep = self.remains(since, tick);
-            let average = old * keep + seconds * (1.0 - keep);
-            let new = if may_jump && old * keep < seconds { seconds } else { average };
+            let decay = self.decay_factor(since, tick);
+            let average = old * decay + seconds * (1.0 - decay);
+            let new = if may_jump && seconds > old * decay { seconds } else { average };
             Some(pack(new, tick.max(since)))
         };
         let _ = self.estimate.0.fetch_update(Relaxed, Relaxed, blend);
     }
 
-    /// The share of an estimate that is left after this many ticks.
-    fn remains(&self, since: u32, tick: u32) -> f32 {
-        let passed = Duration::from_millis(tick.saturating_sub(since).into());
-        (-passed.as_secs_f32() / self.config.decay.as_secs_f32().max(f32::MIN_POSITIVE)).exp()
+    /// Returns the fraction of an estimate that remains after decaying from `since` to `tick`.
+    fn decay_factor(&self, since: u32, tick: u32) -> f32 {
+        let elapsed = Duration::from_millis(tick.saturating_sub(since).into());
+        (-elapsed.as_secs_f32() / self.config.decay.as_secs_f32().max(f32::MIN_POSITIVE)).exp()
     }
 
-    /// Milliseconds since the start: 49 days, then the estimate stops decaying between samples
-    /// until the endpoint is discovered anew. It stays right, only slower.
+    /// Returns the milliseconds since `start`. The value saturates after 49 days; the estimate then
+    /// no longer decays until the endpoint is re-created.
     fn tick(&self, now: Instant) -> u32 {
-        let passed = now.saturating_duration_since(self.start).as_millis();
-        u32::try_from(passed).unwrap_or(u32::MAX)
+        let elapsed = now.saturating_duration_since(self.start).as_millis();
+        u32::try_from(elapsed).unwrap_or(u32::MAX)
     }
 }
 
-/// A call in flight.
+/// Counts a call as in flight until it is dropped.
 #[derive(Debug)]
 pub struct InFlight(Arc<Load>);
 
 impl InFlight {
-    /// Ends the call with its measurement.
+    /// Ends the call and records its result.
     pub fn finish(self, sample: Sample, now: Instant) {
         self.0.record(sample, now);
     }
@@ -193,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn it_rises_at_once_and_falls_slowly() {
+    fn estimate_rises_immediately_and_falls_slowly() {
         let (load, mut now) = load();
         load.record(Sample::Answered(ms(100)), now);
         assert!(load.latency(now).abs_diff(ms(100)) < ms(1));
@@ -205,33 +209,33 @@ mod tests {
     }
 
     #[test]
-    fn what_was_slow_is_tried_again() {
+    fn idle_estimate_decays() {
         let (load, now) = load();
         load.record(Sample::Answered(ms(5_000)), now);
         assert!(load.latency(now + ms(60_000)) < ms(15));
     }
 
     #[test]
-    fn an_instant_refusal_is_no_fast_answer() {
-        let (refusing, now) = load();
+    fn fast_failure_costs_more_than_slow_response() {
+        let (failing, now) = load();
         let (slow, _) = load();
-        refusing.record(Sample::Failed { retry_after: None }, now);
+        failing.record(Sample::Failed { retry_after: None }, now);
         slow.record(Sample::Answered(ms(800)), now);
-        assert!(slow.cost(now) < refusing.cost(now));
-        let asked = Some(Duration::from_secs(100_000));
-        refusing.record(Sample::Failed { retry_after: asked }, now);
-        assert_eq!(refusing.latency(now), Duration::from_secs(300));
+        assert!(slow.cost(now) < failing.cost(now));
+        let retry_after = Some(Duration::from_secs(100_000));
+        failing.record(Sample::Failed { retry_after }, now);
+        assert_eq!(failing.latency(now), Duration::from_secs(300));
     }
 
     #[test]
-    fn a_refusal_among_answers_costs_little_and_refusals_only_cost_all() {
+    fn rejections_raise_estimate_in_proportion_to_their_rate() {
         let (load, mut now) = load();
-        // A thousand calls a second, of which a hundredth is refused.
-        let mut second = |refused: fn(u32) -> bool| {
+        // Each second has 1,000 calls. At first, 1% of them are rejected.
+        let mut second = |is_rejected: fn(u32) -> bool| {
             for call in 0..1_000 {
                 now += ms(1);
                 load.record(
-                    if refused(call) { Sample::Refused } else { Sample::Answered(ms(5)) },
+                    if is_rejected(call) { Sample::Refused } else { Sample::Answered(ms(5)) },
                     now,
                 );
             }
@@ -240,27 +244,27 @@ mod tests {
         for _ in 0..60 {
             assert!(second(|call| call % 100 == 0) < ms(80));
         }
-        assert!(ms(4_900) < second(|_| true));
-        // Every second one: half the penalty, in the end.
+        assert!(second(|_| true) > ms(4_900));
+        // At a rejection rate of 50%, the estimate converges to half the penalty.
         let half = (0..60).map(|_| second(|call| call % 2 == 0)).last().unwrap();
         assert!(half.abs_diff(ms(2_500)) < ms(100), "{half:?}");
     }
 
     #[test]
-    fn calls_in_flight_make_it_dearer_until_they_end() {
+    fn calls_in_flight_raise_cost_until_dropped() {
         let (load, now) = load();
-        let alone = load.cost(now);
+        let idle_cost = load.cost(now);
         let calls: Vec<_> = (0..3).map(|_| load.begin()).collect();
-        assert_eq!(load.cost(now), alone * 4.0);
+        assert_eq!(load.cost(now), idle_cost * 4.0);
         drop(calls);
-        assert_eq!(load.cost(now), alone);
+        assert_eq!(load.cost(now), idle_cost);
     }
 
     #[test]
-    fn a_caller_who_left_measured_nothing() {
+    fn cancelled_call_leaves_estimate_unchanged() {
         let (load, now) = load();
-        let before = load.latency(now);
+        let previous = load.latency(now);
         load.begin().finish(Sample::Cancelled, now);
-        assert_eq!((load.latency(now), load.pending()), (before, 0));
+        assert_eq!((load.latency(now), load.pending()), (previous, 0));
     }
 }

@@ -1,71 +1,77 @@
-//! Everybody in turn, by weight.
+//! Smooth weighted round robin, as in nginx.
 //!
-//! The order is worked out once for a set: each endpoint as often as it weighs, spread as evenly as can
-//! be (the smooth weighted round robin of nginx). A pick is then one addition.
+//! The schedule is computed once per endpoint set: each endpoint appears in proportion to its
+//! weight, spread as evenly as possible. A pick is then one atomic increment.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::affinity::mix;
 
-/// Weights are scaled down until the order is no longer than this.
-const TURNS_MAX: u64 = 1024;
+/// Weights are scaled down so that the schedule has about this many entries at most.
+const SCHEDULE_LEN_MAX: u64 = 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct Turns {
-    /// Places in the set.
-    order: Vec<u32>,
+pub(super) struct RoundRobin {
+    /// Endpoint indices, in the order in which they are picked.
+    schedule: Vec<u32>,
     next: AtomicUsize,
 }
 
-impl Turns {
+impl RoundRobin {
     pub(super) fn new(weights: &[u32]) -> Self {
-        let weights = shortened(weights);
+        let weights = reduce_weights(weights);
         let total: i64 = weights.iter().sum();
         let mut credits = vec![0; weights.len()];
-        let mut turn = |_| {
+        let mut next_entry = |_| {
             credits.iter_mut().zip(&weights).for_each(|(credit, weight)| *credit += weight);
-            // The first of equals.
-            let (place, credit) =
+            // `max_by_key` returns the last maximum, so reverse to break ties by the lowest index.
+            let (index, credit) =
                 credits.iter_mut().enumerate().rev().max_by_key(|(_, credit)| **credit)?;
             *credit -= total;
-            Some(place as u32)
+            Some(index as u32)
         };
-        Self { order: (0..total).filter_map(&mut turn).collect(), next: AtomicUsize::new(0) }
+        Self {
+            schedule: (0..total).filter_map(&mut next_entry).collect(),
+            next: AtomicUsize::new(0),
+        }
     }
 
-    /// The next one that is eligible.
+    /// Returns the index of the next eligible endpoint.
     pub(super) fn pick(&self, eligible: impl Fn(usize) -> bool) -> Option<usize> {
         let number = self.next.fetch_add(1, Relaxed);
-        let place = *self.order.get(number.checked_rem(self.order.len())?)? as usize;
-        if eligible(place) {
-            return Some(place);
+        let index = *self.schedule.get(number.checked_rem(self.schedule.len())?)? as usize;
+        if eligible(index) {
+            return Some(index);
         }
-        // A turn that is missed goes to anybody: its neighbour in the order would get all of them.
-        let others =
-            || self.order.iter().map(|place| *place as usize).filter(|place| eligible(*place));
-        let Some(drawn) = (mix(number as u64) as usize).checked_rem(others().count()) else {
-            // Nobody had it. Whoever asks again, for less, must not always get the same one.
+        // Pick a random replacement. Taking the next entry would give one neighbor all the traffic
+        // of the skipped endpoint.
+        let alternatives =
+            || self.schedule.iter().map(|index| *index as usize).filter(|index| eligible(*index));
+        let Some(replacement) = (mix(number as u64) as usize).checked_rem(alternatives().count())
+        else {
+            // Undo the increment. Otherwise a caller that falls back to a looser filter could get
+            // the same endpoint every time.
             self.next.fetch_sub(1, Relaxed);
             return None;
         };
-        others().nth(drawn).or_else(|| others().next())
+        alternatives().nth(replacement).or_else(|| alternatives().next())
     }
 }
 
-/// The same proportions in small numbers.
-fn shortened(weights: &[u32]) -> Vec<i64> {
+/// Reduces the weights to small numbers with the same proportions.
+fn reduce_weights(weights: &[u32]) -> Vec<i64> {
     let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
-    let common = weights.iter().fold(0, |common, weight| greatest_divisor(common, *weight)).max(1);
-    let longest = TURNS_MAX.max(weights.len() as u64);
-    if total / u64::from(common) <= longest {
-        return weights.iter().map(|weight| i64::from(weight / common)).collect();
+    let divisor = weights.iter().fold(0, |divisor, weight| gcd(divisor, *weight)).max(1);
+    let max_len = SCHEDULE_LEN_MAX.max(weights.len() as u64);
+    if total / u64::from(divisor) <= max_len {
+        return weights.iter().map(|weight| i64::from(weight / divisor)).collect();
     }
-    let scaled = |weight: &u32| (u64::from(*weight) * longest / total).max(1) as i64;
+    let scaled = |weight: &u32| (u64::from(*weight) * max_len / total).max(1) as i64;
     weights.iter().map(scaled).collect()
 }
 
-const fn greatest_divisor(one: u32, other: u32) -> u32 {
-    if other == 0 { one } else { greatest_divisor(other, one % other) }
+const fn gcd(a: u32, b: u32) -> u32 {
+    if b == 0 { a } else { gcd(b, a % b) }
 }
 
 #[cfg(test)]
@@ -73,22 +79,22 @@ mod tests {
     use super::*;
 
     fn picked(weights: &[u32], count: usize) -> Vec<usize> {
-        let turns = Turns::new(weights);
-        (0..count).map(|_| turns.pick(|_| true).unwrap()).collect()
+        let round_robin = RoundRobin::new(weights);
+        (0..count).map(|_| round_robin.pick(|_| true).unwrap()).collect()
     }
 
     #[test]
-    fn equals_take_turns() {
+    fn equal_weights_alternate() {
         assert_eq!(picked(&[7; 3], 6), [0, 1, 2, 0, 1, 2]);
     }
 
     #[test]
-    fn heavy_ones_come_more_often_and_not_in_a_row() {
+    fn heavier_endpoints_are_picked_more_often_and_interleaved() {
         assert_eq!(picked(&[5, 1, 1], 7), [0, 0, 1, 0, 2, 0, 0]);
         let counts = picked(&[u32::MAX, u32::MAX / 2, 1], 1_600).into_iter().fold(
             [0; 3],
-            |mut counts, one| {
-                counts[one] += 1;
+            |mut counts, a| {
+                counts[a] += 1;
                 counts
             },
         );
@@ -96,17 +102,21 @@ mod tests {
     }
 
     #[test]
-    fn who_is_ruled_out_misses_the_turn() {
-        let turns = Turns::new(&[1; 3]);
-        assert!((0..10).all(|_| turns.pick(|place| place == 2) == Some(2)));
-        let others: usize =
-            (0..1_000).filter(|_| turns.pick(|place| place != 2) == Some(0)).count();
-        assert!((450..550).contains(&others), "{others}");
-        let turns = Turns::new(&[1; 2]);
-        for place in [0, 1, 0] {
-            assert_eq!(turns.pick(|_| false), None);
-            assert_eq!(turns.pick(|_| true), Some(place), "a turn that nobody had is not over");
+    fn share_of_ineligible_endpoint_is_spread_evenly() {
+        let round_robin = RoundRobin::new(&[1; 3]);
+        assert!((0..10).all(|_| round_robin.pick(|index| index == 2) == Some(2)));
+        let alternatives: usize =
+            (0..1_000).filter(|_| round_robin.pick(|index| index != 2) == Some(0)).count();
+        assert!((450..550).contains(&alternatives), "{alternatives}");
+        let round_robin = RoundRobin::new(&[1; 2]);
+        for index in [0, 1, 0] {
+            assert_eq!(round_robin.pick(|_| false), None);
+            assert_eq!(
+                round_robin.pick(|_| true),
+                Some(index),
+                "a failed pick does not advance the schedule"
+            );
         }
-        assert_eq!(Turns::new(&[]).pick(|_| true), None);
+        assert_eq!(RoundRobin::new(&[]).pick(|_| true), None);
     }
 }

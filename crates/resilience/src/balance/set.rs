@@ -1,4 +1,5 @@
-//! A live set of endpoints: each with its load and its breaker, swapped as a whole.
+//! The load balancer: a set of endpoints that is replaced atomically when discovery reports a
+//! change.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -8,45 +9,45 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 
 use super::affinity::{self, Candidate};
-use super::endpoint::{Endpoint, Member, Picked, Places, Tried};
-use super::outlier::{self, Outliers};
-use super::round_robin::Turns;
+use super::endpoint::{Endpoint, Member, Picked, Tried, TriedEndpoints};
+use super::outlier::{self, OutlierDetector, OutlierStats};
+use super::round_robin::RoundRobin;
 use super::{Load, LoadConfig, least_latency};
 use crate::breaker::{self, BreakerHandle, State};
 use crate::{Clock, Random, SystemClock, system_random};
 
-/// How to choose.
+/// Load-balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Strategy {
-    /// Everybody in turn.
+    /// Weighted round robin.
     RoundRobin,
-    /// The cheaper of two.
+    /// The less loaded of two random endpoints (power of two choices with peak EWMA).
     #[default]
     LeastLatency,
-    /// The same endpoint for the same key; this is the key's hash, equal for all callers.
+    /// Consistent hashing. The value is the hash of the key and must be the same for all clients.
     Affinity(u64),
 }
 
-/// How a set treats its endpoints.
+/// Settings of an [`EndpointSet`].
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Config {
-    /// How [`EndpointSet::pick`] chooses.
+    /// The strategy of [`EndpointSet::pick`].
     pub strategy: Strategy,
     pub breaker: breaker::Config,
     pub load: LoadConfig,
     pub outliers: outlier::Config,
 }
 
-/// Nobody can be called.
+/// Error for an attempt that no endpoint can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PickError {
     /// The set is empty.
     #[error("no endpoint is available")]
     Empty,
-    /// All are known, and all fail.
+    /// The breaker of every endpoint is open.
     #[error("all endpoints are unavailable after recent failures; retry in {} ms", retry_after.as_millis())]
     AllRejected {
-        /// When the first of them may be asked again.
+        /// Time until the first breaker admits a call again.
         retry_after: Duration,
     },
 }
@@ -56,17 +57,17 @@ pub enum PickError {
 pub struct EndpointSet<K, V, C = SystemClock> {
     endpoints: ArcSwap<Endpoints<K, V, C>>,
     config: Config,
-    outliers: Outliers,
+    outliers: OutlierDetector,
     clock: C,
     random: Random,
 }
 
-/// The endpoints as they were at one moment.
+/// An immutable snapshot of an [`EndpointSet`].
 #[derive(Debug)]
 pub struct Endpoints<K, V, C> {
     all: Vec<Entry<K, V, C>>,
-    turns: Turns,
-    /// Some are near and some are not.
+    round_robin: RoundRobin,
+    /// True if there are both local and remote endpoints.
     is_mixed: bool,
 }
 
@@ -81,22 +82,26 @@ struct Entry<K, V, C> {
 impl<K, V, C> Endpoints<K, V, C> {
     fn new(all: Vec<Entry<K, V, C>>) -> Self {
         let weights: Vec<_> = all.iter().map(|entry| entry.weight).collect();
-        let near = all.iter().filter(|entry| entry.is_near).count();
-        Self { is_mixed: 0 < near && near < all.len(), turns: Turns::new(&weights), all }
+        let local = all.iter().filter(|entry| entry.is_near).count();
+        Self {
+            is_mixed: local > 0 && local < all.len(),
+            round_robin: RoundRobin::new(&weights),
+            all,
+        }
     }
 
-    /// All of them, in the order of their keys.
+    /// Iterates over the endpoints in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Endpoint<K, V, C>>> + Clone {
         self.all.iter().map(|entry| &entry.endpoint)
     }
 }
 
-/// While this share of the near ones is well, in per mille, all calls go to them; below it the rest of
-/// the calls goes where there is more room. Envoy's overprovisioning factor is the same: 1.4.
-const NEAR_ENOUGH_PERMILLE: u64 = 714;
+/// Healthy share of the local endpoints, in per mille, below which calls spill over to other zones
+/// in proportion. It corresponds to Envoy's overprovisioning factor of 1.4.
+const LOCAL_HEALTHY_PERMILLE: u64 = 714;
 
 impl<K: Ord + Clone, V> EndpointSet<K, V> {
-    /// An empty set of the running process.
+    /// Creates an empty set that uses the system's clock and randomness.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self::with(config, SystemClock, system_random)
@@ -104,28 +109,28 @@ impl<K: Ord + Clone, V> EndpointSet<K, V> {
 }
 
 impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
-    /// An empty set with its own clock and randomness.
+    /// Creates an empty set with the given clock and randomness.
     #[must_use]
     pub fn with(config: Config, clock: C, random: Random) -> Self {
         let endpoints = ArcSwap::from_pointee(Endpoints::new(Vec::new()));
-        let outliers = Outliers::new(config.outliers, clock.now());
+        let outliers = OutlierDetector::new(config.outliers, clock.now());
         Self { endpoints, config, outliers, clock, random }
     }
 
-    /// Makes `members` the set. Who stays keeps load and breaker; who is new gets `value(key)`.
-    /// Callers that hold an endpoint that left finish with it.
+    /// Replaces the members. An existing endpoint keeps its load and breaker, and a new one gets
+    /// `value(key)`. Calls in flight to a removed endpoint continue.
     pub fn replace<M: Into<Member<K>>>(
         &self,
         members: impl IntoIterator<Item = M>,
         mut value: impl FnMut(&K) -> V,
     ) {
-        let known = self.endpoints.load();
-        let known: BTreeMap<&K, _> = known.iter().map(|old| (&old.key, old)).collect();
+        let current = self.endpoints.load();
+        let existing: BTreeMap<&K, _> = current.iter().map(|old| (&old.key, old)).collect();
         let mut next: BTreeMap<K, _> = BTreeMap::new();
         for member in members {
             let Member { key, weight, is_near, seed } = member.into();
-            let endpoint = match known.get(&key) {
-                Some(known) => Arc::clone(known),
+            let endpoint = match existing.get(&key) {
+                Some(endpoint) => Arc::clone(endpoint),
                 None => Arc::new(self.endpoint(key.clone(), value(&key))),
             };
             next.insert(key, Entry { endpoint, weight: weight.max(1), is_near, seed });
@@ -136,34 +141,41 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
     fn endpoint(&self, key: K, value: V) -> Endpoint<K, V, C> {
         let load = Arc::new(Load::new(self.config.load, self.clock.now()));
         let breaker = BreakerHandle::with(self.config.breaker, self.clock.clone(), self.random);
-        let (record, unwell) = Default::default();
-        Endpoint { key, value, load, breaker, record, unwell }
+        Endpoint {
+            key,
+            value,
+            load,
+            breaker,
+            record: OutlierStats::default(),
+            unhealthy: false.into(),
+        }
     }
 
-    /// All of them, as they are now.
+    /// Returns the current endpoints.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Endpoints<K, V, C>> {
         self.endpoints.load_full()
     }
 
-    /// How long an endpoint is still left out because it does worse than the others, for display;
-    /// `None` if it is not.
+    /// Returns the remaining time for which outlier detection has ejected `endpoint`, or `None` if
+    /// it is not ejected.
     #[must_use]
     pub fn ejected_for(&self, endpoint: &Endpoint<K, V, C>) -> Option<Duration> {
         self.outliers.ejected_for(&endpoint.record, self.clock.now())
     }
 
-    /// Chooses one for the next attempt of a request, marks it as tried and takes its permit.
-    /// One that was tried before is taken only when there is no other.
+    /// Picks the endpoint for the next attempt of a request, adds it to `tried` and acquires its
+    /// breaker permit. An endpoint in `tried` is picked only if there is no other.
     ///
     /// # Errors
     ///
-    /// When there is none, or every breaker rejects.
+    /// Fails if the set is empty or every breaker is open.
     pub fn pick(&self, tried: &Tried) -> Result<Picked<K, V, C>, PickError> {
         self.pick_by(self.config.strategy, tried)
     }
 
-    /// Like [`EndpointSet::pick`], by a strategy of the caller: users of one set may differ.
+    /// Like [`EndpointSet::pick`], but with an explicit strategy, because the users of one set may
+    /// need different ones.
     ///
     /// # Errors
     ///
@@ -174,18 +186,19 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
             return Err(PickError::Empty);
         }
         let mut tried = tried.lock();
-        // Between the look and the admission another caller may take the probe: look again.
+        // Another thread may take a half-open breaker's only probe between the choice and the
+        // admission. In that case, choose again.
         for _ in 0..=endpoints.all.len() {
-            let look = Look::new(self, &endpoints, &tried);
-            let Some(index) = look.choose(strategy, (self.random)()) else { break };
+            let picker = Picker::new(self, &endpoints, &tried);
+            let Some(index) = picker.choose(strategy, (self.random)()) else { break };
             let endpoint = &endpoints.all[index].endpoint;
             if let Ok(permit) = endpoint.breaker.try_admit() {
                 tried.push(endpoint);
                 return Ok(Picked::new(endpoint, Some(permit), &self.clock));
             }
         }
-        let look = Look::new(self, &endpoints, &tried);
-        let ramping = look.choose_ramping(strategy, (self.random)());
+        let picker = Picker::new(self, &endpoints, &tried);
+        let ramping = picker.choose_ramping(strategy, (self.random)());
         let endpoint = match ramping {
             Some(index) => &endpoints.all[index].endpoint,
             None => return Err(all_rejected(&endpoints)),
@@ -195,58 +208,61 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
     }
 }
 
-/// Nobody admits: the caller hears when to come back.
+/// Builds the error for a set whose breakers all reject, with the shortest retry delay.
 fn all_rejected<K, V, C: Clock>(endpoints: &Endpoints<K, V, C>) -> PickError {
-    let rejected = endpoints.iter().filter_map(|one| one.breaker.try_admit().err());
+    let rejected = endpoints.iter().filter_map(|endpoint| endpoint.breaker.try_admit().err());
     let retry_after = rejected.map(|rejected| rejected.retry_after).min().unwrap_or_default();
     PickError::AllRejected { retry_after }
 }
 
-/// One look at a set, for one attempt.
-struct Look<'a, K, V, C> {
+/// Chooses the endpoint for one attempt from a snapshot of the set.
+struct Picker<'a, K, V, C> {
     set: &'a EndpointSet<K, V, C>,
     endpoints: &'a Endpoints<K, V, C>,
-    tried: &'a Places,
+    tried: &'a TriedEndpoints,
     now: Instant,
-    /// Fewer than half. Known once somebody is met who is not: mostly nobody has to count.
-    few_are_well: OnceCell<bool>,
+    /// Cache of [`Self::is_panic_mode`]. It is filled only if a candidate is ejected, which is
+    /// rare.
+    panic_mode: OnceCell<bool>,
 }
 
-impl<'a, K: Ord + Clone, V, C: Clock> Look<'a, K, V, C> {
+impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
     fn new(
         set: &'a EndpointSet<K, V, C>,
         endpoints: &'a Endpoints<K, V, C>,
-        tried: &'a Places,
+        tried: &'a TriedEndpoints,
     ) -> Self {
-        let (now, few_are_well) = (set.clock.now(), OnceCell::new());
-        Self { set, endpoints, tried, now, few_are_well }
+        Self { set, endpoints, tried, now: set.clock.now(), panic_mode: OnceCell::new() }
     }
 
-    /// From the best ones that there are.
+    /// Chooses from the best non-empty tier: local, then not ejected, then untried, then any
+    /// endpoint whose breaker admits the call.
     fn choose(&self, strategy: Strategy, random: u64) -> Option<usize> {
-        self.set.outliers.sweep(self.endpoints.iter().map(|one| &one.record), self.now);
-        let near = self.endpoints.is_mixed && self.stays_near(random);
+        self.set.outliers.sweep(self.endpoints.iter().map(|endpoint| &endpoint.record), self.now);
+        let local = self.endpoints.is_mixed && self.stays_local(random);
         let all = &self.endpoints.all;
         let admits = |index: usize| all[index].endpoint.breaker.would_admit_at(self.now);
-        let is_fresh = |index: usize| !self.tried.has(&all[index].endpoint) && admits(index);
+        let is_untried = |index: usize| !self.tried.contains(&all[index].endpoint) && admits(index);
         let is_usable = |index: usize| {
-            (!self.is_ejected(&all[index]) || self.few_are_well()) && is_fresh(index)
+            (!self.is_ejected(&all[index]) || self.is_panic_mode()) && is_untried(index)
         };
         let is_near = |index: usize| all[index].is_near && is_usable(index);
-        let first = if near { self.choose_from(is_near, strategy, random) } else { None };
+        let first = if local { self.choose_from(is_near, strategy, random) } else { None };
         first
             .or_else(|| self.choose_from(is_usable, strategy, random))
-            .or_else(|| self.choose_from(is_fresh, strategy, random))
+            .or_else(|| self.choose_from(is_untried, strategy, random))
             .or_else(|| self.choose_from(admits, strategy, random))
     }
 
-    /// Where nobody else admits, those that merely ramp up share all calls: to refuse in their place would
-    /// make the ramp an outage, and all to one of them would break it again.
+    /// Chooses among the endpoints that are ramping up, for a call that no breaker admits.
+    /// Rejecting the call would turn the ramp-up into an outage, and sending all such calls to one
+    /// endpoint would overload it again.
     fn choose_ramping(&self, strategy: Strategy, random: u64) -> Option<usize> {
         let all = &self.endpoints.all;
         let is_ramping = |index: usize| all[index].endpoint.state() == State::Ramping;
-        let is_fresh = |index: usize| !self.tried.has(&all[index].endpoint) && is_ramping(index);
-        self.choose_from(is_fresh, strategy, random)
+        let is_untried =
+            |index: usize| !self.tried.contains(&all[index].endpoint) && is_ramping(index);
+        self.choose_from(is_untried, strategy, random)
             .or_else(|| self.choose_from(is_ramping, strategy, random))
     }
 
@@ -258,7 +274,7 @@ impl<'a, K: Ord + Clone, V, C: Clock> Look<'a, K, V, C> {
     ) -> Option<usize> {
         let all = &self.endpoints.all;
         match strategy {
-            Strategy::RoundRobin => self.endpoints.turns.pick(eligible),
+            Strategy::RoundRobin => self.endpoints.round_robin.pick(eligible),
             Strategy::LeastLatency => {
                 let cost = |index: usize| {
                     all[index].endpoint.load.cost(self.now) / f64::from(all[index].weight)
@@ -278,29 +294,31 @@ impl<'a, K: Ord + Clone, V, C: Clock> Look<'a, K, V, C> {
         }
     }
 
-    /// Whether this call stays near. All do while enough of the near ones are well.
-    fn stays_near(&self, random: u64) -> bool {
-        let near = || self.endpoints.all.iter().filter(|entry| entry.is_near);
-        let well = near().filter(|entry| self.is_well(entry)).count() as u64;
-        let total = near().count() as u64;
-        let enough = (total * NEAR_ENOUGH_PERMILLE) as f64 / 1000.0;
-        // Other bits than those that choose between the near ones.
-        enough <= well as f64 || crate::unit(affinity::mix(random)) < well as f64 / enough
+    /// Returns true if this call stays in the local zone, as all do while enough local endpoints
+    /// are healthy.
+    fn stays_local(&self, random: u64) -> bool {
+        let local = || self.endpoints.all.iter().filter(|entry| entry.is_near);
+        let healthy = local().filter(|entry| self.is_healthy(entry)).count() as u64;
+        let total = local().count() as u64;
+        let required = (total * LOCAL_HEALTHY_PERMILLE) as f64 / 1000.0;
+        // Remix the bits, so that this decision is independent of the choice of an endpoint.
+        healthy as f64 >= required || crate::unit(affinity::mix(random)) < healthy as f64 / required
     }
 
-    fn few_are_well(&self) -> bool {
-        *self.few_are_well.get_or_init(|| {
+    /// Returns true if fewer than half of the endpoints are healthy, so that ejections are ignored.
+    fn is_panic_mode(&self) -> bool {
+        *self.panic_mode.get_or_init(|| {
             let all = &self.endpoints.all;
-            all.iter().filter(|entry| self.is_well(entry)).count() * 2 < all.len()
+            all.iter().filter(|entry| self.is_healthy(entry)).count() * 2 < all.len()
         })
     }
 
-    fn is_well(&self, entry: &Entry<K, V, C>) -> bool {
+    fn is_healthy(&self, entry: &Entry<K, V, C>) -> bool {
         !self.is_ejected(entry) && entry.endpoint.breaker.would_admit_at(self.now)
     }
 
     fn is_ejected(&self, entry: &Entry<K, V, C>) -> bool {
-        !entry.endpoint.is_well()
+        !entry.endpoint.is_healthy()
             || self.set.outliers.ejected_for(&entry.endpoint.record, self.now).is_some()
     }
 }
@@ -327,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_count_for_every_strategy() {
+    fn weights_apply_to_round_robin_and_affinity() {
         let members = vec![Member { weight: 9, ..Member::from(1) }, Member::from(2)];
         let set = set(Config::default(), members);
         assert_eq!(counts(&set, Strategy::RoundRobin), BTreeMap::from([(1, 900), (2, 100)]));
@@ -341,14 +359,18 @@ mod tests {
     }
 
     #[test]
-    fn near_ones_are_preferred_until_too_few_are_well() {
-        let far = |key| Member { is_near: false, ..Member::from(key) };
-        let members = vec![Member::from(1), Member::from(2), far(3), far(4)];
+    fn local_endpoints_are_preferred_until_too_few_are_healthy() {
+        let remote = |key| Member { is_near: false, ..Member::from(key) };
+        let members = vec![Member::from(1), Member::from(2), remote(3), remote(4)];
         let set = set(Config::default(), members);
         let before = counts(&set, Strategy::RoundRobin);
         assert!(before[&1] > 400 && before[&2] > 400 && before.len() == 2, "{before:?}");
-        // The breaker of one of the two trips.
-        while set.snapshot().iter().any(|one| one.key == 1 && one.state() == State::Closed) {
+        // Open the breaker of one of the two local endpoints.
+        while set
+            .snapshot()
+            .iter()
+            .any(|endpoint| endpoint.key == 1 && endpoint.state() == State::Closed)
+        {
             let picked = set.pick_by(Strategy::RoundRobin, &Tried::default()).unwrap();
             let failed = picked.endpoint.key == 1;
             picked.report(if failed {
@@ -362,21 +384,21 @@ mod tests {
     }
 
     #[test]
-    fn who_is_unwell_is_called_only_when_most_are() {
+    fn unhealthy_endpoints_are_picked_only_in_panic_mode() {
         let set = set(Config::default(), (1..=4).map(Member::from).collect());
-        let called = |unwell: usize| {
+        let called = |unhealthy_count: usize| {
             let endpoints = set.snapshot();
-            endpoints.iter().take(unwell).for_each(|endpoint| endpoint.set_well(false));
+            endpoints.iter().take(unhealthy_count).for_each(|endpoint| endpoint.set_healthy(false));
             counts(&set, Strategy::RoundRobin).into_iter().collect::<Vec<_>>()
         };
         assert!(matches!(called(2)[..], [(3, _), (4, _)]));
-        for unwell in [3, 4] {
-            assert_eq!(called(unwell), [(1, 250), (2, 250), (3, 250), (4, 250)]);
+        for unhealthy_count in [3, 4] {
+            assert_eq!(called(unhealthy_count), [(1, 250), (2, 250), (3, 250), (4, 250)]);
         }
     }
 
     #[test]
-    fn an_open_breaker_counts_also_when_most_are_unwell() {
+    fn open_breaker_is_respected_in_panic_mode() {
         let set = set(Config::default(), (1..=4).map(Member::from).collect());
         let endpoints = set.snapshot();
         let broken = endpoints.iter().next().unwrap();
@@ -386,13 +408,13 @@ mod tests {
             let failure = Report::Failed { retry_after: None };
             picked.report(if failed { failure } else { Report::Answered });
         }
-        endpoints.iter().skip(1).take(2).for_each(|endpoint| endpoint.set_well(false));
+        endpoints.iter().skip(1).take(2).for_each(|endpoint| endpoint.set_healthy(false));
         let called = counts(&set, Strategy::RoundRobin);
         assert_eq!(called.into_keys().collect::<Vec<_>>(), [2, 3, 4]);
     }
 
     #[test]
-    fn what_was_tried_is_taken_only_when_there_is_no_other() {
+    fn tried_endpoint_is_picked_only_as_last_resort() {
         let set = set(Config::default(), vec![Member::from(1), Member::from(2)]);
         let tried = Tried::default();
         let picks: Vec<_> = (0..2).map(|_| set.pick(&tried).unwrap().endpoint.key).collect();

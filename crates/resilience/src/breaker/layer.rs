@@ -1,4 +1,4 @@
-//! A breaker around the calls to one endpoint.
+//! Tower layer and shared handle for the circuit breaker.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use tower::{Layer, Service, ServiceExt};
 use super::{CircuitBreaker, Config, Outcome, Permit, Rejected, State};
 use crate::{Clock, Random, SystemClock, system_random};
 
-/// One endpoint's breaker with its clock. Clones share it.
+/// A [`CircuitBreaker`] with its clock. Clones share the breaker.
 #[derive(Clone, Debug)]
 pub struct BreakerHandle<C = SystemClock> {
     breaker: Arc<CircuitBreaker>,
@@ -20,7 +20,7 @@ pub struct BreakerHandle<C = SystemClock> {
 }
 
 impl BreakerHandle<SystemClock> {
-    /// A closed breaker of the running process.
+    /// Creates a closed breaker that uses the system's clock and randomness.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self::with(config, SystemClock, system_random)
@@ -28,25 +28,25 @@ impl BreakerHandle<SystemClock> {
 }
 
 impl<C: Clock> BreakerHandle<C> {
-    /// A closed breaker with its own clock and randomness.
+    /// Creates a closed breaker with the given clock and randomness.
     #[must_use]
     pub fn with(config: Config, clock: C, random: Random) -> Self {
         let breaker = Arc::new(CircuitBreaker::new(config, clock.now()));
         Self { breaker, clock, random }
     }
 
-    /// See [`CircuitBreaker::would_admit`].
+    /// Returns true if a call would be admitted now, without side effects.
     #[must_use]
     pub fn would_admit(&self) -> bool {
         self.would_admit_at(self.clock.now())
     }
 
-    /// The same at a time that was read already.
+    /// Like [`Self::would_admit`], without reading the clock again.
     pub(crate) fn would_admit_at(&self, now: Instant) -> bool {
         self.breaker.would_admit(now)
     }
 
-    /// Asks for one call; the guard takes its outcome.
+    /// Requests a permit for one call. Report the outcome through the returned guard.
     ///
     /// # Errors
     ///
@@ -56,20 +56,20 @@ impl<C: Clock> BreakerHandle<C> {
         Ok(Guard { handle: self.clone(), permit: Some(permit) })
     }
 
-    /// See [`CircuitBreaker::state`].
+    /// Returns the current state.
     #[must_use]
     pub fn state(&self) -> State {
         self.breaker.state(self.clock.now())
     }
 
-    /// See [`CircuitBreaker::retry_after`].
+    /// Returns the time for which the breaker will reject all calls, or `None` if it admits some.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         self.breaker.retry_after(self.clock.now())
     }
 }
 
-/// An admitted call. Dropped without an outcome, it counts as cancelled.
+/// An admitted call. If it is dropped without an outcome, it counts as cancelled.
 #[derive(Debug)]
 pub struct Guard<C: Clock = SystemClock> {
     handle: BreakerHandle<C>,
@@ -77,7 +77,7 @@ pub struct Guard<C: Clock = SystemClock> {
 }
 
 impl<C: Clock> Guard<C> {
-    /// Reports what became of the call.
+    /// Records the outcome of the call.
     pub fn record(mut self, outcome: Outcome) {
         self.report(outcome);
     }
@@ -97,20 +97,20 @@ impl<C: Clock> Drop for Guard<C> {
     }
 }
 
-/// Says what a result tells about the endpoint.
-pub type Judge<T, E> = fn(&Result<T, E>) -> Outcome;
+/// Classifies the result of a call for the breaker.
+pub type Classifier<T, E> = fn(&Result<T, E>) -> Outcome;
 
-/// Puts [`Breaker`] around a service.
+/// Wraps a service in [`Breaker`].
 #[derive(Debug)]
 pub struct BreakerLayer<T, E, C = SystemClock> {
     handle: BreakerHandle<C>,
-    judge: Judge<T, E>,
+    classify: Classifier<T, E>,
 }
 
 impl<T, E, C: Clock> BreakerLayer<T, E, C> {
     #[must_use]
-    pub fn new(handle: BreakerHandle<C>, judge: Judge<T, E>) -> Self {
-        Self { handle, judge }
+    pub fn new(handle: BreakerHandle<C>, classify: Classifier<T, E>) -> Self {
+        Self { handle, classify }
     }
 }
 
@@ -118,31 +118,31 @@ impl<S, T, E, C: Clock> Layer<S> for BreakerLayer<T, E, C> {
     type Service = Breaker<S, T, E, C>;
 
     fn layer(&self, inner: S) -> Self::Service {
-        Breaker { inner, handle: self.handle.clone(), judge: self.judge }
+        Breaker { inner, handle: self.handle.clone(), classify: self.classify }
     }
 }
 
-/// Calls `inner` while its endpoint is well.
+/// Rejects calls to `inner` while its circuit breaker is open.
 #[derive(Debug)]
 pub struct Breaker<S, T, E, C = SystemClock> {
     inner: S,
     handle: BreakerHandle<C>,
-    judge: Judge<T, E>,
+    classify: Classifier<T, E>,
 }
 
 impl<S: Clone, T, E, C: Clone> Clone for Breaker<S, T, E, C> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), handle: self.handle.clone(), judge: self.judge }
+        Self { inner: self.inner.clone(), handle: self.handle.clone(), classify: self.classify }
     }
 }
 
-/// Why there is no answer.
+/// Error of a [`Breaker`] service.
 #[derive(Debug, thiserror::Error)]
 pub enum BreakerError<E> {
-    /// The call was not made.
+    /// The call was rejected and not sent.
     #[error(transparent)]
     Rejected(#[from] Rejected),
-    /// The call failed.
+    /// The inner service failed.
     #[error("the call failed")]
     Inner(#[source] E),
 }
@@ -161,17 +161,17 @@ where
     type Future = Pin<Box<dyn Future<Output = Result<S::Response, Self::Error>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        // A permit is taken when the call begins: one held by an idle service could be the probe.
+        // The permit is acquired in `call`. Otherwise an idle service could hold the only probe.
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: Req) -> Self::Future {
-        let (inner, judge) = (self.inner.clone(), self.judge);
+        let (inner, classify) = (self.inner.clone(), self.classify);
         let guard = self.handle.try_admit();
         Box::pin(async move {
             let guard = guard?;
             let result = inner.oneshot(request).await;
-            guard.record(judge(&result));
+            guard.record(classify(&result));
             result.map_err(BreakerError::Inner)
         })
     }

@@ -1,19 +1,19 @@
-//! Stops calling an endpoint that fails, and finds out cheaply when it is well again.
+//! Circuit breaker: stops calls to a failing endpoint and probes for its recovery.
 //!
-//! `Closed`: calls flow. It trips after a run of failures, or when too large a share of the last
-//! ten buckets failed (with a minimum of calls: two of three is no share). `Open`: calls are
-//! rejected, twice as long after each trip, give or take half, so that the callers of one endpoint
-//! do not probe it in step. `HalfOpen`: exactly one call goes through. After its success the share
-//! of admitted calls grows from a tenth to all of them: an endpoint that has just started is not
-//! hit by the whole load at once.
+//! - **Closed:** calls pass. The breaker trips after consecutive failures, or when the failure rate
+//!   over the last 10 buckets is too high and there were enough calls. Slow responses can trip it
+//!   too: see [`Config::slow_permille`].
+//! - **Open:** calls are rejected. The duration doubles with each trip and has ±50% jitter, so that
+//!   the clients of one endpoint do not probe it in lockstep.
+//! - **Half-open:** exactly one call is admitted as a probe.
+//! - **Ramping:** after a successful probe, the admitted share grows from 10% to 100% (slow start),
+//!   so that a restarted endpoint is not hit by the full load.
 //!
-//! Slow answers can trip it like failures, where [`Config::slow_permille`] is set.
+//! A closed breaker is lock-free: a call reads one atomic word and increments another. The lock is
+//! used only from a trip until the end of the ramp.
 //!
-//! While every call may go, a call reads one word and counts itself in another: no lock. Only a
-//! breaker that has tripped takes one, until all calls flow again.
-//!
-//! The window counts exactly. A moving average of outcomes gives a short burst of failures almost
-//! no weight, which is the one thing a breaker must see.
+//! The failure rate comes from exact counts. A moving average would give almost no weight to a
+//! short burst of failures, which is what a breaker must detect.
 
 mod layer;
 mod recovery;
@@ -25,34 +25,36 @@ use std::sync::atomic::{
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-pub use layer::{Breaker, BreakerError, BreakerHandle, BreakerLayer, Guard, Judge};
+pub use layer::{Breaker, BreakerError, BreakerHandle, BreakerLayer, Classifier, Guard};
 
 use recovery::{Phase, Recovery};
 
 use crate::window::Window;
 
-/// When to trip, for how long, and how fast to come back.
+/// Settings of a [`CircuitBreaker`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Config {
-    /// This many failures in a row trip it.
+    /// Number of consecutive failures that trips the breaker.
     pub consecutive_failures: u32,
-    /// This share of failures in the window trips it, in per mille.
+    /// Failure rate in the window that trips the breaker, in per mille.
     pub failure_permille: u32,
-    /// But not with fewer calls than this in the window.
+    /// Minimum number of calls in the window before the rates apply.
     pub min_volume: u32,
-    /// An answer that took longer is slow.
+    /// Latency above which a response is slow.
     pub slow_after: Duration,
-    /// This share of slow answers in the window trips it too, in per mille; 0: they do not matter.
+    /// Rate of slow responses in the window that trips the breaker, in per mille. 0 disables this
+    /// check.
     pub slow_permille: u32,
-    /// One tenth of the window.
+    /// Length of one of the 10 buckets of the window.
     pub bucket: Duration,
-    /// How long the first trip lasts. Each further one lasts twice as long.
+    /// Open duration after the first trip. It doubles with each further trip.
     pub open_min: Duration,
-    /// The longest.
+    /// Maximum open duration, before jitter.
     pub open_max: Duration,
-    /// A probe without an outcome after this long was lost: the next call takes its place.
+    /// Time after which a probe without an outcome counts as lost, so that the next call becomes
+    /// the probe.
     pub probe_timeout: Duration,
-    /// How long the way back to all calls takes.
+    /// Duration of the ramp from 10% to 100% of the calls.
     pub ramp: Duration,
 }
 
@@ -73,72 +75,72 @@ impl Default for Config {
     }
 }
 
-/// What became of a call.
+/// The result of an admitted call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Success,
-    /// It went well, and how long it took says nothing, as in a long poll.
+    /// The call succeeded after an intentional wait, such as a long poll. It never counts as slow.
     Waited,
     Failure,
-    /// The caller left before anything was known: this says nothing about the endpoint.
+    /// The client cancelled the call, which is no evidence about the endpoint.
     Cancelled,
 }
 
-/// The right to make one call. Give it back with [`CircuitBreaker::record`].
+/// Permission for one call. Pass it to [`CircuitBreaker::record`] with the outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Permit {
-    /// Outcomes of an earlier state of the breaker come too late to matter.
+    /// The breaker's generation at admission. An outcome from an earlier generation is ignored.
     generation: u64,
-    since: Instant,
+    admitted_at: Instant,
 }
 
-/// The call must not be made now.
+/// Error for a call that the breaker does not admit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the endpoint's circuit breaker is open; retry in {} ms", retry_after.as_millis())]
 pub struct Rejected {
-    /// When it makes sense to ask again.
+    /// Time after which a retry may be admitted.
     pub retry_after: Duration,
 }
 
-/// Where it stands, for display.
+/// The state of a breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     Closed,
     Open,
     HalfOpen,
-    /// Closed again, but admitting only a growing share.
+    /// Recovering: the breaker admits a growing share of the calls.
     Ramping,
 }
 
-/// Tenths of the window.
+/// Number of buckets in the window.
 const BUCKETS: usize = 10;
-/// The bit of the gate that says that every call may go.
-const ALL: u64 = 1;
+/// The bit of the gate that is set while the breaker is closed.
+const CLOSED: u64 = 1;
 
-/// One endpoint's breaker.
+/// The circuit breaker of one endpoint.
 #[derive(Debug)]
 pub struct CircuitBreaker {
     config: Config,
-    /// The generation, and [`ALL`]: what a call has to know.
+    /// Lock-free copy of the state: `generation << 1`, plus [`CLOSED`].
     gate: AtomicU64,
-    /// Failures in a row.
+    /// Number of consecutive failures.
     failures: AtomicU32,
-    /// Calls, marked if they failed.
+    /// Recent calls; failures are marked.
     failed: Window<BUCKETS>,
-    /// Calls, marked if they were slow. Unused unless slow ones matter.
+    /// Recent successful calls; slow ones are marked. Unused if `slow_permille` is 0.
     slow: Window<BUCKETS>,
     recovery: Mutex<Recovery>,
 }
 
 impl CircuitBreaker {
-    /// Closed, with no past.
+    /// Creates a closed breaker.
     #[must_use]
     pub fn new(config: Config, now: Instant) -> Self {
-        // So that a bucket of nothing does not see every call alone.
+        // With zero-length buckets, the window would never hold more than one call.
         let bucket = config.bucket.max(Duration::from_millis(1));
         Self {
             config,
-            gate: AtomicU64::new(ALL),
+            gate: AtomicU64::new(CLOSED),
             failures: AtomicU32::new(0),
             failed: Window::new(bucket, now),
             slow: Window::new(bucket, now),
@@ -146,56 +148,58 @@ impl CircuitBreaker {
         }
     }
 
-    /// Whether a call would be admitted now. Changes nothing, so that a balancer can look at many.
+    /// Returns true if a call would be admitted. It has no side effects, so a load balancer can
+    /// check many breakers.
     #[must_use]
     pub fn would_admit(&self, now: Instant) -> bool {
-        self.gate.load(Acquire) & ALL != 0 || self.lock().would_admit(&self.config, now)
+        self.gate.load(Acquire) & CLOSED != 0 || self.lock().would_admit(&self.config, now)
     }
 
-    /// Asks for one call.
+    /// Requests a permit for one call.
     ///
     /// # Errors
     ///
-    /// When the endpoint must be left alone.
+    /// Returns [`Rejected`] if the breaker is open, a probe is in flight, or the call exceeds the
+    /// current share of the ramp.
     pub fn try_admit(&self, now: Instant) -> Result<Permit, Rejected> {
         let gate = self.gate.load(Acquire);
-        let generation = match gate & ALL {
-            0 => self.change(|recovery| {
+        let generation = match gate & CLOSED {
+            0 => self.update_state(|recovery| {
                 recovery.try_admit(&self.config, now)?;
                 Ok(recovery.generation)
             })?,
             _ => gate >> 1,
         };
-        Ok(Permit { generation, since: now })
+        Ok(Permit { generation, admitted_at: now })
     }
 
-    /// Takes the outcome of a call. `random` spreads the end of the trip that it may cause.
+    /// Records the outcome of a call. `random` jitters the open duration if the breaker trips.
     pub fn record(&self, permit: Permit, outcome: Outcome, now: Instant, random: u64) {
         let gate = self.gate.load(Acquire);
         if gate >> 1 != permit.generation {
             return;
         }
-        if gate & ALL == 0 {
-            self.change(|recovery| {
-                self.record_recovering(recovery, permit, outcome, (now, random))
+        if gate & CLOSED == 0 {
+            self.update_state(|recovery| {
+                self.record_recovering(recovery, permit, outcome, now, random)
             });
-        } else if self.must_trip(permit, outcome, now) {
-            self.change(|recovery| {
-                // Of those that fail together one trips it.
+        } else if self.count_outcome(permit, outcome, now) {
+            self.update_state(|recovery| {
+                // Only the first of several concurrent failures trips the breaker.
                 if recovery.generation == permit.generation {
-                    self.trip(recovery, (now, random));
+                    self.trip(recovery, now, random);
                 }
             });
         }
     }
 
-    /// How long it still rejects every call, for display; `None` when it does not.
+    /// Returns the time for which the breaker will reject all calls, or `None` if it admits some.
     #[must_use]
     pub fn retry_after(&self, now: Instant) -> Option<Duration> {
         self.lock().retry_after(&self.config, now)
     }
 
-    /// Where it stands.
+    /// Returns the current state.
     #[must_use]
     pub fn state(&self, now: Instant) -> State {
         self.lock().state(&self.config, now)
@@ -206,38 +210,40 @@ impl CircuitBreaker {
         recovery: &mut Recovery,
         permit: Permit,
         outcome: Outcome,
-        (now, random): (Instant, u64),
+        now: Instant,
+        random: u64,
     ) {
         if recovery.generation != permit.generation {
             return;
         }
         match (recovery.phase, outcome) {
             (Phase::HalfOpen { .. }, Outcome::Success | Outcome::Waited) => {
-                self.forget();
-                recovery.begin_ramp(&self.config, now);
+                self.reset_counters();
+                recovery.start_ramp(&self.config, now);
             }
-            (Phase::HalfOpen { .. }, Outcome::Failure) => self.trip(recovery, (now, random)),
+            (Phase::HalfOpen { .. }, Outcome::Failure) => self.trip(recovery, now, random),
             (Phase::HalfOpen { .. }, Outcome::Cancelled) => recovery.probe_again(now),
             (Phase::Closed | Phase::Ramping(_), _) => {
-                if self.must_trip(permit, outcome, now) {
-                    self.trip(recovery, (now, random));
+                if self.count_outcome(permit, outcome, now) {
+                    self.trip(recovery, now, random);
                 } else if matches!(outcome, Outcome::Success | Outcome::Waited) {
-                    recovery.end_ramp(&self.config, now);
+                    recovery.close_if_ramped(&self.config, now);
                 }
             }
             (Phase::Open { .. }, _) => unreachable!("an open breaker issues no permit"),
         }
     }
 
-    /// Counts the outcome of a call. Whether it is one too many.
-    fn must_trip(&self, permit: Permit, outcome: Outcome, now: Instant) -> bool {
+    /// Counts the outcome of a call and returns true if the breaker must trip.
+    fn count_outcome(&self, permit: Permit, outcome: Outcome, now: Instant) -> bool {
         let Config { consecutive_failures, failure_permille, slow_permille, .. } = self.config;
         let failed = outcome == Outcome::Failure;
         if outcome == Outcome::Cancelled {
             return false;
         }
         if !failed {
-            // Read first: who only writes when there is something to write shares the line.
+            // Skip the store if possible, because a write invalidates the cache line on other
+            // cores.
             if self.failures.load(Relaxed) != 0 {
                 self.failures.store(0, Relaxed);
             }
@@ -245,38 +251,39 @@ impl CircuitBreaker {
             if slow_permille == 0 || outcome == Outcome::Waited {
                 return false;
             }
-            let is_slow = self.config.slow_after < now.saturating_duration_since(permit.since);
+            let is_slow =
+                now.saturating_duration_since(permit.admitted_at) > self.config.slow_after;
             self.slow.count(is_slow, now);
-            return is_slow && self.is_too_much(&self.slow, slow_permille, now);
+            return is_slow && self.exceeds_rate(&self.slow, slow_permille, now);
         }
-        let in_a_row = self.failures.fetch_add(1, AcqRel).saturating_add(1);
+        let failures = self.failures.fetch_add(1, AcqRel).saturating_add(1);
         self.failed.count(true, now);
-        consecutive_failures <= in_a_row || self.is_too_much(&self.failed, failure_permille, now)
+        failures >= consecutive_failures || self.exceeds_rate(&self.failed, failure_permille, now)
     }
 
-    fn is_too_much(&self, window: &Window<BUCKETS>, permille: u32, now: Instant) -> bool {
+    fn exceeds_rate(&self, window: &Window<BUCKETS>, permille: u32, now: Instant) -> bool {
         let counts = window.sum(window.number(now));
-        u64::from(self.config.min_volume) <= counts.calls
-            && counts.calls * u64::from(permille) <= counts.marked * 1000
+        counts.calls >= u64::from(self.config.min_volume)
+            && counts.marked * 1000 >= counts.calls * u64::from(permille)
     }
 
-    fn trip(&self, recovery: &mut Recovery, (now, random): (Instant, u64)) {
+    fn trip(&self, recovery: &mut Recovery, now: Instant, random: u64) {
         recovery.trip(&self.config, now, random);
-        self.forget();
+        self.reset_counters();
     }
 
-    fn forget(&self) {
+    fn reset_counters(&self) {
         self.failures.store(0, Relaxed);
         self.failed.clear();
         self.slow.clear();
     }
 
-    /// Changes what only one may change at a time, and tells those who only look at the gate.
-    fn change<T>(&self, change: impl FnOnce(&mut Recovery) -> T) -> T {
+    /// Updates the state under the lock and publishes the result to the gate.
+    fn update_state<T>(&self, change: impl FnOnce(&mut Recovery) -> T) -> T {
         let mut recovery = self.lock();
         let result = change(&mut recovery);
-        let all = if matches!(recovery.phase, Phase::Closed) { ALL } else { 0 };
-        self.gate.store(recovery.generation << 1 | all, Release);
+        let closed = if matches!(recovery.phase, Phase::Closed) { CLOSED } else { 0 };
+        self.gate.store(recovery.generation << 1 | closed, Release);
         result
     }
 
@@ -284,6 +291,9 @@ impl CircuitBreaker {
         self.recovery.lock().expect("the mutex is not poisoned")
     }
 }
+
+#[deprecated(note = "use `Classifier`")]
+pub type Judge<T, E> = Classifier<T, E>;
 
 #[cfg(test)]
 mod tests;

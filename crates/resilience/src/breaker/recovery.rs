@@ -1,4 +1,4 @@
-//! Where a breaker stands while not every call may go: open, probing, or coming back.
+//! The state machine of a tripped breaker: open, half-open, ramping, and closed again.
 
 use std::time::{Duration, Instant};
 
@@ -6,33 +6,28 @@ use super::{Config, Rejected, State};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Phase {
-    /// Every call may go.
     Closed,
-    Open {
-        until: Instant,
-    },
-    HalfOpen {
-        probe_until: Instant,
-    },
+    Open { until: Instant },
+    HalfOpen { probe_until: Instant },
     Ramping(Ramp),
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ramp {
     since: Instant,
-    /// Shares of calls that were not admitted yet, in per mille: at a thousand one call may go.
+    /// Accumulated admission credit, in per mille of a call. A call is admitted at 1,000.
     credit: u32,
 }
 
-/// The share that is admitted when the ramp begins.
+/// Share of the calls that is admitted at the start of the ramp.
 const RAMP_START_PERMILLE: u32 = 100;
 
 #[derive(Debug)]
 pub(super) struct Recovery {
     pub(super) phase: Phase,
-    /// Outcomes of calls that were admitted in an earlier one come too late to matter.
+    /// Incremented on transitions, so that late outcomes of earlier calls are ignored.
     pub(super) generation: u64,
-    /// Trips since it last worked fully.
+    /// Number of trips since the last completed ramp.
     trips: u32,
 }
 
@@ -45,7 +40,7 @@ impl Recovery {
         match self.phase {
             Phase::Closed => true,
             Phase::Ramping(ramp) => ramp.credit + ramp.permille(config, now) >= 1000,
-            Phase::Open { until } | Phase::HalfOpen { probe_until: until } => until <= now,
+            Phase::Open { until } | Phase::HalfOpen { probe_until: until } => now >= until,
         }
     }
 
@@ -53,34 +48,34 @@ impl Recovery {
         match self.phase {
             Phase::Closed => Ok(()),
             Phase::Ramping(ramp) => self.admit_on_ramp(config, ramp, now),
-            // An expired probe was cancelled or lost; the next call takes its place.
-            Phase::Open { until } | Phase::HalfOpen { probe_until: until } if until <= now => {
+            // If a probe has timed out, this call becomes the new probe.
+            Phase::Open { until } | Phase::HalfOpen { probe_until: until } if now >= until => {
                 self.enter(Phase::HalfOpen { probe_until: now + config.probe_timeout });
                 Ok(())
             }
             Phase::Open { until } => Err(Rejected { retry_after: until - now }),
             Phase::HalfOpen { probe_until } => {
-                Err(Rejected { retry_after: until_probed(config, probe_until, now) })
+                Err(Rejected { retry_after: probe_retry_after(config, probe_until, now) })
             }
         }
     }
 
-    /// Rejects everything for a while, twice as long as after the last trip, give or take half.
+    /// Opens the breaker for twice as long as after the previous trip, with ±50% jitter.
     pub(super) fn trip(&mut self, config: &Config, now: Instant, random: u64) {
         let factor = 1_u32.checked_shl(self.trips).unwrap_or(u32::MAX);
-        let longest = config.open_min.saturating_mul(factor).min(config.open_max);
+        let duration = config.open_min.saturating_mul(factor).min(config.open_max);
         self.trips = self.trips.saturating_add(1);
-        self.enter(Phase::Open { until: now + longest.mul_f64(0.5 + crate::unit(random)) });
+        self.enter(Phase::Open { until: now + duration.mul_f64(0.5 + crate::unit(random)) });
     }
 
-    /// The probe came back well.
-    pub(super) fn begin_ramp(&mut self, config: &Config, now: Instant) {
+    /// Starts the ramp after a successful probe.
+    pub(super) fn start_ramp(&mut self, config: &Config, now: Instant) {
         self.enter(Phase::Ramping(Ramp { since: now, credit: 0 }));
-        self.end_ramp(config, now);
+        self.close_if_ramped(config, now);
     }
 
-    /// Lets every call go once the way back is over.
-    pub(super) fn end_ramp(&mut self, config: &Config, now: Instant) {
+    /// Closes the breaker if the ramp is complete.
+    pub(super) fn close_if_ramped(&mut self, config: &Config, now: Instant) {
         if let Phase::Ramping(ramp) = self.phase
             && ramp.is_over(config, now)
         {
@@ -89,7 +84,7 @@ impl Recovery {
         }
     }
 
-    /// Nothing was learnt from the probe: whoever comes next probes.
+    /// Lets the next call probe, after a cancelled probe.
     pub(super) fn probe_again(&mut self, now: Instant) {
         self.enter(Phase::Open { until: now });
     }
@@ -97,7 +92,7 @@ impl Recovery {
     pub(super) fn retry_after(&self, config: &Config, now: Instant) -> Option<Duration> {
         match self.phase {
             Phase::Open { until } => until.checked_duration_since(now),
-            Phase::HalfOpen { probe_until } => Some(until_probed(config, probe_until, now)),
+            Phase::HalfOpen { probe_until } => Some(probe_retry_after(config, probe_until, now)),
             Phase::Closed | Phase::Ramping(_) => None,
         }
     }
@@ -117,11 +112,11 @@ impl Recovery {
         self.phase = phase;
     }
 
-    /// Pays each call's share into the credit and admits a call for every whole one: exact, and
-    /// without randomness.
+    /// Adds the current share to the credit and admits the call if the credit reaches 1,000. This
+    /// gives the exact share without randomness.
     fn admit_on_ramp(&mut self, config: &Config, ramp: Ramp, now: Instant) -> Result<(), Rejected> {
         if ramp.is_over(config, now) {
-            self.end_ramp(config, now);
+            self.close_if_ramped(config, now);
             return Ok(());
         }
         let credit = ramp.credit + ramp.permille(config, now);
@@ -134,18 +129,18 @@ impl Recovery {
 
 impl Ramp {
     fn permille(&self, config: &Config, now: Instant) -> u32 {
-        let passed = now.saturating_duration_since(self.since).as_secs_f64();
-        let share = 1000.0 * passed / config.ramp.as_secs_f64().max(f64::MIN_POSITIVE);
+        let elapsed = now.saturating_duration_since(self.since).as_secs_f64();
+        let share = 1000.0 * elapsed / config.ramp.as_secs_f64().max(f64::MIN_POSITIVE);
         (share.min(1000.0) as u32).max(RAMP_START_PERMILLE)
     }
 
     fn is_over(&self, config: &Config, now: Instant) -> bool {
-        config.ramp <= now.saturating_duration_since(self.since)
+        now.saturating_duration_since(self.since) >= config.ramp
     }
 }
 
-/// A probe usually ends long before it is given up: who is rejected meanwhile need not wait for the
-/// worst case.
-fn until_probed(config: &Config, probe_until: Instant, now: Instant) -> Duration {
+/// Returns the retry delay while a probe is in flight. A probe usually finishes long before its
+/// timeout, so the delay is capped at `open_min`.
+fn probe_retry_after(config: &Config, probe_until: Instant, now: Instant) -> Duration {
     probe_until.saturating_duration_since(now).min(config.open_min)
 }

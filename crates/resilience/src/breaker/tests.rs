@@ -1,35 +1,37 @@
+//! Tests of the circuit breaker with simulated time.
+
 use proptest::prelude::*;
 
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The bits that leave a trip's length as it is.
-const MIDDLE: u64 = 1 << 63;
+/// The random value that adds no jitter to the open duration.
+const NO_JITTER: u64 = 1 << 63;
 
-struct Bench {
+struct Fixture {
     breaker: CircuitBreaker,
     now: Instant,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let now = sim::start();
         Self { breaker: CircuitBreaker::new(Config::default(), now), now }
     }
 
     fn tripped() -> Self {
-        let mut bench = Self::new();
-        (0..5).for_each(|_| bench.call(Outcome::Failure).unwrap());
-        bench
+        let mut fixture = Self::new();
+        (0..5).for_each(|_| fixture.call(Outcome::Failure).unwrap());
+        fixture
     }
 
     fn call(&mut self, outcome: Outcome) -> Result<(), Rejected> {
         let permit = self.breaker.try_admit(self.now)?;
-        self.breaker.record(permit, outcome, self.now, MIDDLE);
+        self.breaker.record(permit, outcome, self.now, NO_JITTER);
         Ok(())
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         self.now += time;
     }
 
@@ -39,133 +41,133 @@ impl Bench {
 }
 
 #[test]
-fn a_run_of_failures_trips_it_and_a_success_interrupts_the_run() {
-    let mut bench = Bench::new();
+fn consecutive_failures_trip_and_success_resets_count() {
+    let mut fixture = Fixture::new();
     for outcome in [Outcome::Failure; 4] {
-        bench.call(outcome).unwrap();
+        fixture.call(outcome).unwrap();
     }
-    bench.call(Outcome::Success).unwrap();
+    fixture.call(Outcome::Success).unwrap();
     for outcome in [Outcome::Failure; 4] {
-        bench.call(outcome).unwrap();
+        fixture.call(outcome).unwrap();
     }
-    assert_eq!(bench.state(), State::Closed);
-    bench.call(Outcome::Failure).unwrap();
-    assert_eq!(bench.state(), State::Open);
-    assert_eq!(bench.call(Outcome::Success), Err(Rejected { retry_after: SECOND }));
+    assert_eq!(fixture.state(), State::Closed);
+    fixture.call(Outcome::Failure).unwrap();
+    assert_eq!(fixture.state(), State::Open);
+    assert_eq!(fixture.call(Outcome::Success), Err(Rejected { retry_after: SECOND }));
 }
 
 #[test]
-fn a_share_of_failures_trips_it_once_there_are_enough_calls() {
-    let mut bench = Bench::new();
+fn failure_rate_trips_at_min_volume() {
+    let mut fixture = Fixture::new();
     for call in 0..19 {
         let outcome = if call % 2 == 0 { Outcome::Failure } else { Outcome::Success };
-        bench.call(outcome).unwrap();
+        fixture.call(outcome).unwrap();
     }
-    assert_eq!(bench.state(), State::Closed, "nineteen calls are no share");
-    bench.call(Outcome::Failure).unwrap();
-    assert_eq!(bench.state(), State::Open);
+    assert_eq!(fixture.state(), State::Closed, "19 calls are below min_volume");
+    fixture.call(Outcome::Failure).unwrap();
+    assert_eq!(fixture.state(), State::Open);
 }
 
 #[test]
-fn what_is_older_than_the_window_does_not_count() {
-    let mut bench = Bench::new();
+fn failures_older_than_window_are_ignored() {
+    let mut fixture = Fixture::new();
     for call in 0..19 {
         let outcome = if call % 2 == 0 { Outcome::Failure } else { Outcome::Success };
-        bench.call(outcome).unwrap();
+        fixture.call(outcome).unwrap();
     }
-    bench.pass(10 * SECOND);
-    bench.call(Outcome::Failure).unwrap();
-    assert_eq!(bench.state(), State::Closed);
+    fixture.advance(10 * SECOND);
+    fixture.call(Outcome::Failure).unwrap();
+    assert_eq!(fixture.state(), State::Closed);
 }
 
 #[test]
-fn exactly_one_probe_goes_through() {
-    let mut bench = Bench::tripped();
-    bench.pass(SECOND);
-    assert!(bench.breaker.would_admit(bench.now));
-    let probe = bench.breaker.try_admit(bench.now).unwrap();
-    assert_eq!(bench.state(), State::HalfOpen);
+fn half_open_breaker_admits_exactly_one_probe() {
+    let mut fixture = Fixture::tripped();
+    fixture.advance(SECOND);
+    assert!(fixture.breaker.would_admit(fixture.now));
+    let probe = fixture.breaker.try_admit(fixture.now).unwrap();
+    assert_eq!(fixture.state(), State::HalfOpen);
     for _ in 0..10 {
-        assert!(!bench.breaker.would_admit(bench.now));
-        let rejected = bench.breaker.try_admit(bench.now).unwrap_err();
-        assert_eq!(rejected.retry_after, SECOND, "not the probe's whole timeout");
+        assert!(!fixture.breaker.would_admit(fixture.now));
+        let rejected = fixture.breaker.try_admit(fixture.now).unwrap_err();
+        assert_eq!(rejected.retry_after, SECOND, "the delay is capped at open_min");
     }
-    bench.breaker.record(probe, Outcome::Success, bench.now, MIDDLE);
-    assert_eq!(bench.state(), State::Ramping);
+    fixture.breaker.record(probe, Outcome::Success, fixture.now, NO_JITTER);
+    assert_eq!(fixture.state(), State::Ramping);
 }
 
 #[test]
-fn a_lost_probe_does_not_wedge_it() {
-    let mut bench = Bench::tripped();
-    bench.pass(SECOND);
-    let lost = bench.breaker.try_admit(bench.now).unwrap();
-    bench.pass(Config::default().probe_timeout);
-    let next = bench.breaker.try_admit(bench.now).unwrap();
-    // The lost one comes back after all: it no longer matters.
-    bench.breaker.record(lost, Outcome::Failure, bench.now, MIDDLE);
-    assert_eq!(bench.state(), State::HalfOpen);
-    bench.breaker.record(next, Outcome::Success, bench.now, MIDDLE);
-    assert_eq!(bench.state(), State::Ramping);
+fn lost_probe_is_replaced_after_timeout() {
+    let mut fixture = Fixture::tripped();
+    fixture.advance(SECOND);
+    let lost = fixture.breaker.try_admit(fixture.now).unwrap();
+    fixture.advance(Config::default().probe_timeout);
+    let next = fixture.breaker.try_admit(fixture.now).unwrap();
+    // The late outcome of the lost probe is ignored.
+    fixture.breaker.record(lost, Outcome::Failure, fixture.now, NO_JITTER);
+    assert_eq!(fixture.state(), State::HalfOpen);
+    fixture.breaker.record(next, Outcome::Success, fixture.now, NO_JITTER);
+    assert_eq!(fixture.state(), State::Ramping);
 }
 
 #[test]
-fn a_cancelled_probe_makes_way_for_the_next() {
-    let mut bench = Bench::tripped();
-    bench.pass(SECOND);
-    bench.call(Outcome::Cancelled).unwrap();
-    bench.call(Outcome::Success).unwrap();
-    assert_eq!(bench.state(), State::Ramping);
+fn cancelled_probe_is_replaced_immediately() {
+    let mut fixture = Fixture::tripped();
+    fixture.advance(SECOND);
+    fixture.call(Outcome::Cancelled).unwrap();
+    fixture.call(Outcome::Success).unwrap();
+    assert_eq!(fixture.state(), State::Ramping);
 }
 
 #[test]
-fn a_caller_who_left_says_nothing_about_the_endpoint() {
-    let mut bench = Bench::new();
-    (0..100).for_each(|_| bench.call(Outcome::Cancelled).unwrap());
-    (0..4).for_each(|_| bench.call(Outcome::Failure).unwrap());
-    bench.call(Outcome::Cancelled).unwrap();
-    assert_eq!(bench.state(), State::Closed);
-    bench.call(Outcome::Failure).unwrap();
-    assert_eq!(bench.state(), State::Open);
+fn cancelled_calls_do_not_affect_failure_count() {
+    let mut fixture = Fixture::new();
+    (0..100).for_each(|_| fixture.call(Outcome::Cancelled).unwrap());
+    (0..4).for_each(|_| fixture.call(Outcome::Failure).unwrap());
+    fixture.call(Outcome::Cancelled).unwrap();
+    assert_eq!(fixture.state(), State::Closed);
+    fixture.call(Outcome::Failure).unwrap();
+    assert_eq!(fixture.state(), State::Open);
 }
 
 #[test]
-fn an_outcome_from_before_the_trip_comes_too_late_to_matter() {
-    let mut bench = Bench::new();
-    let slow = bench.breaker.try_admit(bench.now).unwrap();
-    (0..5).for_each(|_| bench.call(Outcome::Failure).unwrap());
-    bench.breaker.record(slow, Outcome::Success, bench.now, MIDDLE);
-    assert_eq!(bench.state(), State::Open);
+fn outcome_from_before_trip_is_ignored() {
+    let mut fixture = Fixture::new();
+    let slow = fixture.breaker.try_admit(fixture.now).unwrap();
+    (0..5).for_each(|_| fixture.call(Outcome::Failure).unwrap());
+    fixture.breaker.record(slow, Outcome::Success, fixture.now, NO_JITTER);
+    assert_eq!(fixture.state(), State::Open);
 }
 
 #[test]
-fn each_trip_lasts_twice_as_long_until_it_has_worked_fully() {
-    let mut bench = Bench::tripped();
+fn open_duration_doubles_until_ramp_completes() {
+    let mut fixture = Fixture::tripped();
     for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
         let open_for = SECOND * seconds;
-        assert_eq!(bench.breaker.retry_after(bench.now), Some(open_for));
-        bench.pass(open_for);
-        bench.call(Outcome::Failure).unwrap();
+        assert_eq!(fixture.breaker.retry_after(fixture.now), Some(open_for));
+        fixture.advance(open_for);
+        fixture.call(Outcome::Failure).unwrap();
     }
-    bench.pass(60 * SECOND);
-    bench.call(Outcome::Success).unwrap();
-    bench.pass(10 * SECOND);
-    bench.call(Outcome::Success).unwrap();
-    assert_eq!(bench.state(), State::Closed);
-    (0..5).for_each(|_| bench.call(Outcome::Failure).unwrap());
-    assert_eq!(bench.breaker.retry_after(bench.now), Some(SECOND));
+    fixture.advance(60 * SECOND);
+    fixture.call(Outcome::Success).unwrap();
+    fixture.advance(10 * SECOND);
+    fixture.call(Outcome::Success).unwrap();
+    assert_eq!(fixture.state(), State::Closed);
+    (0..5).for_each(|_| fixture.call(Outcome::Failure).unwrap());
+    assert_eq!(fixture.breaker.retry_after(fixture.now), Some(SECOND));
 }
 
 #[test]
-fn the_share_that_is_admitted_grows_while_it_recovers() {
-    let mut bench = Bench::tripped();
-    bench.pass(SECOND);
-    bench.call(Outcome::Success).unwrap();
+fn admitted_share_grows_during_ramp() {
+    let mut fixture = Fixture::tripped();
+    fixture.advance(SECOND);
+    fixture.call(Outcome::Success).unwrap();
     let mut shares = Vec::new();
     for _ in 0..10 {
         let admitted = (0..100)
             .filter(|_| {
-                bench.pass(SECOND / 100);
-                bench.call(Outcome::Success).is_ok()
+                fixture.advance(SECOND / 100);
+                fixture.call(Outcome::Success).is_ok()
             })
             .count();
         shares.push(admitted);
@@ -173,86 +175,86 @@ fn the_share_that_is_admitted_grows_while_it_recovers() {
     assert!(shares.is_sorted(), "{shares:?}");
     assert!((8..=14).contains(&shares[0]), "{shares:?}");
     assert!((90..=100).contains(&shares[9]), "{shares:?}");
-    bench.pass(SECOND);
-    assert!((0..100).all(|_| bench.call(Outcome::Success).is_ok()));
-    assert_eq!(bench.state(), State::Closed);
+    fixture.advance(SECOND);
+    assert!((0..100).all(|_| fixture.call(Outcome::Success).is_ok()));
+    assert_eq!(fixture.state(), State::Closed);
 }
 
 #[test]
-fn looking_changes_nothing() {
-    let mut bench = Bench::tripped();
-    bench.pass(SECOND);
-    assert!((0..10).all(|_| bench.breaker.would_admit(bench.now)));
-    assert_eq!(bench.state(), State::Open);
+fn would_admit_has_no_side_effects() {
+    let mut fixture = Fixture::tripped();
+    fixture.advance(SECOND);
+    assert!((0..10).all(|_| fixture.breaker.would_admit(fixture.now)));
+    assert_eq!(fixture.state(), State::Open);
 }
 
 #[test]
-fn slow_answers_trip_it_where_they_matter() {
+fn slow_responses_trip_only_if_enabled() {
     for (slow_permille, state) in [(0, State::Closed), (500, State::Open)] {
         let now = sim::start();
         let config = Config { slow_permille, ..Config::default() };
-        let mut bench = Bench { breaker: CircuitBreaker::new(config, now), now };
+        let mut fixture = Fixture { breaker: CircuitBreaker::new(config, now), now };
         let permits: Vec<_> =
-            (0..50).map(|_| bench.breaker.try_admit(bench.now).unwrap()).collect();
-        let record = |bench: &Bench, range: std::ops::Range<usize>, outcome| {
+            (0..50).map(|_| fixture.breaker.try_admit(fixture.now).unwrap()).collect();
+        let record = |fixture: &Fixture, range: std::ops::Range<usize>, outcome| {
             for permit in &permits[range] {
-                bench.breaker.record(*permit, outcome, bench.now, MIDDLE);
+                fixture.breaker.record(*permit, outcome, fixture.now, NO_JITTER);
             }
         };
-        bench.pass(5 * SECOND);
-        record(&bench, 0..10, Outcome::Success);
-        bench.pass(SECOND);
-        // A long poll takes as long as it was asked to.
-        record(&bench, 10..40, Outcome::Waited);
-        record(&bench, 40..49, Outcome::Success);
-        assert_eq!(bench.state(), State::Closed, "nine of nineteen took longer");
-        record(&bench, 49..50, Outcome::Success);
-        assert_eq!(bench.state(), state);
+        fixture.advance(5 * SECOND);
+        record(&fixture, 0..10, Outcome::Success);
+        fixture.advance(SECOND);
+        // Long polls do not count as slow.
+        record(&fixture, 10..40, Outcome::Waited);
+        record(&fixture, 40..49, Outcome::Success);
+        assert_eq!(fixture.state(), State::Closed, "only 9 of 19 calls were slow");
+        record(&fixture, 49..50, Outcome::Success);
+        assert_eq!(fixture.state(), state);
     }
 }
 
-/// The fast path takes no lock: still only one probe gets through, whoever races for it.
+/// Although the fast path is lock-free, only one of several racing threads gets the probe.
 #[test]
-fn of_many_threads_one_probes() {
+fn concurrent_threads_get_one_probe() {
     for _ in 0..200 {
-        let mut bench = Bench::tripped();
-        bench.pass(SECOND);
-        let (breaker, now) = (&bench.breaker, bench.now);
+        let mut fixture = Fixture::tripped();
+        fixture.advance(SECOND);
+        let (breaker, now) = (&fixture.breaker, fixture.now);
         let admitted = std::thread::scope(|scope| {
-            let asks: Vec<_> =
+            let threads: Vec<_> =
                 (0..4).map(|_| scope.spawn(|| breaker.try_admit(now).is_ok())).collect();
-            asks.into_iter().map(|ask| ask.join().unwrap()).filter(|ok| *ok).count()
+            threads.into_iter().map(|thread| thread.join().unwrap()).filter(|ok| *ok).count()
         });
         assert_eq!(admitted, 1);
     }
 }
 
 proptest! {
-    /// Whatever happens in whatever order: it never panics, never lets two probes out at once, and
-    /// once the endpoint is well it closes again.
+    /// For any sequence of events, the breaker never panics, never admits two probes concurrently,
+    /// and closes once the endpoint is healthy.
     #[test]
-    fn any_history_ends_well(
+    fn breaker_recovers_after_arbitrary_history(
         steps in proptest::collection::vec((0_u64..5_000, 0_u8..4, any::<u64>()), 1..300),
     ) {
-        let mut bench = Bench::new();
-        let mut held: Vec<Permit> = Vec::new();
+        let mut fixture = Fixture::new();
+        let mut permits: Vec<Permit> = Vec::new();
         for (gap, kind, random) in steps {
-            bench.pass(Duration::from_millis(gap));
+            fixture.advance(Duration::from_millis(gap));
             if kind == 0 {
-                if let Ok(permit) = bench.breaker.try_admit(bench.now) {
-                    let probing = bench.state() == State::HalfOpen;
-                    prop_assert!(!probing || bench.breaker.try_admit(bench.now).is_err());
-                    held.push(permit);
+                if let Ok(permit) = fixture.breaker.try_admit(fixture.now) {
+                    let probing = fixture.state() == State::HalfOpen;
+                    prop_assert!(!probing || fixture.breaker.try_admit(fixture.now).is_err());
+                    permits.push(permit);
                 }
-            } else if let Some(permit) = held.pop() {
+            } else if let Some(permit) = permits.pop() {
                 let outcome = [Outcome::Success, Outcome::Failure, Outcome::Cancelled];
-                bench.breaker.record(permit, outcome[kind as usize - 1], bench.now, random);
+                fixture.breaker.record(permit, outcome[kind as usize - 1], fixture.now, random);
             }
         }
         for _ in 0..200 {
-            bench.pass(SECOND);
-            let _ = bench.call(Outcome::Success);
+            fixture.advance(SECOND);
+            let _ = fixture.call(Outcome::Success);
         }
-        prop_assert_eq!(bench.state(), State::Closed);
+        prop_assert_eq!(fixture.state(), State::Closed);
     }
 }

@@ -1,11 +1,11 @@
-//! A budget with its clock, as callers hold it.
+//! Shared handle for the retry budget.
 
 use std::sync::Arc;
 
 use super::{Budget, Config};
 use crate::{Clock, SystemClock};
 
-/// One service's budget. Clones share it.
+/// A [`Budget`] with its clock. Clones share the budget.
 #[derive(Clone, Debug)]
 pub struct BudgetHandle<C = SystemClock> {
     budget: Arc<Budget>,
@@ -13,24 +13,24 @@ pub struct BudgetHandle<C = SystemClock> {
 }
 
 impl<C: Clock> BudgetHandle<C> {
-    /// An empty budget that begins now.
+    /// Creates an empty budget.
     #[must_use]
     pub fn new(config: Config, clock: C) -> Self {
         Self { budget: Arc::new(Budget::new(config, clock.now())), clock }
     }
 
-    /// See [`Budget::record_request`].
+    /// Counts an original request: see [`Budget::record_request`].
     pub fn record_request(&self) {
         self.budget.record_request(self.clock.now());
     }
 
-    /// See [`Budget::try_take`].
+    /// Withdraws one retry. Returns false if the budget is exhausted.
     #[must_use]
     pub fn try_take(&self) -> bool {
         self.budget.try_take(self.clock.now())
     }
 
-    /// See [`Budget::left`].
+    /// Returns the number of retries that are currently available, excluding the floor.
     #[must_use]
     pub fn left(&self) -> u64 {
         self.budget.left(self.clock.now())

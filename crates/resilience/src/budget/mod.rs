@@ -1,15 +1,16 @@
-//! How many extra calls a service may get: a share of its real requests, plus a small floor.
+//! Retry budget: limits retries and hedged requests to a share of the original requests, plus a
+//! small floor.
 //!
-//! A limit on the attempts of one request multiplies the load just when the service has the least
-//! to give: three attempts each turn a partial outage into three times the traffic, which keeps
-//! it down after its cause is gone. A share of the real requests cannot: at 10 % the service never
-//! sees more than 1.1 times what users ask of it, plus the floor, whatever fails.
+//! A per-request attempt limit multiplies the load just when a service has the least capacity:
+//! three attempts per request turn a partial outage into three times the traffic, which keeps the
+//! service down after the cause is gone. With a 10% budget, the service sees at most 1.1 times the
+//! original load plus the floor, whatever fails.
 //!
-//! Ten slots of one second, changed by compare and swap: no lock, no allocation. The share is in per
-//! mille, because a whole-number ratio of requests to retries cannot express 0.6.
+//! The budget is a sliding window of 10 one-second slots that needs no lock and no allocation. The
+//! share is in per mille, because an integer ratio of requests to retries cannot express 0.6.
 //!
-//! An extra call is reserved first and checked then, its own reservation included. Of two callers
-//! that race for the last one, at least one sees both reservations: the budget is never overdrawn.
+//! A retry is first reserved and then checked, including its own reservation. If two threads race
+//! for the last retry, at least one sees both reservations, so the budget is never overdrawn.
 
 mod layer;
 
@@ -19,13 +20,12 @@ pub use layer::BudgetHandle;
 
 use crate::window::Window;
 
-/// How much extra load is acceptable.
+/// Settings of a [`Budget`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Extra calls for every thousand requests.
+    /// Retries and hedged requests that are allowed per 1,000 original requests.
     pub permille: u32,
-    /// Extra calls that are always free in each second: a service with little traffic has no
-    /// share to speak of.
+    /// Retries per second that are always allowed, so that a service with little traffic gets some.
     pub floor_per_second: u32,
 }
 
@@ -35,38 +35,39 @@ impl Default for Config {
     }
 }
 
-/// Slots of a second each; the share is of the requests within all of them.
+/// Number of one-second slots in the window.
 const SLOTS: usize = 10;
 
-/// The budget of one service. Shared by reference between all its callers.
+/// The retry budget of one service, shared by all its callers.
 #[derive(Debug)]
 pub struct Budget {
     config: Config,
-    /// Requests, and beside them, marked, the extra calls.
+    /// `calls` counts original requests, and `marked` counts retries and hedged requests.
     window: Window<SLOTS>,
 }
 
 impl Budget {
-    /// An empty budget; its first second begins at `start`.
+    /// Creates an empty budget whose first slot starts at `start`.
     #[must_use]
     pub fn new(config: Config, start: Instant) -> Self {
         Self { config, window: Window::new(Duration::from_secs(1), start) }
     }
 
-    /// Counts one original request. Call it once per request, before sending: retries and hedges
-    /// earn nothing.
+    /// Counts an original request. Call it once before the first attempt, and not for retries or
+    /// hedged requests.
     pub fn record_request(&self, now: Instant) {
         self.window.update(self.window.number(now), |counts| counts.calls += 1);
     }
 
-    /// Takes one extra call. `false`: do not send it.
+    /// Withdraws one retry. Returns false if the budget is exhausted; the retry must then not be
+    /// sent.
     pub fn try_take(&self, now: Instant) -> bool {
         let second = self.window.number(now);
-        let Some(own) = self.window.update(second, |counts| counts.marked += 1) else {
-            // This caller slept through ten seconds: its call is too late to be worth another.
+        let Some(slot) = self.window.update(second, |counts| counts.marked += 1) else {
+            // `now` is a whole window in the past, so it is too late for a retry.
             return false;
         };
-        if own.marked <= u64::from(self.config.floor_per_second) {
+        if slot.marked <= u64::from(self.config.floor_per_second) {
             return true;
         }
         let total = self.window.sum(second);
@@ -77,7 +78,7 @@ impl Budget {
         false
     }
 
-    /// Extra calls that would be granted now, not counting the floor. For display.
+    /// Returns the number of retries that are currently available, excluding the floor.
     #[must_use]
     pub fn left(&self, now: Instant) -> u64 {
         let total = self.window.sum(self.window.number(now));
@@ -85,7 +86,7 @@ impl Budget {
     }
 }
 
-/// How long a request counts.
+/// Returns the time for which a request counts toward the budget.
 #[must_use]
 pub const fn window() -> Duration {
     Duration::from_secs(SLOTS as u64)
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_of_the_requests_is_granted_and_no_more() {
+    fn budget_grants_exactly_configured_share() {
         for permille in [100, 150, 300, 400, 600, 1000] {
             let (budget, now) = budget(permille, 0);
             (0..1000).for_each(|_| budget.record_request(now));
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn without_traffic_only_the_floor_is_free_in_each_second() {
+    fn idle_budget_grants_only_floor_per_second() {
         let (budget, now) = budget(100, 3);
         for second in 0..30 {
             assert_eq!(take_all(&budget, now + Duration::from_secs(second)), 3);
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_count_for_ten_seconds() {
+    fn requests_expire_after_10_seconds() {
         let (budget, now) = budget(100, 0);
         (0..100).for_each(|_| budget.record_request(now));
         assert_eq!(budget.left(now + Duration::from_secs(9)), 10);
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_call_costs_nothing() {
+    fn denied_retry_consumes_no_budget() {
         let (budget, now) = budget(100, 0);
         (0..100).for_each(|_| assert!(!budget.try_take(now)));
         (0..10).for_each(|_| budget.record_request(now));
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_who_overslept_gets_nothing_and_breaks_nothing() {
+    fn withdrawal_with_stale_time_is_denied_without_effect() {
         let (budget, now) = budget(1000, 5);
         let later = now + Duration::from_secs(10);
         budget.record_request(later);
@@ -155,7 +156,7 @@ mod tests {
         assert_eq!(budget.left(later), 1);
     }
 
-    /// What the ring must equal when nobody races: every event kept, summed over ten seconds.
+    /// Single-threaded reference model that stores every event.
     #[derive(Default)]
     struct Naive {
         requests: Vec<u64>,
@@ -180,19 +181,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_equals_a_budget_that_remembers_everything(
+        fn budget_matches_naive_model(
             permille in 0_u32..1500,
             floor_per_second in 0_u32..4,
             steps in proptest::collection::vec((0_u64..4, any::<bool>()), 1..400),
         ) {
             let config = Config { permille, floor_per_second };
-            let begin = start();
-            let budget = Budget::new(config, begin);
-            let mut naive = Naive::default();
+            let origin = start(); let budget = Budget::new(config, origin); let mut naive = Naive::default();
             let mut second = 0;
             for (gap, is_request) in steps {
                 second += gap / 3;
-                let now = begin + Duration::from_secs(second);
+                let now = origin + Duration::from_secs(second);
                 if is_request {
                     budget.record_request(now);
                     naive.requests.push(second);
@@ -203,16 +202,16 @@ mod tests {
         }
     }
 
-    /// 64 threads that take all they can get, while the seconds pass under their feet.
+    /// 64 threads withdraw as much as they can while time advances.
     #[test]
-    fn many_threads_never_overdraw_it_and_leave_little_unused() {
+    fn concurrent_withdrawals_never_overdraw_and_use_most_of_budget() {
         const THREADS: u64 = 64;
         const CALLS: u64 = 2_000;
         const SECONDS: u64 = 40;
         for permille in [150, 300, 400, 600] {
             let config = Config { permille, floor_per_second: 3 };
-            let begin = start();
-            let budget = Budget::new(config, begin);
+            let origin = start();
+            let budget = Budget::new(config, origin);
             let granted = AtomicU64::new(0);
             let clock = AtomicU64::new(0);
             std::thread::scope(|scope| {
@@ -221,7 +220,7 @@ mod tests {
                         for _ in 0..CALLS {
                             let tick = clock.fetch_add(1, SeqCst);
                             let second = tick * SECONDS / (THREADS * CALLS);
-                            let now = begin + Duration::from_secs(second);
+                            let now = origin + Duration::from_secs(second);
                             budget.record_request(now);
                             if budget.try_take(now) {
                                 granted.fetch_add(1, SeqCst);

@@ -1,8 +1,9 @@
-//! A deadline is a moment; on the wire it is what is left until then, in milliseconds.
+//! Deadline propagation.
 //!
-//! Clocks of two machines differ, so a moment cannot travel. Each hop turns the remaining time
-//! into a moment of its own clock on arrival and back when it passes the call on: the time spent
-//! in between is gone, and the last hop never works for a caller who has left.
+//! The clocks of two machines differ, so a deadline is sent as the remaining time in milliseconds.
+//! Each hop converts it to an instant of its own clock on arrival, and back when it calls the next
+//! hop. The time spent in between is thereby deducted, and no hop works for a client that has
+//! already timed out.
 
 mod layer;
 
@@ -13,88 +14,88 @@ pub use layer::{DeadlineError, for_caller, of_caller, within};
 /// The header that carries the remaining milliseconds.
 pub const HEADER: &str = "x-deadline-ms";
 
-/// The longest deadline accepted from a caller; a longer one is shortened to it.
+/// Maximum timeout. Longer ones are clamped to it.
 pub const MAX: Duration = Duration::from_secs(3600);
 
-/// The moment by which a call must have been answered.
+/// The instant by which a call must have completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline {
     at: Instant,
 }
 
 impl Deadline {
-    /// This very moment.
+    /// Creates a deadline at the given instant.
     #[must_use]
     pub const fn new(at: Instant) -> Self {
         Self { at }
     }
 
-    /// `timeout` from `now`, at most [`MAX`].
+    /// Creates a deadline `timeout` after `now`. The timeout is clamped to [`MAX`].
     #[must_use]
     pub fn after(now: Instant, timeout: Duration) -> Self {
         Self { at: now + timeout.min(MAX) }
     }
 
-    /// The moment itself.
+    /// Returns the instant of the deadline.
     #[must_use]
     pub const fn at(self) -> Instant {
         self.at
     }
 
-    /// What is left; `None` once it has passed.
+    /// Returns the remaining time, or `None` if the deadline has expired.
     #[must_use]
     pub fn remaining(self, now: Instant) -> Option<Duration> {
-        self.at.checked_duration_since(now).filter(|left| !left.is_zero())
+        self.at.checked_duration_since(now).filter(|remaining| !remaining.is_zero())
     }
 
-    /// The earlier of two: an inner deadline never outlives the outer one.
+    /// Returns the earlier of two deadlines. A nested deadline must never outlive the outer one.
     #[must_use]
     pub fn sooner(self, other: Self) -> Self {
         self.min(other)
     }
 
-    /// The header's value for the next hop; `None` once nothing is left: then do not call.
+    /// Returns the header value for the next hop, or `None` if less than 1 ms remains; the call
+    /// must then not be sent.
     ///
-    /// Rounded down, so that the deadline shrinks from hop to hop; below a millisecond nothing is
-    /// left.
+    /// The value is rounded down, so that a deadline never grows from hop to hop.
     #[must_use]
     pub fn header(self, now: Instant) -> Option<String> {
         let left_ms = self.left_ms(now);
         (left_ms > 0).then(|| left_ms.to_string())
     }
 
-    /// The same as a number; 0 once nothing is left.
+    /// Returns the remaining whole milliseconds, or 0 if the deadline has expired.
     #[must_use]
     pub fn left_ms(self, now: Instant) -> u64 {
-        let left = self.remaining(now).unwrap_or_default();
-        u64::try_from(left.as_millis()).unwrap_or(u64::MAX)
+        let remaining = self.remaining(now).unwrap_or_default();
+        u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX)
     }
 }
 
-/// A deadline header that makes no sense: answer 400.
+/// Error for a malformed deadline header. Servers respond with 400.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{HEADER}` must be the remaining time in whole milliseconds, such as 1500")]
 pub struct ParseDeadlineError;
 
-/// Reads `x-deadline-ms`. Zero is valid and means: too late already.
+/// Parses `x-deadline-ms`. 0 is valid and means that the deadline has expired.
 ///
 /// # Errors
 ///
-/// When it is not a plain decimal number.
+/// Fails if the value is not an unsigned decimal integer.
 pub fn parse_ms(value: &str) -> Result<Duration, ParseDeadlineError> {
     let digits = value.trim();
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(ParseDeadlineError);
     }
-    // More digits than a u64 has is a long time, not a mistake.
+    // A value that overflows `u64` is a very long timeout, not an error.
     Ok(digits.parse().map_or(MAX, Duration::from_millis).min(MAX))
 }
 
-/// Reads a gRPC timeout: up to eight digits and a unit out of `H M S m u n`.
+/// Parses `grpc-timeout`: up to 8 digits and one of the units `H M S m u n`.
 ///
 /// # Errors
 ///
-/// When it has another form.
+/// Fails if the value has any other form.
 pub fn parse_grpc(value: &str) -> Result<Duration, ParseDeadlineError> {
     let (digits, unit) = value
         .trim()
@@ -125,19 +126,19 @@ mod tests {
     }
 
     #[test]
-    fn it_shrinks_from_hop_to_hop() {
+    fn deadline_shrinks_at_each_hop() {
         let mut now = start();
-        let mut left = Duration::from_millis(100);
+        let mut remaining = Duration::from_millis(100);
         for _ in 0..3 {
-            let deadline = Deadline::after(now, left);
+            let deadline = Deadline::after(now, remaining);
             now += Duration::from_micros(10_500);
-            left = parse_ms(&deadline.header(now).unwrap()).unwrap();
+            remaining = parse_ms(&deadline.header(now).unwrap()).unwrap();
         }
-        assert_eq!(left, Duration::from_millis(67));
+        assert_eq!(remaining, Duration::from_millis(67));
     }
 
     #[test]
-    fn nothing_is_sent_when_nothing_is_left() {
+    fn expired_deadline_has_no_header() {
         let now = start();
         let deadline = Deadline::after(now, Duration::from_millis(5));
         assert_eq!(deadline.header(now + Duration::from_micros(4_500)), None);
@@ -146,26 +147,26 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_deadline_is_cut_and_nonsense_is_refused() {
+    fn parse_ms_clamps_large_values_and_rejects_malformed_ones() {
         assert_eq!(parse_ms("99999999999999999999999"), Ok(MAX));
         assert_eq!(parse_ms(" 1500 "), Ok(Duration::from_millis(1500)));
-        for nonsense in ["", "-1", "+5", "1.5", "1e3", "soon", "１"] {
-            assert_eq!(parse_ms(nonsense), Err(ParseDeadlineError), "{nonsense:?}");
+        for malformed in ["", "-1", "+5", "1.5", "1e3", "soon", "１"] {
+            assert_eq!(parse_ms(malformed), Err(ParseDeadlineError), "{malformed:?}");
         }
     }
 
     #[test]
-    fn grpc_timeouts_have_a_unit() {
+    fn parse_grpc_requires_digits_and_unit() {
         assert_eq!(parse_grpc("100m"), Ok(Duration::from_millis(100)));
         assert_eq!(parse_grpc("3S"), Ok(Duration::from_secs(3)));
         assert_eq!(parse_grpc("99999999H"), Ok(MAX));
-        for nonsense in ["", "m", "5", "123456789S", "5é", "é"] {
-            assert_eq!(parse_grpc(nonsense), Err(ParseDeadlineError), "{nonsense:?}");
+        for malformed in ["", "m", "5", "123456789S", "5é", "é"] {
+            assert_eq!(parse_grpc(malformed), Err(ParseDeadlineError), "{malformed:?}");
         }
     }
 
     #[test]
-    fn an_inner_deadline_never_outlives_the_outer_one() {
+    fn sooner_returns_earlier_deadline() {
         let now = start();
         let outer = Deadline::after(now, Duration::from_secs(1));
         let inner = Deadline::after(now, Duration::from_secs(5));

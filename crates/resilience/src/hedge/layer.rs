@@ -1,4 +1,4 @@
-//! Runs a call, and a second one beside it when the first takes long.
+//! Races a call against its hedged request.
 
 use std::future::Future;
 use std::pin::pin;
@@ -9,7 +9,7 @@ use super::{Config, Latencies};
 use crate::budget::BudgetHandle;
 use crate::{Clock, SystemClock};
 
-/// One service's latencies and the budget that pays. Clones share both.
+/// The latency histogram and retry budget of one service. Clones share both.
 #[derive(Clone, Debug)]
 pub struct HedgeHandle<C = SystemClock> {
     latencies: Arc<Latencies>,
@@ -17,47 +17,49 @@ pub struct HedgeHandle<C = SystemClock> {
     clock: C,
 }
 
-/// What came of a call that may have been hedged.
+/// The result of a call that may have been hedged.
 #[derive(Debug)]
 pub struct Raced<T, E> {
     pub result: Result<T, E>,
-    /// Whether there was a second call.
+    /// True if a hedged request was sent.
     pub hedged: bool,
 }
 
 impl<C: Clock> HedgeHandle<C> {
-    /// `budget` is that of the service's retries, which counts its requests.
+    /// Creates a handle. `budget` must be the service's retry budget, in which the caller records
+    /// the original requests.
     #[must_use]
     pub fn new(config: Config, budget: BudgetHandle<C>, clock: C) -> Self {
         let latencies = Arc::new(Latencies::new(config, clock.now()));
         Self { latencies, budget, clock }
     }
 
-    /// How long it waits before a second call, for display.
+    /// Returns the current hedge delay, or `None` if there are too few samples.
     #[must_use]
     pub fn delay(&self) -> Option<Duration> {
         self.latencies.delay()
     }
 
-    /// Awaits `first`, and if it takes long also `second`, which is asked for then and should go to
-    /// another endpoint. Only for requests that may be carried out twice. The first success counts;
-    /// what is still under way is dropped, which cancels it. When one fails the other is awaited; when both
-    /// do, the first one's error counts.
+    /// Awaits `first`, and also starts `second` if `first` exceeds the hedge delay. `second` should
+    /// use another endpoint, and the request must be idempotent.
+    ///
+    /// The first success wins, and the other attempt is cancelled. If one attempt fails, the other
+    /// is awaited. If both fail, the error of `first` is returned.
     pub async fn race<T, E, F, G>(&self, first: F, second: impl FnOnce() -> G) -> Raced<T, E>
     where
         F: Future<Output = Result<T, E>>,
         G: Future<Output = Result<T, E>>,
     {
-        let began = self.clock.now();
-        let raced = self.undisturbed(first, second).await;
+        let start = self.clock.now();
+        let raced = self.race_unmeasured(first, second).await;
         if raced.result.is_ok() {
             let now = self.clock.now();
-            self.latencies.record(now.saturating_duration_since(began), now);
+            self.latencies.record(now.saturating_duration_since(start), now);
         }
         raced
     }
 
-    async fn undisturbed<T, E, F, G>(&self, first: F, second: impl FnOnce() -> G) -> Raced<T, E>
+    async fn race_unmeasured<T, E, F, G>(&self, first: F, second: impl FnOnce() -> G) -> Raced<T, E>
     where
         F: Future<Output = Result<T, E>>,
         G: Future<Output = Result<T, E>>,
@@ -78,11 +80,11 @@ impl<C: Clock> HedgeHandle<C> {
         let result = tokio::select! {
             biased;
             result = &mut first => match result {
-                Ok(answer) => Ok(answer),
+                Ok(response) => Ok(response),
                 Err(error) => second.await.or(Err(error)),
             },
             result = &mut second => match result {
-                Ok(answer) => Ok(answer),
+                Ok(response) => Ok(response),
                 Err(_) => first.await,
             },
         };
@@ -97,13 +99,13 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    async fn answers(after: Duration, result: Result<u8, &str>) -> Result<u8, &str> {
+    async fn respond_after(after: Duration, result: Result<u8, &str>) -> Result<u8, &str> {
         tokio::time::sleep(after).await;
         result
     }
 
-    /// A service of which it is known that answers take 10 ms.
-    async fn known(permille: u32) -> HedgeHandle {
+    /// Returns a handle that has learned a latency of 10 ms.
+    async fn warmed_up(permille: u32) -> HedgeHandle {
         let budget = budget::Config { permille, floor_per_second: 0 };
         let budget = BudgetHandle::new(budget, SystemClock);
         let config = Config { period: 1_000 * MS, ..Config::default() };
@@ -111,7 +113,7 @@ mod tests {
         for _ in 0..300 {
             budget.record_request();
             handle
-                .race(answers(10 * MS, Ok::<_, &str>(1)), || async { Ok(2) })
+                .race(respond_after(10 * MS, Ok::<_, &str>(1)), || async { Ok(2) })
                 .await
                 .result
                 .unwrap();
@@ -121,27 +123,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_call_is_overtaken_by_a_second_one() {
-        let handle = known(1_000).await;
-        let raced = handle.race(answers(500 * MS, Ok(1)), || answers(5 * MS, Ok(2))).await;
+    async fn hedged_request_overtakes_slow_call() {
+        let handle = warmed_up(1_000).await;
+        let raced =
+            handle.race(respond_after(500 * MS, Ok(1)), || respond_after(5 * MS, Ok(2))).await;
         assert_eq!((raced.result, raced.hedged), (Ok(2), true));
-        let raced = handle.race(answers(5 * MS, Ok(1)), || answers(MS, Ok(2))).await;
+        let raced = handle.race(respond_after(5 * MS, Ok(1)), || respond_after(MS, Ok(2))).await;
         assert_eq!((raced.result, raced.hedged), (Ok(1), false));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_failure_leaves_it_to_the_other_one() {
-        let handle = known(1_000).await;
-        let raced = handle.race(answers(50 * MS, Ok(1)), || answers(5 * MS, Err("second"))).await;
+    async fn failed_attempt_waits_for_other_attempt() {
+        let handle = warmed_up(1_000).await;
+        let raced = handle
+            .race(respond_after(50 * MS, Ok(1)), || respond_after(5 * MS, Err("second")))
+            .await;
         assert_eq!(raced.result, Ok(1));
-        let raced = handle.race(answers(20 * MS, Err("first")), || answers(50 * MS, Ok(2))).await;
+        let raced = handle
+            .race(respond_after(20 * MS, Err("first")), || respond_after(50 * MS, Ok(2)))
+            .await;
         assert_eq!(raced.result, Ok(2));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_a_budget_there_is_no_second_call() {
-        let handle = known(0).await;
-        let raced = handle.race(answers(500 * MS, Ok(1)), || answers(5 * MS, Ok(2))).await;
+    async fn exhausted_budget_prevents_hedging() {
+        let handle = warmed_up(0).await;
+        let raced =
+            handle.race(respond_after(500 * MS, Ok(1)), || respond_after(5 * MS, Ok(2))).await;
         assert_eq!((raced.result, raced.hedged), (Ok(1), false));
     }
 }

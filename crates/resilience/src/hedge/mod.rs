@@ -1,12 +1,12 @@
-//! A second try for the few calls that take unusually long, before they have failed.
+//! Hedged requests: a second attempt for calls that are unusually slow.
 //!
-//! *The Tail at Scale* (Dean, Barroso, 2013): a call that has no answer after the time in which 95 of
-//! 100 have one is sent to another endpoint as well, and the first good answer counts. That costs at
-//! most a twentieth more calls, and they are paid for out of the same [budget](crate::budget) as
-//! retries: when everything is slow nothing is doubled.
+//! As in *The Tail at Scale* (Dean and Barroso, 2013), a call that has no response after the p95
+//! latency is also sent to another endpoint, and the first successful response wins. This adds at
+//! most 5% more calls. Hedged requests draw on the retry [budget](crate::budget), so the load does
+//! not double when all calls are slow.
 //!
-//! [`Latencies`] knows the time. It counts calls in buckets that are an eighth of a power of two wide,
-//! so that it is at most an eighth too late, and forgets what is older than two periods.
+//! [`Latencies`] computes the delay from a histogram of the last two periods. It has 8 buckets per
+//! power of two, so the delay is at most 12.5% too long.
 
 mod layer;
 
@@ -18,16 +18,16 @@ use std::time::{Duration, Instant};
 
 pub use layer::{HedgeHandle, Raced};
 
-/// When to hedge.
+/// Settings for hedged requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// A call that takes longer than this share of calls is hedged, in per mille.
+    /// Latency percentile after which a call is hedged, in per mille.
     pub percentile_permille: u32,
-    /// But never sooner than this: below it a second call costs more than it wins.
+    /// Minimum delay. Below it, a hedged request costs more than it saves.
     pub min_delay: Duration,
-    /// How long calls are collected before the time is worked out anew.
+    /// Interval at which the delay is recomputed.
     pub period: Duration,
-    /// Until so many were seen nothing is hedged.
+    /// Minimum number of samples. With fewer, no call is hedged.
     pub min_samples: u32,
 }
 
@@ -42,19 +42,19 @@ impl Default for Config {
     }
 }
 
-/// Eighths of a power of two, from a microsecond to an hour.
+/// Number of histogram buckets: 8 per power of two, from 1 µs to over an hour.
 const BUCKETS: usize = 256;
 
-/// How long calls of one service take. Without a lock.
+/// Lock-free latency histogram of one service.
 #[derive(Debug)]
 pub struct Latencies {
     config: Config,
     start: Instant,
-    /// The collected ones, and those of the period before, in turn.
+    /// The histograms of the current and the previous period, indexed by period number modulo 2.
     counts: [[AtomicU32; BUCKETS]; 2],
-    /// The number of the period that is collected.
+    /// Number of the current period.
     period: AtomicU64,
-    /// When to hedge, in microseconds; 0: not yet known.
+    /// Hedge delay in microseconds, or 0 if it is unknown.
     delay: AtomicU64,
 }
 
@@ -70,33 +70,33 @@ impl Latencies {
         }
     }
 
-    /// How long to wait for an answer before a second call; `None`: do not make one.
+    /// Returns the time after which a call is hedged, or `None` if there are too few samples.
     #[must_use]
     pub fn delay(&self) -> Option<Duration> {
         let micros = self.delay.load(Acquire);
         (micros != 0).then(|| Duration::from_micros(micros).max(self.config.min_delay))
     }
 
-    /// A call was answered after this time.
-    pub fn record(&self, took: Duration, now: Instant) {
-        let passed = now.saturating_duration_since(self.start).as_nanos();
-        let current = (passed / self.config.period.as_nanos().max(1)) as u64;
+    /// Records the latency of a successful call.
+    pub fn record(&self, latency: Duration, now: Instant) {
+        let elapsed = now.saturating_duration_since(self.start).as_nanos();
+        let current = (elapsed / self.config.period.as_nanos().max(1)) as u64;
         let period = self.period.load(Acquire);
         if period < current
             && self.period.compare_exchange(period, current, AcqRel, Acquire).is_ok()
         {
-            self.begin(current, current - period);
+            self.start_period(current, current - period);
         }
-        let bucket = bucket(took.as_micros().min(u128::from(u64::MAX)) as u64);
+        let bucket = bucket(latency.as_micros().min(u128::from(u64::MAX)) as u64);
         self.counts[(current % 2) as usize][bucket].fetch_add(1, Relaxed);
     }
 
-    /// Works out the time from what was collected, and makes room for a new period. Calls that are
-    /// counted meanwhile may be lost; that changes a percentile by nothing that matters.
-    fn begin(&self, current: u64, passed: u64) {
+    /// Recomputes the delay and clears the histogram for period `current`. Concurrent samples may
+    /// be lost, which has a negligible effect on the percentile.
+    fn start_period(&self, current: u64, elapsed: u64) {
         let [new, old] = [current % 2, (current + 1) % 2].map(|index| &self.counts[index as usize]);
-        if passed > 1 {
-            // Nobody called for a whole period: what was collected before it is too old.
+        if elapsed > 1 {
+            // A whole period had no calls, so the samples before it are too old.
             old.iter().for_each(|count| count.store(0, Relaxed));
         }
         let counts: Vec<u64> = old
@@ -110,16 +110,17 @@ impl Latencies {
             return;
         }
         let rank = (total * u64::from(self.config.percentile_permille.min(1000))).div_ceil(1000);
-        let mut seen = 0;
-        let slowest = counts.iter().position(|count| {
-            seen += count;
-            rank <= seen
+        let mut cumulative = 0;
+        let percentile_bucket = counts.iter().position(|count| {
+            cumulative += count;
+            cumulative >= rank
         });
-        self.delay.store(upper_bound(slowest.unwrap_or(BUCKETS - 1)), Release);
+        self.delay.store(upper_bound(percentile_bucket.unwrap_or(BUCKETS - 1)), Release);
     }
 }
 
-/// Values below 8 have buckets of their own; from there on each power of two has eight.
+/// Returns the bucket of a latency. Each value below 8 has its own bucket, and each higher power of
+/// two has 8.
 const fn bucket(micros: u64) -> usize {
     if micros < 8 {
         return micros as usize;
@@ -130,7 +131,7 @@ const fn bucket(micros: u64) -> usize {
     if bucket < BUCKETS { bucket } else { BUCKETS - 1 }
 }
 
-/// The largest value of a bucket, and one more.
+/// Returns the exclusive upper bound of a bucket.
 const fn upper_bound(bucket: usize) -> u64 {
     if bucket < 8 {
         return bucket as u64 + 1;
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn it_follows_how_long_calls_take() {
+    fn delay_follows_recent_p95_latency() {
         let mut now = sim::start();
         let latencies = Latencies::new(Config::default(), now);
         assert_eq!(latencies.delay(), None);
@@ -168,12 +169,12 @@ mod tests {
         assert!((10 * MS..=12 * MS).contains(&delay), "{delay:?}");
         now += 1_000_000 * MS;
         latencies.record(MS, now);
-        assert_eq!(latencies.delay(), None, "what was long ago says nothing");
+        assert_eq!(latencies.delay(), None, "old samples have expired");
     }
 
     proptest! {
         #[test]
-        fn a_bucket_is_at_most_an_eighth_wide(micros in 0_u64..3_600_000_000) {
+        fn bucket_upper_bound_is_within_one_eighth(micros in 0_u64..3_600_000_000) {
             let upper = upper_bound(bucket(micros));
             prop_assert!(micros < upper);
             prop_assert!(upper <= micros + micros / 8 + 1, "{micros} < {upper}");

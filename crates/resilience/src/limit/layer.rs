@@ -1,4 +1,4 @@
-//! The limit around a service.
+//! Tower layer and shared handle for the fixed concurrency limit.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -8,33 +8,33 @@ use std::task::{Context, Poll};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower::{Layer, Service, ServiceExt};
 
-use super::{Config, Places, Shed};
+use super::{Config, PermitCounter, Shed};
 
-/// One limit. Clones share it.
+/// A concurrency limit. Clones share it.
 #[derive(Clone, Debug)]
 pub struct LimitHandle {
     config: Config,
     running: Arc<Semaphore>,
-    waiting: Arc<Places>,
+    waiting: Arc<PermitCounter>,
 }
 
 impl LimitHandle {
     #[must_use]
     pub fn new(config: Config) -> Self {
         let running = Arc::new(Semaphore::new(config.max_in_flight.min(Semaphore::MAX_PERMITS)));
-        Self { config, running, waiting: Arc::new(Places::new(config.max_waiting)) }
+        Self { config, running, waiting: Arc::new(PermitCounter::new(config.max_waiting)) }
     }
 
-    /// Takes a slot, after a bounded wait.
+    /// Acquires a slot, and waits in the queue if necessary.
     ///
     /// # Errors
     ///
-    /// When there is none and none comes free in time.
+    /// Returns [`Shed`] if the queue is full or the wait times out.
     pub async fn acquire(&self) -> Result<Slot, Shed> {
         if let Ok(permit) = Arc::clone(&self.running).try_acquire_owned() {
             return Ok(Slot(permit));
         }
-        let _place = self.waiting.try_enter().ok_or(Shed::QueueFull)?;
+        let _queue_permit = self.waiting.try_enter().ok_or(Shed::QueueFull)?;
         let permit = Arc::clone(&self.running).acquire_owned();
         match tokio::time::timeout(self.config.wait_timeout, permit).await {
             Ok(permit) => Ok(Slot(permit.expect("the semaphore is never closed"))),
@@ -42,24 +42,26 @@ impl LimitHandle {
         }
     }
 
-    /// Calls that run now.
+    /// Returns the number of calls in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.config.max_in_flight.saturating_sub(self.running.available_permits())
     }
 
-    /// Calls that wait now.
+    /// Returns the number of waiting calls.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.waiting.taken()
     }
 }
 
-/// The right to run; dropping it lets the next one in.
+/// Permission to run one call. Dropping it admits the next waiter.
 #[derive(Debug)]
-pub struct Slot(#[expect(dead_code, reason = "held for its drop")] OwnedSemaphorePermit);
+pub struct Slot(
+    #[expect(dead_code, reason = "dropping the permit releases it")] OwnedSemaphorePermit,
+);
 
-/// Puts [`Limit`] around a service.
+/// Wraps a service in [`Limit`].
 #[derive(Clone, Debug)]
 pub struct LimitLayer(LimitHandle);
 
@@ -78,21 +80,21 @@ impl<S> Layer<S> for LimitLayer {
     }
 }
 
-/// Runs at most so many calls of `inner` at once. A slot is held until the answer's head: a body
-/// that streams for hours does not occupy one.
+/// Limits the concurrent calls to `inner`. A slot is released when the response headers arrive, so
+/// a long-lived streaming body does not occupy one.
 #[derive(Clone, Debug)]
 pub struct Limit<S> {
     inner: S,
     handle: LimitHandle,
 }
 
-/// Why there is no answer.
+/// Error of a [`Limit`] service.
 #[derive(Debug, thiserror::Error)]
 pub enum LimitError<E> {
-    /// The call was not made.
+    /// The call was shed and not sent.
     #[error(transparent)]
     Shed(#[from] Shed),
-    /// The call failed.
+    /// The inner service failed.
     #[error("the call failed")]
     Inner(#[source] E),
 }
@@ -132,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn above_the_limit_it_waits_and_then_gives_up() {
+    async fn call_above_limit_times_out() {
         let handle = handle(1, 1);
         let slot = handle.acquire().await.unwrap();
         assert_eq!(handle.acquire().await.unwrap_err(), Shed::WaitedTooLong);
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_gets_the_slot_that_comes_free() {
+    async fn waiter_gets_released_slot() {
         let handle = handle(1, 1);
         let slot = handle.acquire().await.unwrap();
         let (waited, ()) = tokio::join!(handle.acquire(), async { drop(slot) });
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_queue_refuses_at_once() {
+    async fn full_queue_rejects_immediately() {
         let handle = handle(1, 1);
         let _slot = handle.acquire().await.unwrap();
         let (first, second) = tokio::join!(handle.acquire(), handle.acquire());

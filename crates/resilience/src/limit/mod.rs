@@ -1,8 +1,8 @@
-//! How much work may be at hand at once, and how much may wait for it.
+//! Fixed concurrency limit with a bounded wait queue (load shedding).
 //!
-//! Above the limit a call waits, but only so many and only so long: a queue that never ends turns
-//! overload into answers that come after their callers have gone. Who finds the queue full is told
-//! so at once.
+//! A call above the limit waits, but both the queue length and the wait time are bounded. An
+//! unbounded queue would turn overload into responses that arrive after their clients have timed
+//! out. A call that finds the queue full is rejected immediately.
 
 mod layer;
 
@@ -14,14 +14,14 @@ use std::time::Duration;
 
 pub use layer::{Limit, LimitError, LimitHandle, LimitLayer, Slot};
 
-/// The bounds.
+/// Settings of a concurrency limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Calls that run at once.
+    /// Maximum number of concurrent calls.
     pub max_in_flight: usize,
-    /// Calls that may wait for a place.
+    /// Maximum number of calls in the wait queue.
     pub max_waiting: usize,
-    /// How long one of them waits.
+    /// Maximum time that a call waits.
     pub wait_timeout: Duration,
 }
 
@@ -31,83 +31,88 @@ impl Default for Config {
     }
 }
 
-/// The call cannot be taken now.
+/// The reason for which a call was shed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Shed {
-    /// Too many wait already.
+    /// The wait queue is full.
     #[error("the concurrency limit is reached and its wait queue is full; retry shortly")]
     QueueFull,
-    /// It waited, and no place came free.
+    /// The call timed out in the wait queue.
     #[error("timed out waiting under the concurrency limit; retry shortly")]
     WaitedTooLong,
 }
 
-/// The places of a queue, counted without a lock.
+/// A lock-free counting semaphore that never waits.
 #[derive(Debug)]
-pub struct Places {
+pub struct PermitCounter {
     max: usize,
     taken: AtomicUsize,
 }
 
-impl Places {
+impl PermitCounter {
     #[must_use]
     pub const fn new(max: usize) -> Self {
         Self { max, taken: AtomicUsize::new(0) }
     }
 
-    /// Takes a place if there is one.
-    pub fn try_enter(&self) -> Option<Place<'_>> {
-        let one_more = |taken| (taken < self.max).then_some(taken + 1);
-        self.taken.fetch_update(AcqRel, Acquire, one_more).ok().map(|_| Place(self))
+    /// Acquires a permit, or returns `None` if all are in use.
+    pub fn try_enter(&self) -> Option<CountedPermit<'_>> {
+        let increment = |taken| (taken < self.max).then_some(taken + 1);
+        self.taken.fetch_update(AcqRel, Acquire, increment).ok().map(|_| CountedPermit(self))
     }
 
-    /// Places taken now.
+    /// Returns the number of permits in use.
     #[must_use]
     pub fn taken(&self) -> usize {
         self.taken.load(Acquire)
     }
 }
 
-/// A place in the queue; dropping it gives it back.
+/// A permit of a [`PermitCounter`]. Dropping it releases the permit.
 #[derive(Debug)]
-pub struct Place<'a>(&'a Places);
+pub struct CountedPermit<'a>(&'a PermitCounter);
 
-impl Drop for Place<'_> {
+impl Drop for CountedPermit<'_> {
     fn drop(&mut self) {
         self.0.taken.fetch_sub(1, AcqRel);
     }
 }
+
+#[deprecated(note = "use `PermitCounter`")]
+pub type Places = PermitCounter;
+#[deprecated(note = "use `CountedPermit`")]
+pub type Place<'a> = CountedPermit<'a>;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_has_only_so_many_places() {
-        let places = Places::new(2);
-        let (one, two) = (places.try_enter(), places.try_enter());
+    fn counter_issues_at_most_max_permits() {
+        let counter = PermitCounter::new(2);
+        let (one, two) = (counter.try_enter(), counter.try_enter());
         assert!(one.is_some() && two.is_some());
-        assert!(places.try_enter().is_none());
+        assert!(counter.try_enter().is_none());
         drop(one);
-        assert!(places.try_enter().is_some());
+        assert!(counter.try_enter().is_some());
         drop(two);
-        assert_eq!(places.taken(), 0);
+        assert_eq!(counter.taken(), 0);
     }
 
     #[test]
-    fn many_threads_never_take_more_places_than_there_are() {
-        let places = Places::new(5);
+    fn concurrent_threads_never_exceed_max_permits() {
+        let counter = PermitCounter::new(5);
         std::thread::scope(|scope| {
             for _ in 0..8 {
                 scope.spawn(|| {
                     for _ in 0..5_000 {
-                        let place = places.try_enter();
-                        assert!(places.taken() <= 5);
-                        drop(place);
+                        let permit = counter.try_enter();
+                        assert!(counter.taken() <= 5);
+                        drop(permit);
                     }
                 });
             }
         });
-        assert_eq!(places.taken(), 0);
+        assert_eq!(counter.taken(), 0);
     }
 }

@@ -1,13 +1,12 @@
-//! The same quota for each of many keys, in a fixed amount of memory and without a lock.
+//! Per-key rate limiting in a fixed-size, lock-free hash table.
 //!
-//! A key's cell is one word: 24 bits of the key's hash and 40 bits of the moment until which its
-//! permits are paid for. A key whose moment has passed has its whole burst again, which is also what
-//! a key has that was never seen: so its cell can be given to another at any time, and nothing has
-//! to be swept.
+//! A key's cell is one word: a 24-bit hash tag and a 40-bit theoretical arrival time (TAT). Once
+//! its TAT has passed, a key has its full burst, just like a new key. Its cell can then be reused
+//! at any time, so the table needs no cleanup.
 //!
-//! A key may use the eight cells of one cache line. Only when all eight belong to other keys that
-//! owe something does it share the cell that is free first: then both get less than their quota,
-//! never more. With a quarter of the cells in use that befalls about one key in a thousand.
+//! The table is 8-way set-associative, with one cache line per bucket. If all 8 cells belong to
+//! other active keys, a key shares the cell that expires first. Both keys then get less than their
+//! quota, never more. At a load factor of 25%, this affects about 1 key in 1,000.
 
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::atomic::{
@@ -16,28 +15,28 @@ use std::sync::atomic::{
 };
 use std::time::Instant;
 
-use super::{Allowed, Limited, Quota, Scale};
+use super::{Allowed, Gcra, Limited, Quota};
 
-/// Cells of a cache line.
+/// Number of cells in a bucket, which fills one cache line.
 const WAYS: usize = 8;
 const TIME_BITS: u32 = 40;
 const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Line([AtomicU64; WAYS]);
+struct Bucket([AtomicU64; WAYS]);
 
-/// One quota for each key.
+/// A rate limiter that gives each key the same quota.
 #[derive(Debug)]
 pub struct KeyedLimit<S = RandomState> {
-    scale: Scale,
-    lines: Box<[Line]>,
+    gcra: Gcra,
+    buckets: Box<[Bucket]>,
     hasher: S,
 }
 
 impl KeyedLimit {
-    /// Room for about `keys` that are limited at the same time, at 32 bytes each. Which keys share
-    /// a line differs from process to process, so nobody can aim at another's.
+    /// Creates a limiter for about `keys` simultaneously active keys, at 32 bytes each. The hash is
+    /// seeded per process, so an attacker cannot force collisions with another key.
     #[must_use]
     pub fn new(quota: Quota, keys: usize, start: Instant) -> Self {
         Self::with_hasher(quota, keys, start, RandomState::new())
@@ -45,80 +44,82 @@ impl KeyedLimit {
 }
 
 impl<S: BuildHasher> KeyedLimit<S> {
-    /// The same with a hasher of the caller.
+    /// Like [`KeyedLimit::new`], with a custom hasher.
     #[must_use]
     pub fn with_hasher(quota: Quota, keys: usize, start: Instant, hasher: S) -> Self {
-        let lines = (4 * keys.max(1)).div_ceil(WAYS).next_power_of_two();
-        let lines = (0..lines).map(|_| Line::default()).collect();
-        Self { scale: Scale::new(quota, start), lines, hasher }
+        let buckets = (4 * keys.max(1)).div_ceil(WAYS).next_power_of_two();
+        let buckets = (0..buckets).map(|_| Bucket::default()).collect();
+        Self { gcra: Gcra::new(quota, start), buckets, hasher }
     }
 
-    /// Takes `permits` of a key at once, or none. More than the burst count as the burst.
+    /// Takes all `permits` for `key`, or none. A request for more than the burst takes the whole
+    /// burst.
     ///
     /// # Errors
     ///
-    /// When there are not as many.
+    /// Returns [`Limited`] if too few permits are available.
     pub fn try_take<K: Hash + ?Sized>(
         &self,
         key: &K,
         permits: u32,
         now: Instant,
     ) -> Result<Allowed, Limited> {
-        let (line, tag) = self.place(key);
-        let now = self.scale.steps(now);
+        let (bucket, tag) = self.locate(key);
+        let now = self.gcra.steps(now);
         loop {
-            let (cell, word) = self.find(line, tag, now);
-            let paid_until = now + self.owes(word, now);
-            let next = self.scale.next(paid_until, now, permits)?;
-            // Whose cell is shared keeps it: it must find there what it owes.
-            let owner = if paid_until == now { tag } else { word >> TIME_BITS };
-            let changed = owner << TIME_BITS | next & TIME_MASK;
+            let (cell, word) = self.find(bucket, tag, now);
+            let tat = now + self.debt(word, now);
+            let next = self.gcra.next(tat, now, permits)?;
+            // A shared cell keeps its tag, so that the original key still finds its debt.
+            let cell_tag = if tat == now { tag } else { word >> TIME_BITS };
+            let changed = cell_tag << TIME_BITS | next & TIME_MASK;
             if cell.compare_exchange(word, changed, AcqRel, Acquire).is_ok() {
-                return Ok(self.scale.allowed(next, now));
+                return Ok(self.gcra.allowed(next, now));
             }
         }
     }
 
-    /// Whether a key has `permits`, without taking them.
+    /// Checks that `key` has `permits` available, without taking them.
     ///
     /// # Errors
     ///
-    /// When there are not as many.
+    /// Returns [`Limited`] if too few permits are available.
     pub fn check<K: Hash + ?Sized>(
         &self,
         key: &K,
         permits: u32,
         now: Instant,
     ) -> Result<(), Limited> {
-        let (line, tag) = self.place(key);
-        let now = self.scale.steps(now);
-        let (_, word) = self.find(line, tag, now);
-        self.scale.next(now + self.owes(word, now), now, permits).map(|_| ())
+        let (bucket, tag) = self.locate(key);
+        let now = self.gcra.steps(now);
+        let (_, word) = self.find(bucket, tag, now);
+        self.gcra.next(now + self.debt(word, now), now, permits).map(|_| ())
     }
 
-    /// The cells that a key may use, and how it marks its own.
-    fn place<K: Hash + ?Sized>(&self, key: &K) -> (&[AtomicU64; WAYS], u64) {
+    /// Returns the bucket and the tag of a key.
+    fn locate<K: Hash + ?Sized>(&self, key: &K) -> (&[AtomicU64; WAYS], u64) {
         let hash = self.hasher.hash_one(key);
-        let line = &self.lines[hash as usize & (self.lines.len() - 1)].0;
-        // A word of zeros is nobody's.
-        (line, (hash >> TIME_BITS).max(1))
+        let bucket = &self.buckets[hash as usize & (self.buckets.len() - 1)].0;
+        // Tag 0 marks an empty cell.
+        (bucket, (hash >> TIME_BITS).max(1))
     }
 
-    /// The key's cell, else one whose key owes nothing, else the one that is free first.
-    fn find<'a>(&self, line: &'a [AtomicU64; WAYS], tag: u64, now: u64) -> (&'a AtomicU64, u64) {
-        let cells = line.iter().map(|cell| (cell, cell.load(Acquire)));
+    /// Returns the key's own cell, or else the cell that expires first, with its current value.
+    fn find<'a>(&self, bucket: &'a [AtomicU64; WAYS], tag: u64, now: u64) -> (&'a AtomicU64, u64) {
+        let cells = bucket.iter().map(|cell| (cell, cell.load(Acquire)));
         let rank = |(_, word): &(_, u64)| match word >> TIME_BITS == tag {
             true => 0,
-            false => 1 + self.owes(*word, now),
+            false => 1 + self.debt(*word, now),
         };
         cells.min_by_key(rank).expect("a bucket has at least one cell")
     }
 
-    /// How far ahead of `now` a cell is paid for, in steps.
-    fn owes(&self, word: u64, now: u64) -> u64 {
+    /// Returns the number of steps by which a cell's TAT is ahead of `now`.
+    fn debt(&self, word: u64, now: u64) -> u64 {
         let ahead = word.wrapping_sub(now) & TIME_MASK;
-        // More than the burst cannot be owed: that moment has passed.
-        if ahead <= self.scale.burst { ahead } else { 0 }
+        // The debt never exceeds the burst, so a larger difference means that the TAT is in the
+        // past.
+        if ahead <= self.gcra.burst { ahead } else { 0 }
     }
 }
 
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_has_its_own_quota() {
+    fn each_key_has_independent_quota() {
         let limit = limit(Quota { permits: 10, per: SECOND, burst: 5 }, 1_000);
         let now = sim::start();
         let full = (0..1_000).filter(|key| taken(&limit, *key, now) == 5).count();
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_looks_takes_nothing() {
+    fn check_takes_no_permits() {
         let limit = limit(Quota { permits: 1, per: SECOND, burst: 2 }, 10);
         let now = sim::start();
         assert!((0..10).all(|_| limit.check(&1, 1, now).is_ok()));
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_owe_nothing_make_room() {
+    fn expired_cells_are_reused() {
         let limit = limit(Quota { permits: 10, per: SECOND, burst: 5 }, 10);
         let mut now = sim::start();
         for key in 0..10_000 {
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn with_too_many_keys_nobody_gets_more_than_the_quota() {
+    fn overfull_table_never_exceeds_quota() {
         let limit = limit(Quota { permits: 1, per: SECOND, burst: 3 }, 10);
         let now = sim::start();
         let taken: usize = (0..10_000).map(|key| taken(&limit, key, now)).sum();
@@ -180,11 +181,11 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_was_away_for_months_is_not_limited() {
+    fn long_idle_key_is_not_limited() {
         let limit = limit(Quota::per_second(10_000), 10);
         let mut now = sim::start();
         for day in 0..500 {
-            assert!(limit.try_take("somebody", 10_000, now).is_ok(), "{day}");
+            assert!(limit.try_take("key", 10_000, now).is_ok(), "{day}");
             now += SECOND * 24 * 3600;
         }
     }

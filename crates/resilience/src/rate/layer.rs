@@ -1,4 +1,4 @@
-//! A rate limit around a service.
+//! Tower layer and shared handle for the rate limiter.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use tower::{Layer, Service, ServiceExt};
 use super::{Allowed, Limited, Quota, RateLimit};
 use crate::{Clock, SystemClock};
 
-/// A limit with its clock. Clones share it.
+/// A [`RateLimit`] with its clock. Clones share the limiter.
 #[derive(Clone, Debug)]
 pub struct RateHandle<C = SystemClock> {
     limit: Arc<RateLimit>,
@@ -18,23 +18,23 @@ pub struct RateHandle<C = SystemClock> {
 }
 
 impl<C: Clock> RateHandle<C> {
-    /// The whole burst is there.
+    /// Creates a limiter with the full burst available.
     #[must_use]
     pub fn new(quota: Quota, clock: C) -> Self {
         Self { limit: Arc::new(RateLimit::new(quota, clock.now())), clock }
     }
 
-    /// See [`RateLimit::try_take`].
+    /// Takes all `permits` or none: see [`RateLimit::try_take`].
     ///
     /// # Errors
     ///
-    /// When there are not as many.
+    /// Returns [`Limited`] if too few permits are available.
     pub fn try_take(&self, permits: u32) -> Result<Allowed, Limited> {
         self.limit.try_take(permits, self.clock.now())
     }
 }
 
-/// Puts [`Rate`] around a service.
+/// Wraps a service in [`Rate`].
 #[derive(Clone, Debug)]
 pub struct RateLayer<C = SystemClock>(RateHandle<C>);
 
@@ -53,20 +53,20 @@ impl<S, C: Clock> Layer<S> for RateLayer<C> {
     }
 }
 
-/// Calls `inner` as often as is allowed, and refuses the rest at once.
+/// Immediately rejects the calls to `inner` that exceed the rate limit.
 #[derive(Clone, Debug)]
 pub struct Rate<S, C = SystemClock> {
     inner: S,
     handle: RateHandle<C>,
 }
 
-/// Why there is no answer.
+/// Error of a [`Rate`] service.
 #[derive(Debug, thiserror::Error)]
 pub enum RateError<E> {
-    /// The call was not made.
+    /// The call was rejected and not sent.
     #[error(transparent)]
     Limited(#[from] Limited),
-    /// The call failed.
+    /// The inner service failed.
     #[error("the call failed")]
     Inner(#[source] E),
 }
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_too_often_is_refused_at_once() {
+    async fn call_above_rate_is_rejected_immediately() {
         let handle = RateHandle::new(Quota::per_second(2), SystemClock);
         let echo = tower::service_fn(async |number: u32| Ok::<_, Infallible>(number));
         let service = RateLayer::new(handle).layer(echo);

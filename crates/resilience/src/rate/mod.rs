@@ -1,10 +1,10 @@
-//! How often something may happen, for all callers together or for each by a key.
+//! Rate limiting with the generic cell rate algorithm (GCRA), globally or per key.
 //!
-//! The generic cell rate algorithm (ITU-T Recommendation I.371, virtual scheduling): the whole state
-//! is one moment, until which everything that was taken is paid for. Each permit moves it on by the
-//! time in which one accrues; who would move it further ahead of now than the burst allows has to
-//! wait. No bucket has to be filled, no window ends, so nobody gets a double share at the edge of
-//! two.
+//! This is the virtual scheduling form of ITU-T Recommendation I.371. The whole state is one
+//! timestamp, the theoretical arrival time (TAT), at which the full burst is available again. Each
+//! permit advances it by one emission interval. A request is rejected if it would move the TAT
+//! further ahead of the current time than the burst allows. There is no bucket to refill, and no
+//! window boundary at which a client could get twice the rate.
 
 mod keyed;
 mod layer;
@@ -18,91 +18,91 @@ use std::time::{Duration, Instant};
 pub use keyed::KeyedLimit;
 pub use layer::{Rate, RateError, RateHandle, RateLayer};
 
-/// How much is allowed.
+/// A rate and a burst size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
-    /// Permits that accrue in each `per`. Zero counts as one.
+    /// Number of permits that accrue in each period `per`. 0 is treated as 1.
     pub permits: u32,
     pub per: Duration,
-    /// The most that can be taken at once, after a pause. Zero counts as one.
+    /// Maximum number of permits that accumulate while idle. 0 is treated as 1.
     pub burst: u32,
 }
 
 impl Quota {
-    /// So many in a second, and as many at once.
+    /// Creates a quota of `permits` per second, with a burst of the same size.
     #[must_use]
     pub const fn per_second(permits: u32) -> Self {
         Self { permits, per: Duration::from_secs(1), burst: permits }
     }
 }
 
-/// What is left after a permit was taken.
+/// The remaining quota after a successful request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Allowed {
-    /// How many more could be taken now.
+    /// Number of permits that are still available.
     pub remaining: u32,
-    /// When the whole burst can be taken again, if nothing is taken until then.
+    /// Time until the full burst is available, if no more permits are taken.
     pub full_after: Duration,
 }
 
-/// The quota is used up.
+/// Error for a request that exceeds the quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the rate limit is exceeded; retry in {} ms", retry_after.as_millis())]
 pub struct Limited {
-    /// When as much will be there.
+    /// Time until the requested permits are available.
     pub retry_after: Duration,
 }
 
-/// One quota for all callers. Without a lock.
+/// A lock-free rate limiter with one quota for all callers.
 #[derive(Debug)]
 pub struct RateLimit {
-    scale: Scale,
-    /// Until when all that was taken is paid for, in steps.
-    paid_until: AtomicU64,
+    gcra: Gcra,
+    /// Theoretical arrival time, in steps.
+    tat: AtomicU64,
 }
 
 impl RateLimit {
-    /// The whole burst is there.
+    /// Creates a limiter with the full burst available.
     #[must_use]
     pub fn new(quota: Quota, start: Instant) -> Self {
-        Self { scale: Scale::new(quota, start), paid_until: AtomicU64::new(0) }
+        Self { gcra: Gcra::new(quota, start), tat: AtomicU64::new(0) }
     }
 
-    /// Takes `permits` at once, or none. More than the burst count as the burst.
+    /// Takes all `permits` or none. A request for more than the burst takes the whole burst.
     ///
     /// # Errors
     ///
-    /// When there are not as many.
+    /// Returns [`Limited`] if too few permits are available.
     pub fn try_take(&self, permits: u32, now: Instant) -> Result<Allowed, Limited> {
-        let now = self.scale.steps(now);
-        let mut paid_until = self.paid_until.load(Acquire);
+        let now = self.gcra.steps(now);
+        let mut tat = self.tat.load(Acquire);
         loop {
-            let next = self.scale.next(paid_until, now, permits)?;
-            match self.paid_until.compare_exchange_weak(paid_until, next, AcqRel, Acquire) {
-                Ok(_) => return Ok(self.scale.allowed(next, now)),
-                Err(current) => paid_until = current,
+            let next = self.gcra.next(tat, now, permits)?;
+            match self.tat.compare_exchange_weak(tat, next, AcqRel, Acquire) {
+                Ok(_) => return Ok(self.gcra.allowed(next, now)),
+                Err(current) => tat = current,
             }
         }
     }
 }
 
-/// Steps in the time in which one permit accrues: what moments are rounded to.
-const PERMIT: u64 = 16;
+/// Time resolution: the number of steps in one emission interval.
+const STEPS_PER_PERMIT: u64 = 16;
 
-/// Time, counted in sixteenths of a permit.
+/// The GCRA arithmetic for one quota. Time is measured in steps of 1/16 of an emission interval.
 #[derive(Debug)]
-struct Scale {
+struct Gcra {
     start: Instant,
     steps_per_nano: f64,
     /// The burst, in steps.
     burst: u64,
 }
 
-impl Scale {
+impl Gcra {
     fn new(quota: Quota, start: Instant) -> Self {
         let nanos = quota.per.as_nanos().max(1) as f64;
-        let steps = PERMIT as f64 * f64::from(quota.permits.max(1));
-        let burst = PERMIT * u64::from(quota.burst.max(1));
+        let steps = STEPS_PER_PERMIT as f64 * f64::from(quota.permits.max(1));
+        let burst = STEPS_PER_PERMIT * u64::from(quota.burst.max(1));
         Self { start, steps_per_nano: steps / nanos, burst }
     }
 
@@ -115,19 +115,19 @@ impl Scale {
         Duration::from_nanos((steps as f64 / self.steps_per_nano).ceil() as u64)
     }
 
-    /// Until when everything is paid for once `permits` more are taken.
-    fn next(&self, paid_until: u64, now: u64, permits: u32) -> Result<u64, Limited> {
-        let price = (PERMIT * u64::from(permits)).min(self.burst);
-        let next = paid_until.max(now) + price;
+    /// Returns the TAT after taking `permits`.
+    fn next(&self, tat: u64, now: u64, permits: u32) -> Result<u64, Limited> {
+        let cost = (STEPS_PER_PERMIT * u64::from(permits)).min(self.burst);
+        let next = tat.max(now) + cost;
         match (next - now).checked_sub(self.burst) {
             None | Some(0) => Ok(next),
-            Some(over) => Err(Limited { retry_after: self.duration(over) }),
+            Some(excess) => Err(Limited { retry_after: self.duration(excess) }),
         }
     }
 
-    fn allowed(&self, paid_until: u64, now: u64) -> Allowed {
-        let ahead = paid_until - now;
-        let remaining = (self.burst - ahead) / PERMIT;
+    fn allowed(&self, tat: u64, now: u64) -> Allowed {
+        let ahead = tat - now;
+        let remaining = (self.burst - ahead) / STEPS_PER_PERMIT;
         Allowed { remaining: remaining as u32, full_after: self.duration(ahead) }
     }
 }
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_at_once_and_then_the_rate() {
+    fn limiter_allows_burst_then_steady_rate() {
         let start = sim::start();
         let limit = RateLimit::new(Quota { permits: 10, per: SECOND, burst: 5 }, start);
         assert_eq!(taken(&limit, start), 5);
@@ -155,12 +155,12 @@ mod tests {
         assert_eq!(
             taken(&limit, start + 100 * SECOND),
             5,
-            "a pause saves up no more than the burst"
+            "idle time accumulates at most one burst"
         );
     }
 
     #[test]
-    fn what_is_left_is_told() {
+    fn result_reports_remaining_permits_and_retry_delay() {
         let start = sim::start();
         let limit = RateLimit::new(Quota::per_second(100), start);
         let allowed = limit.try_take(30, start).unwrap();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_more_than_the_burst_takes_all_of_it() {
+    fn request_above_burst_takes_whole_burst() {
         let start = sim::start();
         let limit = RateLimit::new(Quota::per_second(3), start);
         assert_eq!(limit.try_take(1_000, start).unwrap().remaining, 0);
@@ -179,14 +179,14 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_of_nothing_still_lets_one_through() {
+    fn zero_quota_allows_one_permit() {
         let start = sim::start();
         let quota = Quota { permits: 0, per: Duration::ZERO, burst: 0 };
         assert!(RateLimit::new(quota, start).try_take(1, start).is_ok());
     }
 
     #[test]
-    fn many_threads_get_no_more_than_one() {
+    fn concurrent_threads_share_one_burst() {
         let start = sim::start();
         let limit = RateLimit::new(Quota { permits: 1, per: SECOND, burst: 10_000 }, start);
         let count = std::thread::scope(|scope| {
@@ -197,9 +197,9 @@ mod tests {
     }
 
     proptest! {
-        /// In no stretch of time is more taken than the burst and what accrues in it.
+        /// No interval sees more permits than the burst plus those that accrue during it.
         #[test]
-        fn no_stretch_of_time_sees_more_than_the_quota(
+        fn no_interval_exceeds_quota(
             permits in 1_u32..2_000,
             burst in 1_u32..50,
             gaps in proptest::collection::vec(0_u64..20_000, 1..300),
@@ -216,7 +216,7 @@ mod tests {
             for (first, from) in taken.iter().enumerate() {
                 for (last, to) in taken.iter().enumerate().skip(first) {
                     let accrued = (to - from) as f64 * f64::from(permits) / 1e6;
-                    // Moments are rounded to a sixteenth of a permit.
+                    // Allow for rounding to 1/16 of a permit.
                     let allowed = f64::from(burst) + accrued + 0.1;
                     prop_assert!((last - first + 1) as f64 <= allowed);
                 }

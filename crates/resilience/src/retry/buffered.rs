@@ -1,8 +1,8 @@
 //! [`Retry`] for requests that are held in memory.
 //!
-//! A streamed [`http::Request`] can be replayed only up to [`super::REPLAY_BYTES_MAX`]. A [`Buffered`]
-//! request is cloned for each attempt, so it has no size limit. Only errors are retried: the inner
-//! service decides which responses are failures.
+//! A streamed [`http::Request`] can be replayed only up to [`super::REPLAY_BYTES_MAX`]. A
+//! [`Buffered`] request is cloned for each attempt, so it has no size limit. Only errors are
+//! retried: the inner service decides which responses are failures.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -1,11 +1,11 @@
-//! `Retry-After`, given anything.
+//! Fuzz test of the `Retry-After` parser.
 
 use http::{HeaderMap, HeaderValue};
 use sim::given_anything;
 
 use super::{RETRY_AFTER_MAX, retry_after};
 
-const WAITS: &[&str] = &[
+const FRAGMENTS: &[&str] = &[
     "0",
     "7",
     "99999999999",
@@ -21,20 +21,20 @@ const WAITS: &[&str] = &[
 ];
 
 given_anything! {
-    a_wait_is_a_number_or_ends_at_a_date_and_is_bounded: wait, WAITS;
+    retry_after_is_number_or_date_and_is_bounded: check_retry_after, FRAGMENTS;
 }
 
-/// The field, and on the second line the date of the answer.
-fn wait(text: &str) {
-    let (asked, date) = text.split_once('\n').unwrap_or((text, ""));
+/// The first line of `text` is the `Retry-After` header, and the rest is the `Date` header.
+fn check_retry_after(text: &str) {
+    let (header, date) = text.split_once('\n').unwrap_or((text, ""));
     let mut headers = HeaderMap::new();
-    for (name, value) in [("retry-after", asked), ("date", date)] {
+    for (name, value) in [("retry-after", header), ("date", date)] {
         let Ok(value) = HeaderValue::from_str(value) else { return };
         headers.insert(name, value);
     }
     let Some(wait) = retry_after(&headers) else { return };
     assert!(wait <= RETRY_AFTER_MAX, "{wait:?}");
     if date.is_empty() {
-        assert!(asked.trim().bytes().all(|byte| byte.is_ascii_digit()), "{asked:?}: {wait:?}");
+        assert!(header.trim().bytes().all(|byte| byte.is_ascii_digit()), "{header:?}: {wait:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! The loop around the attempts: judge, pay, wait, go again.
+//! The retry loop, and a tower layer that applies it to HTTP requests.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,12 +15,13 @@ use crate::budget::BudgetHandle;
 use crate::deadline::Deadline;
 use crate::{Clock, Random, SystemClock, system_random};
 
-/// An error that knows how far its attempt got.
+/// An error that can be classified for the retry policy.
 pub trait Failed {
+    /// Returns the kind of the failure.
     fn failure(&self) -> Failure;
 }
 
-/// What one service's callers share: the policy, the budget, the clock and the randomness.
+/// Runs the retry loop with the policy and the budget of one service.
 #[derive(Clone, Debug)]
 pub struct Retrier<C = SystemClock> {
     policy: Policy,
@@ -29,26 +30,26 @@ pub struct Retrier<C = SystemClock> {
     random: Random,
 }
 
-/// The last attempt's failure, and why there was no further one.
+/// The error of the last attempt, and the reason for not retrying it.
 #[derive(Debug)]
 pub struct RetryError<E> {
     pub error: E,
     pub stop: Stop,
-    /// Attempts after the first.
+    /// Number of attempts after the first.
     pub retries: u32,
 }
 
-/// One request, as far as retrying it is concerned.
+/// The properties of a request that determine how it is retried.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub repeat: Repeat,
     pub deadline: Deadline,
-    /// See [`Call::typical`].
+    /// Typical duration of an attempt: see [`Call::typical`].
     pub typical: Duration,
 }
 
 impl Retrier<SystemClock> {
-    /// A retrier of the running process.
+    /// Creates a retrier that uses the system's clock and randomness.
     #[must_use]
     pub fn new(policy: Policy, budget: BudgetHandle) -> Self {
         Self::with(policy, budget, SystemClock, system_random)
@@ -56,24 +57,24 @@ impl Retrier<SystemClock> {
 }
 
 impl<C: Clock> Retrier<C> {
-    /// A retrier with its own clock and randomness.
+    /// Creates a retrier with the given clock and randomness.
     #[must_use]
     pub fn with(policy: Policy, budget: BudgetHandle<C>, clock: C, random: Random) -> Self {
         Self { policy, budget, clock, random }
     }
 
-    /// The shared budget.
+    /// Returns the retry budget.
     #[must_use]
     pub const fn budget(&self) -> &BudgetHandle<C> {
         &self.budget
     }
 
-    /// Runs `attempt` (which is told how many came before) until it succeeds or must not be
-    /// repeated. `body` says what is kept of the request's body.
+    /// Calls `attempt` with the number of earlier attempts until it succeeds or may not be retried.
+    /// `body` returns the buffering state of the request body.
     ///
     /// # Errors
     ///
-    /// The failure of the last attempt.
+    /// Returns the error of the last attempt.
     pub async fn run<T, E, F>(
         &self,
         plan: Plan,
@@ -88,10 +89,10 @@ impl<C: Clock> Retrier<C> {
         let mut retries = 0;
         loop {
             let error = match attempt(retries).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            match self.judge(plan, body(), retries, error.failure()) {
+            match self.decide(plan, body(), retries, error.failure()) {
                 Decision::Stop(stop) => return Err(RetryError { error, stop, retries }),
                 Decision::RetryAfter(wait) => tokio::time::sleep(wait).await,
             }
@@ -99,9 +100,9 @@ impl<C: Clock> Retrier<C> {
         }
     }
 
-    /// Judges one failure and, when the answer is yes, takes it out of the budget.
+    /// Decides whether to retry a failed attempt, and withdraws the retry from the budget.
     #[must_use]
-    pub fn judge(&self, plan: Plan, body: BodyState, retries: u32, failure: Failure) -> Decision {
+    pub fn decide(&self, plan: Plan, body: BodyState, retries: u32, failure: Failure) -> Decision {
         let remaining = plan.deadline.remaining(self.clock.now()).unwrap_or_default();
         let call = Call { repeat: plan.repeat, body, retries, remaining, typical: plan.typical };
         match self.policy.decide(call, failure, (self.random)()) {
@@ -111,11 +112,11 @@ impl<C: Clock> Retrier<C> {
     }
 }
 
-/// The number of an attempt, from zero. In the extensions of the request that it sends.
+/// The number of an attempt, starting at 0. [`Retry`] adds it to the request extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AttemptNumber(pub u32);
 
-/// Puts [`Retry`] around a service.
+/// Wraps a service in [`Retry`].
 #[derive(Clone, Debug)]
 pub struct RetryLayer<C = SystemClock> {
     retrier: Retrier<C>,
@@ -123,7 +124,7 @@ pub struct RetryLayer<C = SystemClock> {
 }
 
 impl<C: Clock> RetryLayer<C> {
-    /// Requests without a [`Deadline`] among their extensions get `timeout`.
+    /// Creates a layer. `timeout` applies to requests without a [`Deadline`] in their extensions.
     #[must_use]
     pub const fn new(retrier: Retrier<C>, timeout: Duration) -> Self {
         Self { retrier, timeout }
@@ -138,8 +139,8 @@ impl<S, C: Clock> Layer<S> for RetryLayer<C> {
     }
 }
 
-/// Repeats requests to `inner` as the policy allows. The answer's head is the last thing that can
-/// be judged: once it is returned, its body belongs to the caller and nothing is repeated.
+/// Retries requests to `inner` as the policy allows. Only failures up to the response headers are
+/// retried: after that, the body belongs to the caller.
 #[derive(Clone, Debug)]
 pub struct Retry<S, C = SystemClock> {
     pub(super) inner: S,
@@ -147,18 +148,18 @@ pub struct Retry<S, C = SystemClock> {
     timeout: Duration,
 }
 
-/// Either an error of the service, or the answer that would have been retried: it goes to the
-/// caller as it is, when nothing better can be had.
-enum Attempt<R, E> {
+/// A failed attempt. A retryable response is kept, so that it can be returned unchanged if there is
+/// no further attempt.
+enum FailedAttempt<R, E> {
     Error(E),
-    Answer(Response<R>, Failure),
+    Response(Response<R>, Failure),
 }
 
-impl<R, E: Failed> Failed for Attempt<R, E> {
+impl<R, E: Failed> Failed for FailedAttempt<R, E> {
     fn failure(&self) -> Failure {
         match self {
             Self::Error(error) => error.failure(),
-            Self::Answer(_, failure) => *failure,
+            Self::Response(_, failure) => *failure,
         }
     }
 }
@@ -177,40 +178,42 @@ where
     type Future = Pin<Box<dyn Future<Output = Result<Response<R>, S::Error>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        // Each attempt waits for its own clone: readiness of one says nothing about another.
+        // Each attempt waits for the readiness of its own clone of the inner service.
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let (retry, (head, body)) = (self.clone(), request.into_parts());
+        let retry = self.clone();
+        let (parts, body) = request.into_parts();
         Box::pin(async move {
             let replay = ReplayHandle::new(body);
-            let deadline = head
+            let deadline = parts
                 .extensions
                 .get::<Deadline>()
                 .copied()
                 .unwrap_or_else(|| Deadline::after(retry.retrier.clock.now(), retry.timeout));
-            let repeat = Repeat::of(&head.method, &head.headers);
+            let repeat = Repeat::of(&parts.method, &parts.headers);
             let plan = Plan { repeat, deadline, typical: Duration::ZERO };
             let (bodies, inner) = (replay.clone(), retry.inner);
             let attempt = move |number| {
                 let body = bodies.attempt().expect("a truncated body is not retried");
-                let mut request = Request::from_parts(head.clone(), body);
+                let mut request = Request::from_parts(parts.clone(), body);
                 request.extensions_mut().insert(AttemptNumber(number));
                 let call = inner.clone().oneshot(request);
                 async move {
-                    let response = call.await.map_err(Attempt::Error)?;
+                    let response = call.await.map_err(FailedAttempt::Error)?;
                     match Failure::from_response(response.status(), response.headers()) {
-                        Some(failure) => Err(Attempt::Answer(response, failure)),
+                        Some(failure) => Err(FailedAttempt::Response(response, failure)),
                         None => Ok(response),
                     }
                 }
             };
             match retry.retrier.run(plan, || replay.state(), attempt).await {
-                Ok(response) | Err(RetryError { error: Attempt::Answer(response, _), .. }) => {
+                Ok(response)
+                | Err(RetryError { error: FailedAttempt::Response(response, _), .. }) => {
                     Ok(response)
                 }
-                Err(RetryError { error: Attempt::Error(error), .. }) => Err(error),
+                Err(RetryError { error: FailedAttempt::Error(error), .. }) => Err(error),
             }
         })
     }

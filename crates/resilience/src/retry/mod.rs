@@ -1,20 +1,20 @@
-//! Whether a failed attempt may be repeated, and when.
+//! Retry policy: decides whether a failed attempt is retried, and after which backoff.
 //!
-//! What decides is how far the attempt got, not how it felt:
+//! The decision depends on how far the attempt got:
 //!
-//! | it got to | methods | body |
+//! | Failure | Retried for | Request body |
 //! | --- | --- | --- |
-//! | never written (no connection, refused stream) | any | untouched, or all of it kept |
-//! | written, no answer | GET HEAD OPTIONS TRACE PUT DELETE, or `Idempotency-Key` | all of it kept |
-//! | 502, 503, 504, or 429 with `Retry-After` | the same | the same |
-//! | any other answer, or a byte went downstream | none | |
+//! | Never sent (no connection, refused stream) | any method | unread, or buffered as far as it was read |
+//! | Sent, no response | GET, HEAD, OPTIONS, TRACE, PUT, DELETE, or with `Idempotency-Key` | fully buffered |
+//! | 502, 503, 504, or 429 with `Retry-After` | as above | as above |
+//! | Any other response, or response already sent downstream | never | |
 //!
-//! A conditional write (`If-Match`, `If-None-Match` with another method than GET or HEAD) counts as
-//! not idempotent unless it is keyed: its repetition could fail on the effect of its own first
-//! attempt, and the caller would take that for somebody else's write.
+//! A conditional write (`If-Match` or `If-None-Match`) is not idempotent unless it has an
+//! idempotency key. Its retry could fail because of its own first attempt, and the client would
+//! mistake that for a concurrent write.
 //!
-//! Backoff has full jitter, a uniform draw from zero to the exponential limit: callers that failed
-//! together do not come back together.
+//! The exponential backoff has full jitter, so that clients that failed together do not retry
+//! together.
 
 mod buffered;
 mod layer;
@@ -29,18 +29,18 @@ pub use buffered::{Buffered, BufferedAttempt};
 pub use layer::{AttemptNumber, Failed, Plan, Retrier, Retry, RetryError, RetryLayer};
 pub use replay::{REPLAY_BYTES_MAX, ReplayBody, ReplayError, ReplayHandle};
 
-/// The header by which a caller makes an unsafe request repeatable.
+/// The header that makes a non-idempotent request safe to retry.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
-/// A peer that asks for longer is asked again after this: it may have meant something else.
+/// Maximum `Retry-After` that is honored. A longer one is probably an error and is clamped.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 
-/// How long to wait before an attempt.
+/// Exponential backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
-    /// The limit of the first wait.
+    /// Maximum delay before the first retry.
     pub base: Duration,
-    /// The limit of every wait.
+    /// Maximum delay before any retry.
     pub cap: Duration,
 }
 
@@ -64,30 +64,32 @@ impl Backoff {
     }
 }
 
-/// How an attempt failed: how far it got.
+/// The kind of a failed attempt, by how far it got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// Certainly not done: no byte of it was written, or the peer said that it never began.
+    /// Not executed: the request was never written, or the server reported that it did not start to
+    /// process it.
     NotSent,
-    /// Certainly not done: this side's own policy (a breaker) held it back.
+    /// Not executed: a policy such as a circuit breaker rejected the request.
     Rejected {
-        /// When it makes sense to ask again.
+        /// Time after which a retry may be admitted.
         retry_after: Duration,
     },
-    /// Written at least in part; no byte of an answer came. Nobody knows whether it was done.
+    /// The request was at least partly written and no response arrived. The outcome is unknown.
     NoResponse,
-    /// The head of an answer came with this status, and nothing of it went downstream.
+    /// The server responded with a retryable status, and nothing has been sent downstream.
     Status {
         status: StatusCode,
-        /// From the header `Retry-After`, if it was there.
+        /// The value of the `Retry-After` header, if any.
         retry_after: Option<Duration>,
     },
-    /// A byte of the answer went downstream, or the failure is not the peer's.
+    /// Not retryable: part of the response has been sent downstream, or the server did not cause
+    /// the failure.
     Final,
 }
 
 impl Failure {
-    /// Reads the head of an answer; `None` when it is no failure that a retry could help.
+    /// Classifies a response. Returns `None` if it is not a retryable failure.
     #[must_use]
     pub fn from_response(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
         let retry_after = retry_after(headers);
@@ -102,35 +104,35 @@ impl Failure {
     }
 }
 
-/// Reads `Retry-After`, in seconds or as a date, up to [`RETRY_AFTER_MAX`]. A date is measured
-/// against the answer's own `Date`: both are of one clock, so nobody else's matters. Without a
-/// `Date` it says nothing.
+/// Parses `Retry-After`, as seconds or as a date, and clamps it to [`RETRY_AFTER_MAX`]. A date is
+/// compared with the response's `Date` header, so clock skew has no effect; without that header it
+/// is ignored.
 #[must_use]
 pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = |name| headers.get(name)?.to_str().ok().map(str::trim);
-    let asked = text(RETRY_AFTER)?;
-    let wait = if !asked.is_empty() && asked.bytes().all(|byte| byte.is_ascii_digit()) {
-        // More digits than a number holds: as long as possible.
-        Duration::from_secs(asked.parse().unwrap_or(u64::MAX))
+    let value = text(RETRY_AFTER)?;
+    let wait = if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
+        // A value that overflows `u64` is clamped like any other large value.
+        Duration::from_secs(value.parse().unwrap_or(u64::MAX))
     } else {
-        let until = httpdate::parse_http_date(asked).ok()?;
+        let until = httpdate::parse_http_date(value).ok()?;
         let now = httpdate::parse_http_date(text(DATE)?).ok()?;
         until.duration_since(now).unwrap_or_default()
     };
     Some(wait.min(RETRY_AFTER_MAX))
 }
 
-/// Whether a request may be repeated after it may have been carried out.
+/// The idempotency of a request: whether it may be retried after an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repeat {
-    /// Twice is the same as once.
+    /// Idempotent: executing it twice has the same effect as executing it once.
     Safe,
-    /// Twice may be worse than not at all.
+    /// Not idempotent.
     Unsafe,
 }
 
 impl Repeat {
-    /// Judges a request by its method and headers.
+    /// Classifies a request by its method and headers.
     #[must_use]
     pub fn of(method: &Method, headers: &HeaderMap) -> Self {
         let is_conditional =
@@ -144,59 +146,59 @@ impl Repeat {
     }
 }
 
-/// What is kept of a request's body.
+/// The buffering state of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyState {
-    /// Nothing was read from it yet.
+    /// Nothing has been read yet.
     Untouched,
-    /// What was read is kept, and more is to come.
+    /// Part of the body has been read and buffered.
     Partial,
-    /// It was read to its end, and all of it is kept.
+    /// The whole body has been read and buffered.
     Complete,
-    /// It outgrew what may be kept. It streams on, but nobody can send it again.
+    /// The body exceeded the buffer limit. It continues to stream but cannot be replayed.
     Truncated,
 }
 
-/// A failed call, as the policy needs to know it.
+/// The state of a request after a failed attempt: the input to [`Policy::decide`].
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
     pub repeat: Repeat,
     pub body: BodyState,
-    /// Attempts before the failed one.
+    /// Number of attempts before the failed one.
     pub retries: u32,
-    /// What is left of the deadline.
+    /// Time until the deadline.
     pub remaining: Duration,
-    /// What an attempt usually takes: with less than that left after the wait, do not begin one.
+    /// Typical duration of an attempt. No retry starts if less time would remain after the backoff.
     pub typical: Duration,
 }
 
-/// Whether to try again.
+/// The decision about a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// After this wait, on another endpoint if there is one, and if the budget allows.
+    /// Retry after this delay if the budget allows it, preferably on another endpoint.
     RetryAfter(Duration),
     Stop(Stop),
 }
 
-/// Why not.
+/// The reason for not retrying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// Repeating it could do it twice, or the answer was no failure.
+    /// The request is not idempotent, or the failure is not retryable.
     NotRepeatable,
-    /// The body cannot be sent again.
+    /// The request body cannot be replayed.
     BodyGone,
-    /// All attempts are used up.
+    /// The maximum number of retries is reached.
     Attempts,
-    /// The deadline would pass first.
+    /// The deadline would expire first.
     Deadline,
-    /// The service had its share of extra calls.
+    /// The retry budget is exhausted.
     Budget,
 }
 
-/// How often and how fast to try again.
+/// Retry limit and backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Attempts after the first.
+    /// Maximum number of attempts after the first.
     pub retries_max: u32,
     pub backoff: Backoff,
 }
@@ -208,10 +210,11 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Judges a failed attempt. The budget is asked last, by the caller: see [`Stop::Budget`].
+    /// Decides whether to retry a failed attempt. The caller checks the retry budget afterwards:
+    /// see [`Stop::Budget`].
     #[must_use]
     pub fn decide(&self, call: Call, failure: Failure, random: u64) -> Decision {
-        if let Err(stop) = may_repeat(call, failure) {
+        if let Err(stop) = check_retryable(call, failure) {
             return Decision::Stop(stop);
         }
         if call.retries >= self.retries_max {
@@ -219,9 +222,9 @@ impl Policy {
         }
         let backoff = self.backoff.delay(call.retries, random);
         let wait = match failure {
-            // The peer knows best, but all callers heard the same number: the jitter stays.
-            Failure::Status { retry_after: Some(asked), .. }
-            | Failure::Rejected { retry_after: asked } => asked + backoff,
+            // Add jitter to `Retry-After`, because all clients received the same value.
+            Failure::Status { retry_after: Some(delay), .. }
+            | Failure::Rejected { retry_after: delay } => delay + backoff,
             _ => backoff,
         };
         if call.remaining <= wait + call.typical {
@@ -231,15 +234,15 @@ impl Policy {
     }
 }
 
-/// The table at the top.
-fn may_repeat(call: Call, failure: Failure) -> Result<(), Stop> {
+/// Implements the table in the module documentation.
+fn check_retryable(call: Call, failure: Failure) -> Result<(), Stop> {
     let safe = call.repeat == Repeat::Safe;
     match (failure, call.body) {
         (Failure::Final, _) => Err(Stop::NotRepeatable),
         (_, BodyState::Truncated) => Err(Stop::BodyGone),
         (Failure::NotSent | Failure::Rejected { .. }, _) => Ok(()),
         (Failure::NoResponse | Failure::Status { .. }, _) if !safe => Err(Stop::NotRepeatable),
-        // An answer before the whole request was read is no judgement of the whole request.
+        // The attempt failed before the whole body was read, so the body is not fully buffered.
         (_, BodyState::Partial | BodyState::Untouched) => Err(Stop::BodyGone),
         (_, BodyState::Complete) => Ok(()),
     }
@@ -265,51 +268,53 @@ mod tests {
         Failure::Status { status, retry_after }
     }
 
-    fn may(repeat: Repeat, body: BodyState, failure: Failure) -> bool {
+    fn is_retried(repeat: Repeat, body: BodyState, failure: Failure) -> bool {
         let decision = Policy::default().decide(call(repeat, body), failure, 0);
         matches!(decision, Decision::RetryAfter(_))
     }
 
     #[test]
-    fn what_was_never_written_may_always_go_again_while_its_body_is_there() {
+    fn unsent_request_is_retried_unless_body_is_truncated() {
         use BodyState::{Complete, Partial, Truncated, Untouched};
         let rejected = Failure::Rejected { retry_after: SECOND };
         for failure in [Failure::NotSent, rejected] {
             for repeat in [Repeat::Safe, Repeat::Unsafe] {
-                assert!([Untouched, Partial, Complete].iter().all(|b| may(repeat, *b, failure)));
-                assert!(!may(repeat, Truncated, failure));
+                assert!(
+                    [Untouched, Partial, Complete].iter().all(|b| is_retried(repeat, *b, failure))
+                );
+                assert!(!is_retried(repeat, Truncated, failure));
             }
         }
     }
 
     #[test]
-    fn what_was_written_goes_again_only_if_twice_is_the_same_as_once() {
+    fn sent_request_is_retried_only_if_idempotent_and_buffered() {
         let unavailable = status(StatusCode::SERVICE_UNAVAILABLE, None);
         for failure in [Failure::NoResponse, unavailable] {
-            assert!(may(Repeat::Safe, BodyState::Complete, failure));
-            assert!(!may(Repeat::Safe, BodyState::Partial, failure));
-            assert!(!may(Repeat::Safe, BodyState::Truncated, failure));
-            assert!(!may(Repeat::Unsafe, BodyState::Complete, failure));
+            assert!(is_retried(Repeat::Safe, BodyState::Complete, failure));
+            assert!(!is_retried(Repeat::Safe, BodyState::Partial, failure));
+            assert!(!is_retried(Repeat::Safe, BodyState::Truncated, failure));
+            assert!(!is_retried(Repeat::Unsafe, BodyState::Complete, failure));
         }
-        assert!(!may(Repeat::Safe, BodyState::Complete, Failure::Final));
+        assert!(!is_retried(Repeat::Safe, BodyState::Complete, Failure::Final));
     }
 
     #[test]
-    fn a_status_is_a_failure_only_if_another_try_could_help() {
+    fn only_502_to_504_and_429_with_retry_after_are_retryable() {
         let headers = HeaderMap::new();
-        let mut asked = HeaderMap::new();
-        asked.insert(RETRY_AFTER, HeaderValue::from_static("7"));
+        let mut with_delay = HeaderMap::new();
+        with_delay.insert(RETRY_AFTER, HeaderValue::from_static("7"));
         for code in 100..=599 {
             let code = StatusCode::from_u16(code).unwrap();
             let failed = Failure::from_response(code, &headers).is_some();
             assert_eq!(failed, matches!(code.as_u16(), 502..=504), "{code}");
         }
-        let limited = Failure::from_response(StatusCode::TOO_MANY_REQUESTS, &asked);
+        let limited = Failure::from_response(StatusCode::TOO_MANY_REQUESTS, &with_delay);
         assert_eq!(limited, Some(status(StatusCode::TOO_MANY_REQUESTS, Some(7 * SECOND))));
     }
 
     #[track_caller]
-    fn asks(retry_after: &str, date: Option<&str>, wait: Option<Duration>) {
+    fn assert_retry_after(retry_after: &str, date: Option<&str>, wait: Option<Duration>) {
         let mut headers = HeaderMap::new();
         headers.insert(RETRY_AFTER, HeaderValue::from_str(retry_after).unwrap());
         if let Some(date) = date {
@@ -319,27 +324,27 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_may_ask_for_seconds_or_name_a_date_by_its_own_clock() {
+    fn retry_after_parses_seconds_or_date_relative_to_date_header() {
         let date = Some("Sun, 06 Nov 1994 08:49:37 GMT");
-        asks("7", None, Some(7 * SECOND));
-        asks("Sun, 06 Nov 1994 08:49:57 GMT", date, Some(20 * SECOND));
-        asks("Sunday, 06-Nov-94 08:50:37 GMT", date, Some(60 * SECOND));
-        asks("Sun Nov  6 08:49:38 1994", date, Some(SECOND));
-        asks("Sun, 06 Nov 1994 08:00:00 GMT", date, Some(Duration::ZERO));
-        asks("Sun, 06 Nov 1994 08:49:57 GMT", None, None);
-        asks("Sun, 06 Nov 1994 08:49:57 GMT", Some("soon"), None);
-        for nonsense in ["", "soon", "-1", "1.5"] {
-            asks(nonsense, date, None);
+        assert_retry_after("7", None, Some(7 * SECOND));
+        assert_retry_after("Sun, 06 Nov 1994 08:49:57 GMT", date, Some(20 * SECOND));
+        assert_retry_after("Sunday, 06-Nov-94 08:50:37 GMT", date, Some(60 * SECOND));
+        assert_retry_after("Sun Nov  6 08:49:38 1994", date, Some(SECOND));
+        assert_retry_after("Sun, 06 Nov 1994 08:00:00 GMT", date, Some(Duration::ZERO));
+        assert_retry_after("Sun, 06 Nov 1994 08:49:57 GMT", None, None);
+        assert_retry_after("Sun, 06 Nov 1994 08:49:57 GMT", Some("soon"), None);
+        for malformed in ["", "soon", "-1", "1.5"] {
+            assert_retry_after(malformed, date, None);
         }
     }
 
     #[test]
-    fn no_peer_may_ask_for_ever() {
+    fn retry_after_is_clamped() {
         let date = Some("Sun, 06 Nov 1994 08:49:37 GMT");
-        for much in ["86400", "18446744073709551615", "99999999999999999999999"] {
-            asks(much, None, Some(RETRY_AFTER_MAX));
+        for large in ["86400", "18446744073709551615", "99999999999999999999999"] {
+            assert_retry_after(large, None, Some(RETRY_AFTER_MAX));
         }
-        asks("Fri, 31 Dec 9999 23:59:59 GMT", date, Some(RETRY_AFTER_MAX));
+        assert_retry_after("Fri, 31 Dec 9999 23:59:59 GMT", date, Some(RETRY_AFTER_MAX));
         let busy = status(StatusCode::SERVICE_UNAVAILABLE, Some(RETRY_AFTER_MAX));
         let call = call(Repeat::Safe, BodyState::Complete);
         let decision = Policy::default().decide(call, busy, u64::MAX);
@@ -347,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conditional_write_is_repeatable_only_with_a_key() {
+    fn conditional_write_is_idempotent_only_with_key() {
         let mut headers = HeaderMap::new();
         let of = |method: &str, headers: &HeaderMap| Repeat::of(&method.parse().unwrap(), headers);
         for method in ["GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"] {
@@ -365,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn the_peer_says_when_and_the_jitter_stays() {
+    fn delay_is_retry_after_plus_jitter() {
         let busy = status(StatusCode::SERVICE_UNAVAILABLE, Some(2 * SECOND));
         let wait = |random| {
             let call = call(Repeat::Safe, BodyState::Complete);
@@ -379,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_that_would_come_too_late_is_not_begun() {
+    fn retry_that_would_miss_deadline_is_skipped() {
         let busy = status(StatusCode::SERVICE_UNAVAILABLE, Some(2 * SECOND));
         let decide = |remaining, typical| {
             let call = Call { remaining, typical, ..call(Repeat::Safe, BodyState::Complete) };
@@ -391,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn attempts_run_out() {
+    fn retries_stop_at_limit() {
         let used = Call { retries: 2, ..call(Repeat::Safe, BodyState::Complete) };
         let decision = Policy::default().decide(used, Failure::NotSent, 0);
         assert_eq!(decision, Decision::Stop(Stop::Attempts));
@@ -399,13 +404,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn backoff_is_uniform_below_its_exponential_limit(n in 0_u32..100, random: u64) {
+        fn backoff_is_uniform_below_exponential_ceiling(n in 0_u32..100, random: u64) {
             let backoff = Backoff::default();
             let limit = 25.0 * 2_f64.powi(n.min(20) as i32);
             let limit = Duration::from_secs_f64(limit.min(250.0) / 1000.0);
             let delay = backoff.delay(n, random);
             prop_assert!(delay <= limit);
-            // Twice the share of the interval is twice the delay: no part of it is cut off.
+            // Halving the random value halves the delay, so the whole interval is used.
             let half = backoff.delay(n, random / 2);
             let error = (delay.as_secs_f64() / 2.0 - half.as_secs_f64()).abs();
             prop_assert!(error < 1e-6, "{:?} {:?}", delay, half);

@@ -1,8 +1,7 @@
-//! A request body that can be sent again.
+//! A streaming request body that can be replayed for a retry.
 //!
-//! Frames pass through at once, never held back; a copy of each is kept until there is more than
-//! [`REPLAY_BYTES_MAX`] of them. Past that the copies are dropped and the body is only a stream.
-//! Trailers are kept like the rest.
+//! Frames are forwarded immediately, and a copy of each is buffered, including trailers. Once the
+//! buffer exceeds [`REPLAY_BYTES_MAX`], it is dropped and the body can no longer be replayed.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -15,27 +14,27 @@ use http_body::{Body, Frame, SizeHint};
 
 use super::BodyState;
 
-/// How much of a body is kept for another attempt.
+/// Maximum number of body bytes that are buffered for a retry.
 pub const REPLAY_BYTES_MAX: usize = 64 * 1024;
 
-/// What several attempts share: the rest of the body and the copies of what was read.
+/// The state that all attempts share: the unread part of the body and the buffered frames.
 #[derive(Debug)]
 struct Shared<B> {
-    rest: B,
-    kept: Vec<Kept>,
-    kept_bytes: usize,
+    unread: B,
+    buffered: Vec<BufferedFrame>,
+    buffered_bytes: usize,
     state: BodyState,
-    /// The attempt that reads now: an older one must not take frames away from it.
+    /// Number of the current attempt. An earlier attempt must not consume its frames.
     attempt: u64,
 }
 
 #[derive(Clone, Debug)]
-enum Kept {
+enum BufferedFrame {
     Data(Bytes),
     Trailers(HeaderMap),
 }
 
-impl Kept {
+impl BufferedFrame {
     fn frame(self) -> Frame<Bytes> {
         match self {
             Self::Data(data) => Frame::data(data),
@@ -44,7 +43,7 @@ impl Kept {
     }
 }
 
-/// Makes the body of each attempt, and knows whether another one is possible.
+/// Creates the body for each attempt, and reports whether it can be replayed.
 #[derive(Debug)]
 pub struct ReplayHandle<B>(Arc<Mutex<Shared<B>>>);
 
@@ -55,26 +54,27 @@ impl<B> Clone for ReplayHandle<B> {
 }
 
 impl<B: Body<Data = Bytes>> ReplayHandle<B> {
-    /// Takes over the body of the request.
+    /// Takes ownership of a request body.
     pub fn new(body: B) -> Self {
         let state = if body.is_end_stream() { BodyState::Complete } else { BodyState::Untouched };
         Self(Arc::new(Mutex::new(Shared {
-            rest: body,
-            kept: Vec::new(),
-            kept_bytes: 0,
+            unread: body,
+            buffered: Vec::new(),
+            buffered_bytes: 0,
             state,
             attempt: 0,
         })))
     }
 
-    /// What is kept so far.
+    /// Returns the buffering state.
     #[must_use]
     pub fn state(&self) -> BodyState {
         lock(&self.0).state
     }
 
-    /// The body of the next attempt: the copies, then the rest. Bodies made before it end with an
-    /// error if they are read on. `None` if it cannot be sent again.
+    /// Returns the body for the next attempt: the buffered frames, followed by the unread ones.
+    /// Bodies of earlier attempts then fail instead of reading new frames. Returns `None` if the
+    /// body cannot be replayed.
     #[must_use]
     pub fn attempt(&self) -> Option<ReplayBody<B>> {
         let mut shared = lock(&self.0);
@@ -82,7 +82,7 @@ impl<B: Body<Data = Bytes>> ReplayHandle<B> {
             return None;
         }
         shared.attempt += 1;
-        let replayed: VecDeque<Kept> = shared.kept.iter().cloned().collect();
+        let replayed: VecDeque<BufferedFrame> = shared.buffered.iter().cloned().collect();
         let attempt = shared.attempt;
         drop(shared);
         Some(ReplayBody { shared: Arc::clone(&self.0), attempt, replayed })
@@ -94,16 +94,16 @@ impl<B: Body<Data = Bytes>> ReplayHandle<B> {
 pub struct ReplayBody<B> {
     shared: Arc<Mutex<Shared<B>>>,
     attempt: u64,
-    replayed: VecDeque<Kept>,
+    replayed: VecDeque<BufferedFrame>,
 }
 
-/// The body could not be read to its end.
+/// Error of a [`ReplayBody`].
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError<E> {
-    /// A newer attempt reads it.
+    /// A later attempt has taken over the body.
     #[error("a newer attempt has taken over the request body")]
     Superseded,
-    /// The caller's own body failed.
+    /// The original body failed.
     #[error("the request body ended early")]
     Body(#[source] E),
 }
@@ -116,20 +116,20 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ReplayBody<B> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        if let Some(kept) = self.replayed.pop_front() {
-            return Poll::Ready(Some(Ok(kept.frame())));
+        if let Some(buffered) = self.replayed.pop_front() {
+            return Poll::Ready(Some(Ok(buffered.frame())));
         }
         let mut shared = lock(&self.shared);
         if shared.attempt != self.attempt {
             return Poll::Ready(Some(Err(ReplayError::Superseded)));
         }
-        match std::task::ready!(Pin::new(&mut shared.rest).poll_frame(cx)) {
+        match std::task::ready!(Pin::new(&mut shared.unread).poll_frame(cx)) {
             Some(Ok(frame)) => {
-                shared.keep(&frame);
+                shared.buffer(&frame);
                 Poll::Ready(Some(Ok(frame)))
             }
             Some(Err(error)) => {
-                shared.drop_copies();
+                shared.drop_buffer();
                 Poll::Ready(Some(Err(ReplayError::Body(error))))
             }
             None => {
@@ -140,22 +140,22 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ReplayBody<B> {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.replayed.is_empty() && lock(&self.shared).rest.is_end_stream()
+        self.replayed.is_empty() && lock(&self.shared).unread.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        let replayed: u64 = self.replayed.iter().map(Kept::len).sum();
-        let rest = lock(&self.shared).rest.size_hint();
+        let replayed: u64 = self.replayed.iter().map(BufferedFrame::len).sum();
+        let unread = lock(&self.shared).unread.size_hint();
         let mut hint = SizeHint::new();
-        hint.set_lower(rest.lower() + replayed);
-        if let Some(upper) = rest.upper() {
+        hint.set_lower(unread.lower() + replayed);
+        if let Some(upper) = unread.upper() {
             hint.set_upper(upper + replayed);
         }
         hint
     }
 }
 
-impl Kept {
+impl BufferedFrame {
     fn len(&self) -> u64 {
         match self {
             Self::Data(data) => data.len() as u64,
@@ -165,20 +165,20 @@ impl Kept {
 }
 
 impl<B: Body<Data = Bytes>> Shared<B> {
-    fn keep(&mut self, frame: &Frame<Bytes>) {
+    fn buffer(&mut self, frame: &Frame<Bytes>) {
         if self.state != BodyState::Truncated {
             self.state = BodyState::Partial;
             if let Some(data) = frame.data_ref() {
-                self.kept_bytes += data.len();
-                self.kept.push(Kept::Data(data.clone()));
+                self.buffered_bytes += data.len();
+                self.buffered.push(BufferedFrame::Data(data.clone()));
             } else if let Some(trailers) = frame.trailers_ref() {
-                self.kept.push(Kept::Trailers(trailers.clone()));
+                self.buffered.push(BufferedFrame::Trailers(trailers.clone()));
             }
-            if self.kept_bytes > REPLAY_BYTES_MAX {
-                self.drop_copies();
+            if self.buffered_bytes > REPLAY_BYTES_MAX {
+                self.drop_buffer();
             }
         }
-        if self.rest.is_end_stream() {
+        if self.unread.is_end_stream() {
             self.finish();
         }
     }
@@ -189,9 +189,9 @@ impl<B: Body<Data = Bytes>> Shared<B> {
         }
     }
 
-    fn drop_copies(&mut self) {
+    fn drop_buffer(&mut self) {
         self.state = BodyState::Truncated;
-        self.kept = Vec::new();
+        self.buffered = Vec::new();
     }
 }
 
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_second_attempt_sends_the_same_bytes_and_trailers() {
+    async fn second_attempt_replays_data_and_trailers() {
         let handle = ReplayHandle::new(frames(&[10, 20]));
         assert_eq!(handle.state(), BodyState::Untouched);
         assert_eq!(read(handle.attempt().unwrap()).await, (30, true));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_attempt_in_the_middle_sends_the_copies_and_then_the_rest() {
+    async fn retry_of_partly_read_body_replays_buffer_then_rest() {
         let handle = ReplayHandle::new(frames(&[10, 20, 30]));
         let mut first = handle.attempt().unwrap();
         first.frame().await.unwrap().unwrap();
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn past_the_cap_it_streams_on_but_cannot_be_repeated() {
+    async fn body_above_limit_streams_but_cannot_be_replayed() {
         let handle = ReplayHandle::new(frames(&[REPLAY_BYTES_MAX, 1]));
         assert_eq!(read(handle.attempt().unwrap()).await, (REPLAY_BYTES_MAX + 1, true));
         assert_eq!(handle.state(), BodyState::Truncated);
@@ -257,14 +257,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn exactly_the_cap_is_kept() {
+    async fn body_at_limit_is_fully_buffered() {
         let handle = ReplayHandle::new(frames(&[REPLAY_BYTES_MAX]));
         read(handle.attempt().unwrap()).await;
         assert_eq!(handle.state(), BodyState::Complete);
     }
 
     #[tokio::test]
-    async fn a_known_length_stays_known() {
+    async fn exact_size_hint_is_preserved() {
         let handle = ReplayHandle::new(Full::new(Bytes::from_static(b"12345")));
         assert_eq!(handle.attempt().unwrap().size_hint().exact(), Some(5));
         handle.attempt().unwrap().frame().await.unwrap().unwrap();
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_body_is_complete_from_the_start() {
+    fn empty_body_is_complete_immediately() {
         let handle = ReplayHandle::new(Full::new(Bytes::new()));
         assert_eq!(handle.state(), BodyState::Complete);
     }

@@ -1,4 +1,4 @@
-//! The throttle around the calls to a service.
+//! Tower layer and shared handle for client-side throttling.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use tower::{Layer, Service, ServiceExt};
 use super::{ClientThrottle, Config, Throttled};
 use crate::{Clock, Random, SystemClock, system_random};
 
-/// A throttle with its clock. Clones share it.
+/// A [`ClientThrottle`] with its clock. Clones share the throttle.
 #[derive(Clone, Debug)]
 pub struct ThrottleHandle<C = SystemClock> {
     throttle: Arc<ClientThrottle>,
@@ -26,37 +26,38 @@ impl ThrottleHandle {
 }
 
 impl<C: Clock> ThrottleHandle<C> {
-    /// One with its own clock and randomness.
+    /// Creates a throttle with the given clock and randomness.
     #[must_use]
     pub fn with(config: Config, clock: C, random: Random) -> Self {
         Self { throttle: Arc::new(ClientThrottle::new(config, clock.now())), clock, random }
     }
 
-    /// See [`ClientThrottle::try_send`].
+    /// Decides whether to send a request: see [`ClientThrottle::try_send`].
     ///
     /// # Errors
     ///
-    /// When the service would probably refuse the call.
+    /// Returns [`Throttled`] if the request must not be sent.
     pub fn try_send(&self) -> Result<(), Throttled> {
         self.throttle.try_send(self.clock.now(), (self.random)())
     }
 
-    /// See [`ClientThrottle::accepted`].
+    /// Records that the service accepted a request: see [`ClientThrottle::accepted`].
     pub fn accepted(&self) {
         self.throttle.accepted(self.clock.now());
     }
 
-    /// See [`ClientThrottle::refusal`].
+    /// Returns the probability with which a request is currently throttled.
     #[must_use]
-    pub fn refusal(&self) -> f64 {
-        self.throttle.refusal(self.clock.now())
+    pub fn reject_probability(&self) -> f64 {
+        self.throttle.reject_probability(self.clock.now())
     }
 }
 
-/// Whether the service took a call, as opposed to refusing or ignoring it.
+/// Returns true if a result shows that the service accepted the request, as opposed to shedding it
+/// or timing out.
 pub type Accepted<T, E> = fn(&Result<T, E>) -> bool;
 
-/// Puts [`Throttle`] around a service.
+/// Wraps a service in [`Throttle`].
 #[derive(Debug)]
 pub struct ThrottleLayer<T, E, C = SystemClock> {
     handle: ThrottleHandle<C>,
@@ -78,7 +79,7 @@ impl<S, T, E, C: Clock> Layer<S> for ThrottleLayer<T, E, C> {
     }
 }
 
-/// Sends `inner` what it would probably take.
+/// Locally rejects the calls that `inner` would probably shed.
 #[derive(Debug)]
 pub struct Throttle<S, T, E, C = SystemClock> {
     inner: S,
@@ -93,13 +94,13 @@ impl<S: Clone, T, E, C: Clone> Clone for Throttle<S, T, E, C> {
     }
 }
 
-/// Why there is no answer.
+/// Error of a [`Throttle`] service.
 #[derive(Debug, thiserror::Error)]
 pub enum ThrottleError<E> {
-    /// The call was not made.
+    /// The call was throttled and not sent.
     #[error(transparent)]
     Throttled(#[from] Throttled),
-    /// The call failed.
+    /// The inner service failed.
     #[error("the call failed")]
     Inner(#[source] E),
 }
@@ -139,10 +140,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_would_be_refused_is_not_sent() {
+    async fn call_after_rejection_is_throttled_locally() {
         let handle = ThrottleHandle::with(Config::default(), SystemClock, || 0);
-        let refuse = tower::service_fn(async |(): ()| Err::<(), _>("overloaded"));
-        let service = ThrottleLayer::new(handle, Result::is_ok).layer(refuse);
+        let overloaded = tower::service_fn(async |(): ()| Err::<(), _>("overloaded"));
+        let service = ThrottleLayer::new(handle, Result::is_ok).layer(overloaded);
         assert!(matches!(service.clone().oneshot(()).await, Err(ThrottleError::Inner(_))));
         assert!(matches!(service.oneshot(()).await, Err(ThrottleError::Throttled(_))));
     }

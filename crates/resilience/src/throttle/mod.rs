@@ -1,15 +1,15 @@
-//! Refuses calls here that a service would refuse there.
+//! Client-side adaptive throttling (*Site Reliability Engineering*, chapter 21).
 //!
-//! A service that sheds load still pays for every refusal, and with enough callers that alone keeps it
-//! busy. So each caller remembers how much of what it asked for was accepted, and when it asks for more
-//! than K times that, it refuses the surplus itself, at random: the "client-side throttling" of *Site
-//! Reliability Engineering*, chapter 21. With K = 2 the service sees about one refused call for each
-//! that it takes, enough to notice at once when it is well again.
+//! An overloaded service still spends resources on each request that it rejects. Each client
+//! therefore tracks how many of its requests were accepted. When it has more than K requests per
+//! accepted one, it randomly rejects the excess locally. With K = 2, the service sees about one
+//! rejected request per accepted one, which is enough for the client to notice a recovery quickly.
 //!
-//! Calls are counted before they are sent, and the window is longer than a call takes: otherwise calls on
-//! their way look refused, and the throttle swings. Half a minute, as in Envoy's admission control, where
-//! the book has two: a service that comes back has its calls back four times sooner. For the same reason
-//! a twentieth of the calls is always sent.
+//! Requests are counted before they are sent, so the window must be much longer than a request
+//! takes. Otherwise requests in flight would look rejected, and the throttle would oscillate. The
+//! window is 30 seconds, as in Envoy's admission control, instead of the book's 2 minutes, so
+//! traffic returns to a recovered service 4 times as fast. For the same reason, at least 5% of the
+//! requests are always sent.
 
 mod layer;
 
@@ -19,10 +19,11 @@ pub use layer::{Accepted, Throttle, ThrottleError, ThrottleHandle, ThrottleLayer
 
 use crate::window::Window;
 
-/// How tolerant a caller is.
+/// Settings of a [`ClientThrottle`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Config {
-    /// K: calls for each accepted one before any is refused here. At least 1.
+    /// The multiplier K: the number of requests per accepted one above which throttling starts. At
+    /// least 1.
     pub ratio: f64,
 }
 
@@ -32,54 +33,55 @@ impl Default for Config {
     }
 }
 
-/// Refused here: the service refuses most of what it is asked.
+/// Error for a request that was rejected locally and not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the request was throttled on the client because the service is rejecting most requests")]
 pub struct Throttled;
 
-/// Half a minute.
+/// The window is 10 slots of 3 seconds.
 const SLOTS: usize = 10;
-const SLOT: Duration = Duration::from_secs(3);
-/// However much a service refuses, this share of calls finds out whether it still does.
-const REFUSAL_MAX: f64 = 0.95;
+const SLOT_INTERVAL: Duration = Duration::from_secs(3);
+/// Maximum rejection probability. The remaining requests detect a recovery.
+const MAX_REJECT_PROBABILITY: f64 = 0.95;
 
-/// What one caller knows of one service. Without a lock.
+/// Lock-free throttle for one client's calls to one service.
 #[derive(Debug)]
 pub struct ClientThrottle {
     ratio: f64,
-    /// Calls, marked once they are accepted.
+    /// `calls` counts all requests, and `marked` counts the accepted ones.
     window: Window<SLOTS>,
 }
 
 impl ClientThrottle {
     #[must_use]
     pub fn new(config: Config, start: Instant) -> Self {
-        Self { ratio: config.ratio.max(1.0), window: Window::new(SLOT, start) }
+        Self { ratio: config.ratio.max(1.0), window: Window::new(SLOT_INTERVAL, start) }
     }
 
-    /// Asks for a call, before it is sent. One that is refused counts as well: what users ask for is
-    /// the measure.
+    /// Decides whether to send a request. A throttled request is counted too, because the formula
+    /// is based on demand.
     ///
     /// # Errors
     ///
-    /// When the service would probably refuse it.
+    /// Returns [`Throttled`] if the request must not be sent.
     pub fn try_send(&self, now: Instant, random: u64) -> Result<(), Throttled> {
-        let refusal = self.refusal(now);
+        let reject_probability = self.reject_probability(now);
         self.window.update(self.window.number(now), |counts| counts.calls += 1);
-        if crate::unit(random) < refusal { Err(Throttled) } else { Ok(()) }
+        if crate::unit(random) < reject_probability { Err(Throttled) } else { Ok(()) }
     }
 
-    /// The service took a call, whatever it answered: only 429, 503 and silence are refusals.
+    /// Records that the service accepted a request. Every response other than 429 and 503 counts as
+    /// accepted.
     pub fn accepted(&self, now: Instant) {
         self.window.update(self.window.number(now), |counts| counts.marked += 1);
     }
 
-    /// The share of calls that is refused here now. For display, too.
+    /// Returns the probability with which a request is currently throttled.
     #[must_use]
-    pub fn refusal(&self, now: Instant) -> f64 {
+    pub fn reject_probability(&self, now: Instant) -> f64 {
         let counts = self.window.sum(self.window.number(now));
         let (calls, accepted) = (counts.calls as f64, counts.marked as f64);
-        ((calls - self.ratio * accepted) / (calls + 1.0)).clamp(0.0, REFUSAL_MAX)
+        ((calls - self.ratio * accepted) / (calls + 1.0)).clamp(0.0, MAX_REJECT_PROBABILITY)
     }
 }
 
@@ -87,22 +89,24 @@ impl ClientThrottle {
 mod tests {
     use super::*;
 
-    /// A thousand calls a second to a service that accepts so many of them. Those that it saw.
-    fn seconds(
+    /// Offers 1,000 requests per second to a service that accepts `capacity` of them. Returns the
+    /// number sent per second.
+    fn simulate(
         throttle: &ClientThrottle,
         now: &mut Instant,
         rng: &mut sim::Rng,
-        (seconds, capacity): (u32, u32),
+        seconds: u32,
+        capacity: u32,
     ) -> u32 {
         let mut sent = 0;
         for _ in 0..seconds {
-            let mut left = capacity;
+            let mut remaining = capacity;
             for _ in 0..1000 {
                 *now += Duration::from_millis(1);
                 if throttle.try_send(*now, rng.next_u64()).is_ok() {
                     sent += 1;
-                    if left > 0 {
-                        left -= 1;
+                    if remaining > 0 {
+                        remaining -= 1;
                         throttle.accepted(*now);
                     }
                 }
@@ -112,33 +116,33 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_is_well_gets_every_call() {
+    fn healthy_service_is_not_throttled() {
         let (mut now, mut rng) = (sim::start(), sim::Rng::new(1));
         let throttle = ClientThrottle::new(Config::default(), now);
-        assert_eq!(seconds(&throttle, &mut now, &mut rng, (200, 1000)), 1000);
-        // Half is what K = 2 tolerates.
-        assert!(seconds(&throttle, &mut now, &mut rng, (200, 500)) > 980);
+        assert_eq!(simulate(&throttle, &mut now, &mut rng, 200, 1000), 1000);
+        // K = 2 tolerates a rejection rate of 50%.
+        assert!(simulate(&throttle, &mut now, &mut rng, 200, 500) > 980);
     }
 
     #[test]
-    fn an_overloaded_one_gets_twice_what_it_takes_and_all_once_it_is_well() {
+    fn overloaded_service_gets_twice_its_capacity_until_recovery() {
         let (mut now, mut rng) = (sim::start(), sim::Rng::new(2));
         let throttle = ClientThrottle::new(Config::default(), now);
-        seconds(&throttle, &mut now, &mut rng, (300, 100));
-        let sent = seconds(&throttle, &mut now, &mut rng, (60, 100));
+        simulate(&throttle, &mut now, &mut rng, 300, 100);
+        let sent = simulate(&throttle, &mut now, &mut rng, 60, 100);
         assert!((150..=250).contains(&sent), "{sent}");
-        seconds(&throttle, &mut now, &mut rng, (90, 1000));
-        assert_eq!(seconds(&throttle, &mut now, &mut rng, (60, 1000)), 1000);
+        simulate(&throttle, &mut now, &mut rng, 90, 1000);
+        assert_eq!(simulate(&throttle, &mut now, &mut rng, 60, 1000), 1000);
     }
 
     #[test]
-    fn one_that_is_gone_is_still_asked_now_and_then() {
+    fn unavailable_service_still_gets_probe_traffic() {
         let (mut now, mut rng) = (sim::start(), sim::Rng::new(3));
         let throttle = ClientThrottle::new(Config::default(), now);
-        seconds(&throttle, &mut now, &mut rng, (300, 0));
-        let sent = seconds(&throttle, &mut now, &mut rng, (60, 0));
+        simulate(&throttle, &mut now, &mut rng, 300, 0);
+        let sent = simulate(&throttle, &mut now, &mut rng, 60, 0);
         assert!((30..70).contains(&sent), "{sent}");
-        seconds(&throttle, &mut now, &mut rng, (90, 1000));
-        assert_eq!(seconds(&throttle, &mut now, &mut rng, (60, 1000)), 1000);
+        simulate(&throttle, &mut now, &mut rng, 90, 1000);
+        assert_eq!(simulate(&throttle, &mut now, &mut rng, 60, 1000), 1000);
     }
 }

@@ -1,4 +1,5 @@
-//! The layers against scripted services, and the policies together in a simulation.
+//! Integration tests: the layers against scripted services, and the combined policies in
+//! simulations.
 
 #[cfg(test)]
 mod endpoints;

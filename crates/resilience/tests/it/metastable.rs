@@ -1,9 +1,8 @@
-//! The failure that outlives its cause.
+//! Metastable failure: a retry storm that outlives its cause.
 //!
-//! A service loses most of its capacity for ten seconds. Its queue fills with work whose callers
-//! have given up; they come back with retries, and when the capacity returns it is spent on answers
-//! that nobody waits for. With three attempts for everyone this goes on for ever; with a budget the
-//! service works its queue off.
+//! A service loses most of its capacity for 10 seconds. Its queue fills with requests whose clients
+//! have timed out and retried, so the restored capacity is spent on responses that no client reads.
+//! With 3 attempts per request, this never ends. With a retry budget, the service drains its queue.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,26 +12,26 @@ use resilience::retry::{BodyState, Call, Decision, Failure, Policy, Repeat};
 use sim::Rng;
 
 const TICK: Duration = Duration::from_millis(100);
-/// Requests a tick: four fifths of what the service can do.
+/// Requests per tick: 80% of the capacity.
 const ARRIVALS: u64 = 80;
 const CAPACITY: usize = 100;
-const CAPACITY_BROKEN: usize = 40;
-/// Five seconds of work.
+const DEGRADED_CAPACITY: usize = 40;
+/// 5 seconds of work.
 const QUEUE_MAX: usize = 5_000;
-/// A caller waits this many ticks for each attempt.
-const PATIENCE: u64 = 10;
-const BREAKS: u64 = 100;
-const HEALS: u64 = 200;
-/// When it must serve again: a minute after it healed.
-const JUDGED: u64 = HEALS + 600;
-const END: u64 = JUDGED + 100;
+/// Timeout of an attempt, in ticks.
+const TIMEOUT_TICKS: u64 = 10;
+const FAULT_START: u64 = 100;
+const FAULT_END: u64 = 200;
+/// Goodput must have recovered 1 minute after the fault has ended.
+const RECOVERED_BY: u64 = FAULT_END + 600;
+const END: u64 = RECOVERED_BY + 100;
 
 #[derive(Clone, Copy)]
 struct Attempt {
-    /// Attempts of its request before it.
+    /// Number of earlier attempts of the same request.
     retries: u32,
-    /// The tick at which its caller gives up on it.
-    until: u64,
+    /// The tick at which the attempt times out.
+    deadline: u64,
 }
 
 struct Service {
@@ -54,23 +53,24 @@ impl Service {
         }
     }
 
-    /// Answers how many callers were served in this tick.
+    /// Advances by one tick and returns the number of requests that were served in time.
     fn tick(&mut self, tick: u64) -> usize {
         let now = sim::start() + TICK * tick as u32;
         for _ in 0..ARRIVALS {
             self.budget.record_request(now);
-            self.offer(Attempt { retries: 0, until: tick + PATIENCE }, tick);
+            self.offer(Attempt { retries: 0, deadline: tick + TIMEOUT_TICKS }, tick);
         }
         for attempt in std::mem::take(&mut self.due[tick as usize]) {
-            self.offer(Attempt { until: tick + PATIENCE, ..attempt }, tick);
+            self.offer(Attempt { deadline: tick + TIMEOUT_TICKS, ..attempt }, tick);
         }
-        let broken = (BREAKS..HEALS).contains(&tick);
-        let capacity = if broken { CAPACITY_BROKEN } else { CAPACITY };
+        let is_degraded = (FAULT_START..FAULT_END).contains(&tick);
+        let capacity = if is_degraded { DEGRADED_CAPACITY } else { CAPACITY };
         let work: Vec<_> = self.queue.drain(..capacity.min(self.queue.len())).collect();
-        // The service cannot know that nobody waits any more: the work is done all the same.
+        // The service cannot tell that a client has timed out, so it also processes late requests.
         let (served, late): (Vec<_>, Vec<_>) =
-            work.into_iter().partition(|attempt| tick < attempt.until);
-        late.into_iter().for_each(|attempt| self.failed(attempt, Failure::NoResponse, tick));
+            work.into_iter().partition(|attempt| tick < attempt.deadline);
+        late.into_iter()
+            .for_each(|attempt| self.handle_failure(attempt, Failure::NoResponse, tick));
         served.len()
     }
 
@@ -79,11 +79,11 @@ impl Service {
             self.queue.push_back(attempt);
         } else {
             let status = http::StatusCode::SERVICE_UNAVAILABLE;
-            self.failed(attempt, Failure::Status { status, retry_after: None }, tick);
+            self.handle_failure(attempt, Failure::Status { status, retry_after: None }, tick);
         }
     }
 
-    fn failed(&mut self, attempt: Attempt, failure: Failure, tick: u64) {
+    fn handle_failure(&mut self, attempt: Attempt, failure: Failure, tick: u64) {
         let now = sim::start() + TICK * tick as u32;
         let call = Call {
             repeat: Repeat::Safe,
@@ -103,27 +103,31 @@ impl Service {
     }
 }
 
-/// The share of arrivals that were served in the last ten seconds, in per cent.
+/// Returns the percentage of requests that were served in the last 10 seconds.
 fn goodput(permille: u32, seed: u64) -> usize {
     let mut service = Service::new(permille, seed);
     let served: Vec<_> = (0..END).map(|tick| service.tick(tick)).collect();
-    let before: usize = served[..BREAKS as usize].iter().sum();
-    assert_eq!(before as u64, BREAKS * ARRIVALS, "it was well before, seed {seed}");
-    let judged: usize = served[JUDGED as usize..].iter().sum();
-    judged * 100 / (ARRIVALS * (END - JUDGED)) as usize
+    let before: usize = served[..FAULT_START as usize].iter().sum();
+    assert_eq!(
+        before as u64,
+        FAULT_START * ARRIVALS,
+        "all requests before the fault are served, seed {seed}"
+    );
+    let after: usize = served[RECOVERED_BY as usize..].iter().sum();
+    after * 100 / (ARRIVALS * (END - RECOVERED_BY)) as usize
 }
 
 #[test]
-fn with_a_budget_it_serves_again_after_the_fault() {
+fn service_recovers_with_retry_budget() {
     for seed in sim::seeds(5) {
         let percent = goodput(budget::Config::default().permille, seed);
         assert!(percent >= 95, "{percent} % are served, seed {seed}");
     }
 }
 
-/// The other half of the argument: without a budget the same fault never ends.
+/// Control experiment: without a budget, the same fault never ends.
 #[test]
-fn three_attempts_for_everyone_keep_it_down() {
+fn service_stays_down_without_retry_budget() {
     for seed in sim::seeds(5) {
         let percent = goodput(1_000_000, seed);
         assert!(percent < 50, "{percent} % are served, seed {seed}");
