@@ -67,7 +67,7 @@ pub(crate) struct Progress {
     pub(crate) must_send: bool,
     /// The highest commit index sent to the follower, and the highest that it has acknowledged.
     pub(crate) sent_commit: Index,
-    pub(crate) known_commit: Index,
+    pub(crate) acked_commit: Index,
     /// The host considers the follower's node reachable.
     pub(crate) reachable: bool,
     /// The last leadership confirmation round that the follower acknowledged.
@@ -86,7 +86,7 @@ impl Progress {
             paused: false,
             must_send: true,
             sent_commit: Index::ZERO,
-            known_commit: Index::ZERO,
+            acked_commit: Index::ZERO,
             reachable,
             confirmed_round: 0,
             recently_active: false,
@@ -152,6 +152,6 @@ impl Progress {
                 || self.must_send
                 || !self.in_flight.is_empty()
                 || self.matched < last
-                || self.known_commit < commit)
+                || self.acked_commit < commit)
     }
 }

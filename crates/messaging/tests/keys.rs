@@ -1,4 +1,4 @@
-//! What a key of a compacted partition costs, counted by the allocator: 250 bytes at most.
+//! Memory test: a key of a compacted partition takes at most 250 bytes of heap.
 
 use consensus::Index;
 use messaging::frame::{self, RecordSize, Records};
@@ -9,13 +9,13 @@ use peak_alloc::PeakAlloc;
 static HEAP: PeakAlloc = PeakAlloc;
 
 const KEYS: u64 = 100_000;
-const AT_MOST: u64 = 250;
+const MAX_BYTES_PER_KEY: u64 = 250;
 
-/// Publishes once for each key, or for as many at random.
-fn publish(partition: &mut Partition, (from, now): (u64, u64), mut key: impl FnMut(u64) -> u64) {
+/// Publishes [`KEYS`] messages from log index `from` on. `key` chooses each message's key.
+fn publish(partition: &mut Partition, from: u64, now: u64, mut key: impl FnMut(u64) -> u64) {
     for number in 0..KEYS {
         let mut bytes = [0; 16];
-        // As a hash lies: anywhere.
+        // Spread the keys like hashes.
         let spread = key(number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         bytes[..8].copy_from_slice(&spread.to_be_bytes());
         let size = RecordSize { envelope: 50, body: 50 };
@@ -27,23 +27,23 @@ fn publish(partition: &mut Partition, (from, now): (u64, u64), mut key: impl FnM
     }
 }
 
-/// One test, as all of a process allocate from one heap.
+/// A single test, because the heap counter is shared by the whole process.
 #[test]
-fn a_key_costs_at_most_250_bytes() {
+fn key_costs_at_most_250_bytes() {
     let before = HEAP.current_usage();
-    let check = |partition: &Partition, what: &str| {
+    let check = |partition: &Partition, phase: &str| {
         let each = (HEAP.current_usage() - before) as u64 / partition.messages();
-        println!("{what}: {each} bytes a key");
-        assert!(each <= AT_MOST, "{what}: {each} bytes a key");
+        println!("{phase}: {each} bytes a key");
+        assert!(each <= MAX_BYTES_PER_KEY, "{phase}: {each} bytes a key");
     };
     let mut partition = Partition::new();
-    publish(&mut partition, (1, 1), |number| number);
+    publish(&mut partition, 1, 1, |number| number);
     assert_eq!(partition.messages(), KEYS);
     check(&partition, "once each");
 
     let mut rng = sim::Rng::new(1);
     for round in 1..5 {
-        publish(&mut partition, (1 + round * KEYS, 1 + round * 60_000), |_| rng.range(0..KEYS));
+        publish(&mut partition, 1 + round * KEYS, 1 + round * 60_000, |_| rng.range(0..KEYS));
     }
     let trim = frame::encode(10_000_000, &PartitionCommand::Trim, &Records::default());
     while partition.messages() != KEYS {

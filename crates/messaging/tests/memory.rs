@@ -1,4 +1,4 @@
-//! What a waiting message costs beside its body, counted by the allocator: 100 bytes at most.
+//! Memory test: a queued message takes at most 100 bytes of heap, not counting its body.
 
 use bytes::Bytes;
 use consensus::Index;
@@ -12,9 +12,9 @@ use peak_alloc::PeakAlloc;
 static HEAP: PeakAlloc = PeakAlloc;
 
 const MESSAGES: u64 = 1_000_000;
-/// Of those that lie apart.
-const APART: u64 = 200_000;
-const AT_MOST: u64 = 100;
+/// Number of messages in the fragmented case.
+const FRAGMENTED_MESSAGES: u64 = 200_000;
+const MAX_BYTES_PER_MESSAGE: u64 = 100;
 
 struct Host {
     queue: Queue,
@@ -44,22 +44,22 @@ impl Host {
     }
 
     #[track_caller]
-    fn check(&self, what: &str) {
+    fn check(&self, phase: &str) {
         let each = (HEAP.current_usage() - self.before) as u64 / self.queue.len();
-        assert!(each <= AT_MOST, "{what}: {each} bytes a message");
+        assert!(each <= MAX_BYTES_PER_MESSAGE, "{phase}: {each} bytes a message");
     }
 }
 
-/// One test, as all of a process allocate from one heap.
+/// A single test, because the heap counter is shared by the whole process.
 #[test]
-fn a_waiting_message_costs_at_most_100_bytes() {
+fn queued_message_costs_at_most_100_bytes() {
     let mut host = Host::new();
     for _ in 0..MESSAGES / 10 {
         host.send(0, 10);
     }
-    host.check("one after the other");
+    host.check("consecutive");
 
-    // Snapshots share; the machine goes on beside them.
+    // A snapshot shares its structure with the queue, which keeps changing.
     let snapshot = host.queue.snapshot();
     for at in 1..=1_000 {
         let items = vec![(at * 997 % MESSAGES, u32::MAX)];
@@ -76,25 +76,25 @@ fn a_waiting_message_costs_at_most_100_bytes() {
     host.check("restored");
     drop(host);
 
-    // Priorities at random, and every other message gone: nothing lies next to its like.
+    // Worst case: random priorities and every other message removed, so that no ranges merge.
     let mut host = Host::new();
     let mut rng = sim::Rng::new(1);
-    for at in 0..APART {
+    for at in 0..FRAGMENTED_MESSAGES {
         host.send(u8::try_from(rng.range(0..10)).unwrap(), 1);
         if at % 2 == 1 {
             let items = vec![(at, u32::MAX)];
             host.apply(&QueueCommand::Settle { why: Why::Acked, items });
         }
     }
-    assert_eq!(host.queue.len(), APART / 2);
+    assert_eq!(host.queue.len(), FRAGMENTED_MESSAGES / 2);
     host.check("with gaps");
 
-    // What was taken and given back untouched is as if it had never been taken.
+    // Undoing a receive must free its memory.
     for _ in 0..100 {
         let received = host.queue.receive(2, 1_000, None).unwrap().receipts;
         let taken: Vec<_> = received.iter().map(|receipt| receipt.taken).collect();
         host.queue.untake(&taken);
         host.queue.take_progress(usize::MAX);
     }
-    host.check("taken back");
+    host.check("after undone receives");
 }

@@ -160,7 +160,7 @@ impl Epochs {
         Self(vec![(snapshot.epoch, snapshot.index), skipped, (first.epoch, first.index)])
     }
 
-    /// Whether `position` is on this history, given that the history has reached its index.
+    /// Returns true if `position` is on this history, given that the history has reached its index.
     /// Positions before the remembered epochs were committed long ago.
     pub(crate) fn contains(&self, position: Position) -> bool {
         match self.at(position.index) {

@@ -26,6 +26,6 @@ impl Raft {
     #[must_use]
     pub fn known_of(&self, node: NodeId) -> Option<(Index, Index)> {
         let Role::Leader(leader) = &self.role else { return None };
-        leader.progress(node).map(|progress| (progress.matched, progress.known_commit))
+        leader.progress(node).map(|progress| (progress.matched, progress.acked_commit))
     }
 }

@@ -178,7 +178,7 @@ impl Raft {
         let Some(progress) = leader.peer(from) else { return };
         progress.reachable = true;
         progress.recently_active = true;
-        progress.known_commit = progress.known_commit.max(reply.commit);
+        progress.acked_commit = progress.acked_commit.max(reply.commit);
         match reply.outcome {
             AppendOutcome::Matched(matched) if last < matched => {
                 self.poison("a follower acknowledged entries that the leader does not have");
@@ -186,8 +186,8 @@ impl Raft {
             AppendOutcome::Matched(matched) => {
                 let advanced = progress.handle_matched(matched);
                 // The follower missed the last commit index, so send it again.
-                if progress.known_commit < commit.min(matched) {
-                    progress.sent_commit = progress.known_commit;
+                if progress.acked_commit < commit.min(matched) {
+                    progress.sent_commit = progress.acked_commit;
                 }
                 if advanced {
                     self.advance_commit();

@@ -6,11 +6,11 @@
 //! soon as the delays stop. The simulator checks the safety invariants after every step.
 
 use consensus::{Message, Term};
-use sim::Rng;
 use sim::network::{Delivery, Faults};
+use sim::{Check, Rng};
 
 use crate::simulation::plan::Plan;
-use crate::simulation::world::{Check, ELECTION_MS, Wire, World};
+use crate::simulation::world::{ELECTION_MS, Wire, World};
 
 /// Duration of the adversarial phase, in election timeouts.
 const ADVERSARY_TIMEOUTS: u64 = 200;
@@ -77,7 +77,7 @@ impl Adversary {
 fn healthy_cluster(seed: u64) -> World {
     let mut rng = Rng::new(seed);
     let plan = Plan {
-        founders: if seed.is_multiple_of(2) { 3 } else { 5 },
+        initial_members: if seed.is_multiple_of(2) { 3 } else { 5 },
         faults: Faults { max_delay: 10, ..Faults::default() },
         weights: Vec::new(),
         disk_ms: 2,
@@ -104,7 +104,7 @@ fn run_until_commit(world: &mut World) -> Result<u64, String> {
     let start_ms = world.now;
     while world.clients.writes_done == 0 {
         if world.now - start_ms > COMMIT_TIMEOUTS * ELECTION_MS {
-            return Err(format!("no write was committed: {}", world.picture()));
+            return Err(format!("no write was committed: {}", world.describe()));
         }
         world.step()?;
     }

@@ -1,4 +1,4 @@
-//! The proof of the core, from the outside: simulation, exploration, scenarios.
+//! Black-box tests of the Raft core: scripted scenarios, model checking and seeded simulation.
 
 #[cfg(test)]
 mod cluster;

@@ -1,12 +1,11 @@
-//! What must hold of everything that senders and consumers of a queue were told.
-//!
-//! These remember the whole run: a promise is about what happened before.
+//! History checker for the delivery guarantees of one queue, as seen by its producers and
+//! consumers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One delivery as a consumer saw it.
+/// One delivery, as seen by its consumer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedDelivery {
     pub(crate) body: u64,
     pub(crate) id: u64,
     pub(crate) delivery: u32,
@@ -16,15 +15,16 @@ pub(crate) struct Seen {
 /// The history of one queue.
 #[derive(Default)]
 pub(crate) struct History {
-    /// Bodies of sends that were answered, with their ids.
+    /// The message ID of each acknowledged send, by body.
     sent: BTreeMap<u64, u64>,
-    /// Ids whose ack was answered `ok`, and ids that were given up.
+    /// Messages that were acked or discarded.
     settled: BTreeSet<u64>,
-    /// The highest delivery of each id that reached the log.
+    /// Each message's highest delivery count that was reported to the log.
     reported: BTreeMap<u64, u32>,
-    /// Deliveries of each id that may have failed: handed out, and not given back untried.
+    /// Each message's deliveries that may have failed: all except those released without an
+    /// attempt.
     tried: BTreeMap<u64, u32>,
-    /// Ids of each group that were sent, in order.
+    /// The message IDs of each message group.
     groups: BTreeMap<u64, BTreeSet<u64>>,
 }
 
@@ -34,7 +34,7 @@ impl History {
             self.groups.entry(group).or_default().insert(id);
         }
         match self.sent.values().any(|other| *other == id) {
-            true => Err(format!("id {id} was given out twice")),
+            true => Err(format!("id {id} was assigned twice")),
             false => {
                 self.sent.insert(body, id);
                 Ok(())
@@ -42,9 +42,13 @@ impl History {
         }
     }
 
-    /// A consumer gets it right behind these.
-    pub(crate) fn delivered(&mut self, seen: Seen, others: &[u64]) -> Result<(), String> {
-        let Seen { body, id, delivery, group } = seen;
+    /// Checks a delivery. `others` are the earlier messages of the same batch.
+    pub(crate) fn delivered(
+        &mut self,
+        observed: ObservedDelivery,
+        others: &[u64],
+    ) -> Result<(), String> {
+        let ObservedDelivery { body, id, delivery, group } = observed;
         if self.sent.get(&body) != Some(&id) {
             return Err(format!("message {id} with body {body} was never sent"));
         }
@@ -71,32 +75,32 @@ impl History {
         }
     }
 
-    /// A consumer gave it back without having tried.
+    /// Records that a consumer released a message without attempting it.
     pub(crate) fn untried(&mut self, id: u64) {
         *self.tried.entry(id).or_default() -= 1;
     }
 
-    /// It was given up, as if it had failed so often.
-    pub(crate) fn given_up(&self, id: u64, failures: u32) -> Result<(), String> {
+    /// Checks that a discarded message was attempted at least `failures` times.
+    pub(crate) fn discarded(&self, id: u64, failures: u32) -> Result<(), String> {
         match self.tried.get(&id) {
             Some(tried) if failures <= *tried => Ok(()),
-            tried => Err(format!("message {id} was given up after {tried:?} tries")),
+            tried => Err(format!("message {id} was discarded after {tried:?} tries")),
         }
     }
 
     pub(crate) fn reported(&mut self, id: u64, attempts: u32) {
-        let known = self.reported.entry(id).or_default();
-        *known = attempts.max(*known);
+        let highest = self.reported.entry(id).or_default();
+        *highest = attempts.max(*highest);
     }
 
     pub(crate) fn is_in(&self, group: u64, id: u64) -> bool {
         self.groups.get(&group).is_some_and(|ids| ids.contains(&id))
     }
 
-    /// After a time in which everything was consumed.
+    /// Checks that every message is settled, after the queue was drained.
     pub(crate) fn drained(&self) -> Result<(), String> {
         match self.sent.values().find(|id| !self.settled.contains(id)) {
-            Some(id) => Err(format!("message {id} was sent and never came")),
+            Some(id) => Err(format!("message {id} was sent but never settled")),
             None => Ok(()),
         }
     }

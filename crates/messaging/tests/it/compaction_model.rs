@@ -1,4 +1,4 @@
-//! A compacted partition against a plain list of what was published.
+//! Model test of a compacted partition against a plain list of the published messages.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ fn key(number: u32) -> Key {
 }
 
 impl PartitionHost {
-    /// Publishes one batch; the body of a message is its offset, that of a tombstone is empty.
+    /// Publishes one batch. A message's body is its offset, and a tombstone's is empty.
     fn publish_keyed(&mut self, batch: &[(u32, bool)]) -> PartitionReply {
         let mut records = Records::default();
         for (offset, (_, is_tombstone)) in (self.partition.next().0..).zip(batch) {
@@ -37,8 +37,8 @@ impl PartitionHost {
         self.append(frame::encode(self.now, &command, &records))
     }
 
-    /// What is there, read from the log.
-    fn there(&self) -> Vec<(u64, String)> {
+    /// Reads all live messages from the log.
+    fn live(&self) -> Vec<(u64, String)> {
         let Some(keyed) = self.partition.keyed() else { return Vec::new() };
         let read = keyed.from(Offset(0)).map(|(offset, kept)| {
             let payload = &self.log[usize::try_from(kept.index.0).unwrap() - 1];
@@ -48,7 +48,7 @@ impl PartitionHost {
         read.collect()
     }
 
-    /// Another copy goes on from a snapshot.
+    /// Replaces the partition with one restored from its snapshot.
     fn restore(&mut self) {
         let mut restored = Partition::new();
         restored.restore(&self.partition.snapshot()()).unwrap();
@@ -57,7 +57,7 @@ impl PartitionHost {
     }
 }
 
-/// What was published, and what became of it.
+/// A published message and its current state.
 #[derive(Clone, Debug)]
 struct Message {
     key: u32,
@@ -65,9 +65,9 @@ struct Message {
     at_ms: u64,
     index: u64,
     bytes: u64,
-    is_gone: bool,
+    is_removed: bool,
     is_settled: bool,
-    is_held: bool,
+    is_in_flight: bool,
 }
 
 #[derive(Default)]
@@ -89,51 +89,51 @@ impl Model {
                 at_ms: host.now,
                 index: host.log.len() as u64,
                 bytes: envelope.sizes[0].total() + body as u64,
-                is_gone: false,
+                is_removed: false,
                 is_settled: false,
-                is_held: false,
+                is_in_flight: false,
             });
         }
     }
 
-    /// What a log entry of this time lets go.
+    /// Removes the messages that an entry with timestamp `now` compacts or expires.
     fn trim(&mut self, now: u64) {
         for at in 0..self.messages.len() {
             let message = &self.messages[at];
             let newer = self.messages[at + 1..].iter().find(|other| other.key == message.key);
             let is_superseded = newer.is_some_and(|newer| newer.at_ms + SUPERSEDED_MS <= now);
-            let is_over = message.is_tombstone && message.at_ms + TOMBSTONE_MS <= now;
+            let is_expired = message.is_tombstone && message.at_ms + TOMBSTONE_MS <= now;
             let oldest = self.retention.age_ms.map_or(0, |age| now.saturating_sub(age));
-            self.messages[at].is_gone |= is_superseded || is_over || message.at_ms < oldest;
+            self.messages[at].is_removed |= is_superseded || is_expired || message.at_ms < oldest;
         }
-        let there = |message: &&mut Message| !message.is_gone;
-        let mut bytes: u64 = self.messages.iter_mut().filter(there).map(|it| it.bytes).sum();
-        for message in self.messages.iter_mut().filter(there) {
+        let live = |message: &&mut Message| !message.is_removed;
+        let mut bytes: u64 = self.messages.iter_mut().filter(live).map(|it| it.bytes).sum();
+        for message in self.messages.iter_mut().filter(live) {
             if self.retention.bytes.is_none_or(|max| bytes <= max) {
                 break;
             }
-            message.is_gone = true;
+            message.is_removed = true;
             bytes -= message.bytes;
         }
     }
 
-    fn there(&self) -> impl Iterator<Item = (u64, &Message)> {
-        (0..).zip(&self.messages).filter(|(_, message)| !message.is_gone)
+    fn live(&self) -> impl Iterator<Item = (u64, &Message)> {
+        (0..).zip(&self.messages).filter(|(_, message)| !message.is_removed)
     }
 
     fn check(&self, host: &PartitionHost) -> Result<(), TestCaseError> {
         let body = |(offset, message): (u64, &Message)| {
             (offset, if message.is_tombstone { String::new() } else { offset.to_string() })
         };
-        prop_assert_eq!(host.there(), self.there().map(body).collect::<Vec<_>>());
+        prop_assert_eq!(host.live(), self.live().map(body).collect::<Vec<_>>());
         let partition = &host.partition;
         let next = self.messages.len() as u64;
-        let first = self.there().next().map_or(next, |(offset, _)| offset);
+        let first = self.live().next().map_or(next, |(offset, _)| offset);
         prop_assert_eq!((partition.earliest().0, partition.next().0), (first, next));
-        prop_assert_eq!(partition.messages(), self.there().count() as u64);
-        prop_assert_eq!(partition.bytes(), self.there().map(|(_, it)| it.bytes).sum::<u64>());
-        // An entry stays as long as one of its messages.
-        let mut entries: Vec<u64> = self.there().map(|(_, message)| message.index).collect();
+        prop_assert_eq!(partition.messages(), self.live().count() as u64);
+        prop_assert_eq!(partition.bytes(), self.live().map(|(_, it)| it.bytes).sum::<u64>());
+        // A log entry is retained as long as any of its messages is live.
+        let mut entries: Vec<u64> = self.live().map(|(_, message)| message.index).collect();
         entries.dedup();
         let retained = partition.retained().into_iter();
         let retained: Vec<u64> = retained.flat_map(|it| it.start().0..=it.end().0).collect();
@@ -143,12 +143,12 @@ impl Model {
 
     fn check_subscription(&self, partition: &Partition, next: u64) -> Result<(), TestCaseError> {
         let unsettled: Vec<u64> =
-            self.there().filter(|(_, it)| !it.is_settled).map(|(offset, _)| offset).collect();
+            self.live().filter(|(_, it)| !it.is_settled).map(|(offset, _)| offset).collect();
         prop_assert_eq!(partition.lag(SUBSCRIPTION), Some(unsettled.len() as u64));
         let subscription = partition.subscription(SUBSCRIPTION).unwrap();
         let floor = unsettled.first().copied().unwrap_or(next);
         prop_assert_eq!(subscription.floor(), floor);
-        // Gaps do not part what is settled.
+        // Compacted offsets must not split the settled ranges.
         let is_first = |at: &u64| subscription.is_settled(*at) && !subscription.is_settled(at - 1);
         let ranges = (floor + 1..next).filter(is_first).count();
         prop_assert!(ranges <= unsettled.len(), "{} ranges", ranges);
@@ -191,7 +191,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn a_compacted_partition_is_a_list_of_which_some_go(
+    fn compacted_partition_matches_model(
         steps in proptest::collection::vec(step(), 1..150),
         bytes in prop_oneof![4 => Just(None), 1 => (50_u64..200).prop_map(Some)],
         age_ms in prop_oneof![4 => Just(None), 1 => (SUPERSEDED_MS / 2..TOMBSTONE_MS).prop_map(Some)],
@@ -214,47 +214,47 @@ proptest! {
                     model.trim(host.now);
                 }
                 Step::Pull(max) => {
-                    let free = model.there().filter(|(_, it)| !it.is_settled && !it.is_held);
+                    let free = model.live().filter(|(_, it)| !it.is_settled && !it.is_in_flight);
                     let free: Vec<u64> = free.map(|(offset, _)| offset).take(max).collect();
                     let pulled = host.pull(max, |_| unreachable!("nothing is filtered"));
                     let pulled: Vec<u64> = pulled.into_iter().map(|(offset, _)| offset).collect();
                     prop_assert_eq!(&pulled, &free);
                     for offset in pulled {
-                        model.messages[usize::try_from(offset).unwrap()].is_held = true;
+                        model.messages[usize::try_from(offset).unwrap()].is_in_flight = true;
                     }
                 }
                 Step::Ack(pick) => {
-                    let held = (0..).zip(&mut model.messages).filter(|(_, it)| it.is_held);
-                    let mut held: Vec<(u64, &mut Message)> = held.collect();
-                    if held.is_empty() {
+                    let in_flight = (0..).zip(&mut model.messages).filter(|(_, it)| it.is_in_flight);
+                    let mut in_flight: Vec<(u64, &mut Message)> = in_flight.collect();
+                    if in_flight.is_empty() {
                         continue;
                     }
-                    let at = pick.index(held.len());
-                    let (offset, message) = &mut held[at];
-                    let is_there = !message.is_gone;
-                    let settled = if is_there { SettleReply::Settled } else { SettleReply::Unknown };
+                    let at = pick.index(in_flight.len());
+                    let (offset, message) = &mut in_flight[at];
+                    let is_live = !message.is_removed;
+                    let settled = if is_live { SettleReply::Settled } else { SettleReply::Unknown };
                     prop_assert_eq!(host.ack(*offset, 1), settled);
-                    (message.is_held, message.is_settled) = (false, true);
+                    (message.is_in_flight, message.is_settled) = (false, true);
                 }
                 Step::Seek(to) => {
                     let to = to.index(model.messages.len() + 1) as u64;
                     let seek = PartitionCommand::Seek { id: SUBSCRIPTION, to: Position::Offset(to) };
                     let next = model.messages.len() as u64;
-                    let there = model.there().find(|(offset, _)| to <= *offset);
-                    let reached = there.map_or(next, |(offset, _)| offset);
+                    let live = model.live().find(|(offset, _)| to <= *offset);
+                    let reached = live.map_or(next, |(offset, _)| offset);
                     prop_assert_eq!(host.propose(&seek), PartitionReply::Sought(Offset(reached)));
                     for (offset, message) in (0..).zip(&mut model.messages) {
-                        (message.is_held, message.is_settled) = (false, offset < to);
+                        (message.is_in_flight, message.is_settled) = (false, offset < to);
                     }
                 }
                 Step::Restore => {
                     host.restore();
-                    model.messages.iter_mut().for_each(|message| message.is_held = false);
+                    model.messages.iter_mut().for_each(|message| message.is_in_flight = false);
                 }
             }
             model.check(&host)?;
         }
-        // Nobody publishes any more: what is due goes, and then there is nothing to do.
+        // Without further publishes, every due trim removes something, and trimming terminates.
         while let Some(due) = host.partition.next_trim() {
             let before = host.partition.messages();
             host.now = host.now.max(due);
@@ -265,17 +265,17 @@ proptest! {
         }
     }
 
-    /// Whoever reads on in pieces, however slowly, ends with the newest value of every key.
+    /// A reader that reads in chunks, however slowly, ends with the newest value of every key.
     #[test]
-    fn a_reader_in_the_middle_never_misses_the_newest_value(
+    fn slow_reader_never_misses_newest_value(
         steps in proptest::collection::vec((0_u32..5, 0..2 * SUPERSEDED_MS, 0_usize..3), 1..200),
     ) {
         let mut host = PartitionHost::new();
         let (mut newest, mut seen, mut position) = (BTreeMap::new(), BTreeMap::new(), 0);
         let mut keys = Vec::new();
         let mut read = |host: &PartitionHost, keys: &[u32], max: usize| {
-            let there = host.there().into_iter().filter(|(offset, _)| position <= *offset);
-            for (offset, body) in there.take(max).collect::<Vec<_>>() {
+            let live = host.live().into_iter().filter(|(offset, _)| position <= *offset);
+            for (offset, body) in live.take(max).collect::<Vec<_>>() {
                 seen.insert(keys[usize::try_from(offset).unwrap()], body);
                 position = offset + 1;
             }
@@ -293,20 +293,24 @@ proptest! {
 }
 
 #[test]
-fn a_message_that_is_gone_is_delivered_to_nobody_and_holds_back_no_other_of_its_key() {
+fn compacted_message_is_not_delivered_and_does_not_block_its_key() {
     let mut host = PartitionHost::new();
     let policy = Policy { ack_timeout_ms: u64::MAX, ..Policy::default() };
     let config =
         SubscriptionConfig { policy, ordered_by_key: true, ..SubscriptionConfig::default() };
     host.subscribe(config, Position::Earliest);
     host.publish_keyed(&[(7, false), (8, false), (7, false), (9, false)]);
-    let look = |offset| Fed { offset, wanted: offset != 3, group: Some(offset % 2) };
+    let classify = |offset| Fed { offset, wanted: offset != 3, group: Some(offset % 2) };
     let offsets = |taken: Vec<(u64, u32)>| taken.into_iter().map(|(at, _)| at).collect::<Vec<_>>();
-    // One at a time: a pull for more would give both of a key together.
-    assert_eq!([0, 1].map(|_| offsets(host.pull(1, look))), [[0], [1]]);
+    // Pull one at a time: a larger pull would return both messages of a key.
+    assert_eq!([0, 1].map(|_| offsets(host.pull(1, classify))), [[0], [1]]);
     host.now += SUPERSEDED_MS;
     host.propose(&PartitionCommand::Trim);
-    assert_eq!(offsets(host.pull(9, look)), [2], "it does not wait for the one that is gone");
+    assert_eq!(
+        offsets(host.pull(9, classify)),
+        [2],
+        "the compacted message does not block its key"
+    );
     assert_eq!(host.ack(0, 1), SettleReply::Unknown);
     assert_eq!((host.ack(1, 1), host.ack(2, 1)), (SettleReply::Settled, SettleReply::Settled));
     let mut leading = host.partition.subscription_mut(SUBSCRIPTION).unwrap();
@@ -317,7 +321,7 @@ fn a_message_that_is_gone_is_delivered_to_nobody_and_holds_back_no_other_of_its_
 }
 
 #[test]
-fn what_goes_between_settled_messages_that_go_too_does_not_part_them() {
+fn compaction_between_settled_messages_merges_their_ranges() {
     let mut host = PartitionHost::new();
     subscribe(&mut host);
     host.publish_keyed(&[(0, false), (1, false), (1, false), (1, false), (1, false)]);
@@ -331,7 +335,7 @@ fn what_goes_between_settled_messages_that_go_too_does_not_part_them() {
 }
 
 #[test]
-fn so_many_older_messages_stay_and_no_more() {
+fn superseded_messages_are_limited() {
     let mut host = PartitionHost::new();
     let batch = vec![(1, false); 1 << 10];
     for _ in 0..=MAX_SUPERSEDED >> 10 {
@@ -345,7 +349,7 @@ fn so_many_older_messages_stay_and_no_more() {
 }
 
 #[test]
-fn what_is_published_as_to_another_kind_of_partition_is_not_taken() {
+fn mixing_keyed_and_plain_publishes_is_rejected() {
     let mut host = PartitionHost::new();
     host.publish_keyed(&[(1, false)]);
     assert_eq!(host.publish(1, None), PartitionReply::NotUnderstood);

@@ -1,4 +1,4 @@
-//! Rules that the models beside this do not see, each by itself.
+//! Direct tests of delivery guarantees that the model tests do not cover.
 
 use messaging::config::{QueueConfig, SubscriptionConfig};
 use messaging::dispatch::Release;
@@ -12,7 +12,7 @@ use crate::partition_model::{PartitionHost, SUBSCRIPTION};
 const FAILED: Release = Release::Failed { delay_ms: Some(0), reason: None };
 
 #[test]
-pub(crate) fn only_what_comes_again_counts_as_redelivered() {
+pub(crate) fn first_delivery_is_not_counted_as_redelivery() {
     let mut host = QueueHost::new();
     host.send(&[1, 2], &Outgoing::default());
     for deliveries in [1, 2] {
@@ -30,22 +30,22 @@ pub(crate) fn only_what_comes_again_counts_as_redelivered() {
     assert_eq!(host.queue.counters().acked, 2);
 }
 
-/// Judged by its leader in time, and on its way to the log when the message went out again.
+/// The leader validated the ack in time, but the message was redelivered before the ack was logged.
 #[test]
-pub(crate) fn an_ack_is_late_once_a_later_delivery_is_reported() {
+pub(crate) fn ack_is_late_once_later_delivery_is_reported() {
     let mut host = QueueHost::new();
     host.send(&[1], &Outgoing::default());
     let first = host.receive(1).remove(0).taken;
     host.queue.release(MessageId(first.id), FAILED);
     let second = host.receive(1).remove(0).taken;
-    host.tend();
+    host.maintain();
     assert_eq!(host.settle(first.id, first.delivery, Why::Acked), SettleReply::Late);
     assert_eq!(host.settle(second.id, second.delivery, Why::Acked), SettleReply::Settled);
 }
 
-/// Else a later delivery would have the number of an earlier one, and an old ack would settle it.
+/// Otherwise a delivery number would be reused, and a stale ack could settle the new delivery.
 #[test]
-pub(crate) fn a_report_that_says_less_takes_no_delivery_back() {
+pub(crate) fn stale_report_does_not_lower_delivery_count() {
     let mut host = QueueHost::new();
     host.send(&[1], &Outgoing::default());
     let first = host.receive(1).remove(0).taken;
@@ -62,9 +62,9 @@ pub(crate) fn a_report_that_says_less_takes_no_delivery_back() {
     assert_eq!(host.receive(1).remove(0).taken.delivery, 3);
 }
 
-/// A leader may be behind the one before it.
+/// A new leader's catalog may be older than its predecessor's.
 #[test]
-pub(crate) fn older_settings_do_not_come_back() {
+pub(crate) fn older_configuration_is_ignored() {
     let mut host = QueueHost::new();
     for (version, max_messages) in [(3, 7), (2, 9)] {
         let config = QueueConfig { max_messages, ..QueueConfig::default() };
@@ -74,7 +74,7 @@ pub(crate) fn older_settings_do_not_come_back() {
 }
 
 #[test]
-pub(crate) fn the_next_leader_delivers_nothing_that_is_settled_above_the_floor() {
+pub(crate) fn new_leader_skips_messages_settled_above_floor() {
     let mut host = PartitionHost::new();
     host.subscribe(SubscriptionConfig::default(), Position::Earliest);
     host.publish(4, None);

@@ -1,4 +1,4 @@
-//! One group as a test drives it: a log, the machine over it, and crashes.
+//! A single-node test host for a queue: its log, state machine, restarts and leader changes.
 
 use bytes::Bytes;
 use consensus::Index;
@@ -10,19 +10,19 @@ use messaging::ids::{Epoch, MessageId, Millis};
 use messaging::queue::{Outgoing, Queue, QueueCommand, QueueReply, Receipt, Stored, Why};
 use messaging::subscription::SettleReply;
 
-/// A queue over its log.
+/// A queue with its log.
 pub(crate) struct QueueHost {
     pub(crate) log: Vec<Bytes>,
     pub(crate) queue: Queue,
     pub(crate) epoch: Epoch,
     pub(crate) now: Millis,
     snapshot: Option<(usize, Vec<u8>)>,
-    /// A node that led before, and how much of the log it has applied.
+    /// The previous leader's applied index and state machine.
     former: Option<(usize, Queue)>,
 }
 
 impl QueueHost {
-    /// A queue with the usual settings.
+    /// Creates a queue with the default configuration.
     pub(crate) fn new() -> Self {
         let mut host = Self::unconfigured();
         let config = QueueConfig::default();
@@ -30,7 +30,7 @@ impl QueueHost {
         host
     }
 
-    /// One that has not been told its settings.
+    /// Creates a queue that has not been configured yet.
     pub(crate) fn unconfigured() -> Self {
         let mut queue = Queue::new();
         queue.lead(Epoch(1));
@@ -41,7 +41,7 @@ impl QueueHost {
         self.append(frame::encode(self.now, command, &Records::default()))
     }
 
-    /// Sends one message for each body, with this as its other properties.
+    /// Sends one message per body, with the properties of `outgoing`.
     pub(crate) fn send(&mut self, bodies: &[u64], outgoing: &Outgoing) -> QueueReply {
         let mut records = Records::default();
         for body in bodies {
@@ -63,7 +63,7 @@ impl QueueHost {
         self.queue.receive(self.now, max, None).unwrap().receipts
     }
 
-    /// The body a receipt points at, read back from the log.
+    /// Reads a received message's body from the log.
     pub(crate) fn body(&self, receipt: &Receipt) -> u64 {
         self.body_of(&receipt.stored)
     }
@@ -90,7 +90,7 @@ impl QueueHost {
         self.queue.verdict(MessageId(id.message), id.delivery, id.epoch).unwrap()
     }
 
-    /// As the broker does it: judged by the leader, then through the log.
+    /// Acks as the broker does: validates on the leader, then settles through the log.
     pub(crate) fn ack(&mut self, id: &AckId) -> SettleReply {
         match self.verdict(id) {
             Verdict::Held => self.settle(id.message, id.delivery, Why::Acked),
@@ -102,12 +102,12 @@ impl QueueHost {
     pub(crate) fn settle(&mut self, id: u64, delivery: u32, why: Why) -> SettleReply {
         match self.propose(&QueueCommand::Settle { why, items: vec![(id, delivery)] }) {
             QueueReply::Settled(replies) => replies[0],
-            other => panic!("a settle answers {other:?}"),
+            other => panic!("unexpected reply to a settle: {other:?}"),
         }
     }
 
-    /// What the keeper does now and then: reports, and gives up what is doomed.
-    pub(crate) fn tend(&mut self) {
+    /// Runs the leader's maintenance: reports deliveries and discards exhausted messages.
+    pub(crate) fn maintain(&mut self) {
         self.queue.advance(self.now);
         let progress = self.queue.take_progress(usize::MAX);
         if !progress.is_empty() {
@@ -122,8 +122,8 @@ impl QueueHost {
         self.snapshot = Some((self.log.len(), self.queue.snapshot()()));
     }
 
-    /// Another node leads from now on: the one that did before, if there is one. This node follows,
-    /// and must then be as if it had never led; unless `follows` is false, which is a bug.
+    /// Moves leadership to another node, which is the previous leader if there is one. The deposed
+    /// node must drop all leader-only state. `follows = false` skips that, as an injected bug.
     pub(crate) fn depose(&mut self, follows: bool) -> Result<(), String> {
         let next = match self.former.take() {
             Some((from, mut queue)) => {
@@ -137,9 +137,11 @@ impl QueueHost {
         let mut old = std::mem::replace(&mut self.queue, next);
         if follows {
             old.follow();
-            let refused = old.clone().receive(self.now, 1, None);
-            if refused.is_ok() || standing(&old, self.now) != standing(&self.rebuilt(), self.now) {
-                return Err("who led before knows more than what is replicated".to_owned());
+            let result = old.clone().receive(self.now, 1, None);
+            if result.is_ok()
+                || visible_state(&old, self.now) != visible_state(&self.rebuilt(), self.now)
+            {
+                return Err("a deposed leader kept unreplicated state".to_owned());
             }
         }
         self.former = Some((self.log.len(), old));
@@ -148,7 +150,7 @@ impl QueueHost {
         Ok(())
     }
 
-    /// The process is gone; another one starts from the snapshot and the log.
+    /// Restarts from the snapshot and the log.
     pub(crate) fn restart(&mut self) {
         self.queue = self.rebuilt();
         self.epoch = Epoch(self.epoch.0 + 1);
@@ -169,8 +171,8 @@ impl QueueHost {
     }
 }
 
-/// What a queue would do at this moment if it were led.
-fn standing(queue: &Queue, now: Millis) -> (Vec<Depth>, Vec<(MessageId, u32)>) {
+/// Returns the depths and the next deliveries that a queue would have as the leader at `now`.
+fn visible_state(queue: &Queue, now: Millis) -> (Vec<Depth>, Vec<(MessageId, u32)>) {
     let mut queue = queue.clone();
     queue.lead(Epoch(u64::MAX - 1));
     queue.advance(now);

@@ -1,8 +1,8 @@
-//! The machines against naive models, through restarts, and under seeded simulation.
+//! Tests of the state machines: against naive models, across restarts, and under seeded simulation.
 //!
 //! `QUARTET_SIM_SEED=17 cargo test -p messaging --test it simulation` replays one seed.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod checks;
 mod cluster;

@@ -1,4 +1,4 @@
-//! A partition against a plain list of what was published.
+//! Model test of a partition against a plain list of the published messages.
 
 use bytes::Bytes;
 use consensus::Index;
@@ -13,7 +13,7 @@ use proptest::test_runner::TestCaseResult;
 
 pub(crate) const SUBSCRIPTION: SubscriptionId = SubscriptionId(1);
 
-/// A partition over its log, with what it must hold.
+/// A partition with its log and the expected message bodies.
 pub(crate) struct PartitionHost {
     pub(crate) log: Vec<Bytes>,
     pub(crate) partition: Partition,
@@ -44,7 +44,7 @@ impl PartitionHost {
         self.append(frame::encode(self.now, &command, &records))
     }
 
-    /// By somebody who numbers its publishes.
+    /// Publishes as an idempotent producer.
     pub(crate) fn publish_as(&mut self, producer: Producer) -> PartitionReply {
         let mut records = Records::default();
         records.push(&Envelope::default(), b"numbered");
@@ -53,7 +53,7 @@ impl PartitionHost {
         self.append(frame::encode(self.now, &command, &records))
     }
 
-    /// Of the messages that were published last.
+    /// Returns the message sizes of the last publish.
     fn sizes(&self) -> Vec<u64> {
         let payload = self.log.last().expect("something was published");
         let Decoded { command, .. } = frame::decode(payload).unwrap();
@@ -76,21 +76,21 @@ impl PartitionHost {
         });
     }
 
-    /// Finds a message as the broker does: its span, then counting publishes in the log.
+    /// Reads a message as the broker does: finds its span, then scans the span's log entries.
     pub(crate) fn read(&self, offset: u64) -> Option<u64> {
         let span = self.partition.spans().at(Offset(offset))?;
         let mut at = span.first.0;
         for index in span.first_index.0..=span.last_index.0 {
             let payload = &self.log[usize::try_from(index).unwrap() - 1];
-            let Decoded { command, records: mut place, .. } = frame::decode(payload).unwrap();
+            let Decoded { command, records: mut position, .. } = frame::decode(payload).unwrap();
             let PartitionCommand::Publish { sizes, .. } = command else { continue };
             for size in sizes {
                 if at == offset {
-                    let body = frame::record(payload, place, size)?.body;
+                    let body = frame::record(payload, position, size)?.body;
                     return std::str::from_utf8(&body).ok()?.parse().ok();
                 }
                 at += 1;
-                place += usize::try_from(size.total()).unwrap();
+                position += usize::try_from(size.total()).unwrap();
             }
         }
         None
@@ -102,12 +102,13 @@ impl PartitionHost {
         let settle = Settle { generation, why: Why::Acked, items };
         match self.propose(&PartitionCommand::Settle { id: SUBSCRIPTION, settle }) {
             PartitionReply::Settled(replies) => replies[0],
-            other => panic!("a settle answers {other:?}"),
+            other => panic!("unexpected reply to a settle: {other:?}"),
         }
     }
 
-    /// Pulls, looking at messages where the subscription asks for it.
-    pub(crate) fn pull(&mut self, max: usize, look: impl Fn(u64) -> Fed) -> Vec<(u64, u32)> {
+    /// Pulls messages. `classify` supplies filter results and keys when the subscription requests
+    /// them.
+    pub(crate) fn pull(&mut self, max: usize, classify: impl Fn(u64) -> Fed) -> Vec<(u64, u32)> {
         let now = self.now;
         loop {
             let mut leading = self.partition.subscription_mut(SUBSCRIPTION).unwrap();
@@ -115,9 +116,9 @@ impl PartitionHost {
             match pulled.feed {
                 Some(range) if pulled.taken.is_empty() => {
                     let keyed = self.partition.keyed();
-                    let is_there =
+                    let is_live =
                         |offset: &u64| keyed.is_none_or(|it| it.get(Offset(*offset)).is_some());
-                    let found: Vec<_> = range.clone().filter(is_there).map(&look).collect();
+                    let found: Vec<_> = range.clone().filter(is_live).map(&classify).collect();
                     let mut leading = self.partition.subscription_mut(SUBSCRIPTION).unwrap();
                     leading.feed(range, &found);
                 }
@@ -145,27 +146,27 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn kept() -> impl Strategy<Value = (Vec<Step>, Retention)> {
+fn cases() -> impl Strategy<Value = (Vec<Step>, Retention)> {
     let bytes = prop_oneof![Just(None), (50_u64..2_000).prop_map(Some)];
     let age_ms = prop_oneof![Just(None), (500_u64..5_000).prop_map(Some)];
     let retention = (bytes, age_ms).prop_map(|(bytes, age_ms)| Retention { bytes, age_ms });
     (proptest::collection::vec(step(), 1..120), retention)
 }
 
-/// The same cases each time, for planted bugs.
+/// Runs the model on fixed cases, for the mutation tests.
 #[cfg(feature = "mutants")]
 pub(crate) fn check() {
-    crate::mutants::model(&kept(), |(steps, retention)| every_offset(steps, retention));
+    crate::mutants::model(&cases(), |(steps, retention)| check_offsets(steps, retention));
 }
 
-/// Through repeats under a key, other commands in between, and retention, which takes what it must
-/// and no more.
-fn every_offset(steps: Vec<Step>, retention: Retention) -> TestCaseResult {
+/// Checks that every offset resolves to its message, despite idempotent retries and interleaved
+/// commands, and that retention removes exactly what it must.
+fn check_offsets(steps: Vec<Step>, retention: Retention) -> TestCaseResult {
     let mut host = PartitionHost::new();
     host.propose(&PartitionCommand::Configure { version: 1, retention });
     let mut results = std::collections::BTreeMap::new();
-    // Where spans have begun: they go whole.
-    let mut begins = std::collections::BTreeSet::new();
+    // The first offsets of all spans. Retention removes whole spans.
+    let mut span_starts = std::collections::BTreeSet::new();
     let mut appended: Vec<(u64, u64)> = Vec::new();
     for step in steps {
         match step {
@@ -202,15 +203,16 @@ fn every_offset(steps: Vec<Step>, retention: Retention) -> TestCaseResult {
         if let Some(bytes) = retention.bytes {
             prop_assert!(host.partition.spans().bytes() <= bytes);
         }
-        begins.extend(host.partition.spans().from(Offset(0), usize::MAX).iter().map(|s| s.first.0));
-        // The span that went last had to go: with it there was too much, or it was too old.
-        if let Some(last) = begins.range(..earliest).next_back().copied() {
+        span_starts
+            .extend(host.partition.spans().from(Offset(0), usize::MAX).iter().map(|s| s.first.0));
+        // The last removed span must have exceeded the size or age limit.
+        if let Some(last) = span_starts.range(..earliest).next_back().copied() {
             let rest = &appended[usize::try_from(last).unwrap()..];
-            let held: u64 = rest.iter().map(|(bytes, _)| bytes).sum();
+            let in_flight: u64 = rest.iter().map(|(bytes, _)| bytes).sum();
             let (_, newest) = appended[usize::try_from(earliest).unwrap() - 1];
             let is_old = retention.age_ms.is_some_and(|age| newest + age < host.now);
-            let is_much = retention.bytes.is_some_and(|max| held > max);
-            prop_assert!(is_old || is_much, "{last}..{earliest} went for nothing");
+            let is_too_large = retention.bytes.is_some_and(|max| in_flight > max);
+            prop_assert!(is_old || is_too_large, "{last}..{earliest} was removed without cause");
         }
     }
     Ok(())
@@ -220,13 +222,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn every_offset_leads_to_its_message((steps, retention) in kept()) {
-        every_offset(steps, retention)?;
+    fn every_offset_resolves_to_its_message((steps, retention) in cases()) {
+        check_offsets(steps, retention)?;
     }
 
-    /// Each message once, in order, however acks come in; the floor follows.
+    /// Messages are delivered in order, and the floor follows the acks in any order.
     #[test]
-    fn a_subscription_delivers_every_message_until_it_is_settled(
+    fn subscription_delivers_every_message_until_settled(
         count in 1_usize..80,
         picks in proptest::collection::vec((any::<prop::sample::Index>(), any::<bool>()), 0..120),
     ) {
@@ -234,26 +236,26 @@ proptest! {
         host.subscribe(SubscriptionConfig::default(), Position::Earliest);
         host.publish(count, None);
         let mut unsettled: Vec<u64> = (0..count as u64).collect();
-        let mut held = host.pull(count, |_| unreachable!("nothing is filtered"));
-        prop_assert_eq!(held.iter().map(|(at, _)| *at).collect::<Vec<_>>(), unsettled.clone());
+        let mut in_flight = host.pull(count, |_| unreachable!("nothing is filtered"));
+        prop_assert_eq!(in_flight.iter().map(|(at, _)| *at).collect::<Vec<_>>(), unsettled.clone());
         for (pick, ack) in picks {
-            if held.is_empty() {
+            if in_flight.is_empty() {
                 break;
             }
-            let at = pick.index(held.len());
-            let (offset, delivery) = held[at];
+            let at = pick.index(in_flight.len());
+            let (offset, delivery) = in_flight[at];
             if ack {
-                held.remove(at);
+                in_flight.remove(at);
                 prop_assert_eq!(host.ack(offset, delivery), SettleReply::Settled);
                 prop_assert_eq!(host.ack(offset, delivery), SettleReply::Unknown);
                 unsettled.retain(|other| *other != offset);
             } else {
                 let mut leading = host.partition.subscription_mut(SUBSCRIPTION).unwrap();
                 leading.release(offset, Release::Failed { delay_ms: None, reason: None });
-                held[at] = host.pull(1, |_| unreachable!("nothing is filtered"))[0];
-                prop_assert_eq!(held[at], (offset, delivery + 1));
+                in_flight[at] = host.pull(1, |_| unreachable!("nothing is filtered"))[0];
+                prop_assert_eq!(in_flight[at], (offset, delivery + 1));
                 prop_assert_eq!(host.ack(offset, delivery), SettleReply::Settled);
-                held.remove(at);
+                in_flight.remove(at);
                 unsettled.retain(|other| *other != offset);
             }
             let subscription = host.partition.subscription(SUBSCRIPTION).unwrap();
@@ -265,20 +267,20 @@ proptest! {
 }
 
 #[test]
-fn a_filter_passes_over_and_a_key_goes_in_order() {
+fn filter_skips_messages_and_keys_stay_ordered() {
     let mut host = PartitionHost::new();
     let config = SubscriptionConfig { ordered_by_key: true, ..SubscriptionConfig::default() };
     host.subscribe(config, Position::Earliest);
     host.publish(9, None);
-    // 0 1 2 are of one key, 3 4 5 of another, 6 7 8 are not wanted.
-    let look = |offset| Fed { offset, wanted: offset < 6, group: Some(offset / 3) };
+    // Offsets 0 to 2 share a key, 3 to 5 share another, and the filter rejects 6 to 8.
+    let classify = |offset| Fed { offset, wanted: offset < 6, group: Some(offset / 3) };
     let keys = |taken: Vec<(u64, u32)>| taken.into_iter().map(|(at, _)| at).collect::<Vec<_>>();
-    assert_eq!(keys(host.pull(2, look)), [0, 1]);
-    assert_eq!(keys(host.pull(9, look)), [3, 4, 5], "the other key");
+    assert_eq!(keys(host.pull(2, classify)), [0, 1]);
+    assert_eq!(keys(host.pull(9, classify)), [3, 4, 5], "the other key");
     assert_eq!(host.ack(1, 1), SettleReply::Settled);
-    assert_eq!(keys(host.pull(9, look)), [0_u64; 0]);
+    assert_eq!(keys(host.pull(9, classify)), [0_u64; 0]);
     assert_eq!(host.ack(0, 1), SettleReply::Settled);
-    assert_eq!(keys(host.pull(9, look)), [2]);
+    assert_eq!(keys(host.pull(9, classify)), [2]);
     for offset in [4, 3, 2, 5] {
         assert_eq!(host.ack(offset, 1), SettleReply::Settled);
     }
@@ -289,10 +291,10 @@ fn a_filter_passes_over_and_a_key_goes_in_order() {
     assert_eq!(host.partition.subscription(SUBSCRIPTION).unwrap().floor(), 9);
 }
 
-/// Most messages are of a few keys, and some of those are held for long: the others go on, and each
-/// key gets all of its messages, in order.
+/// Most messages have one of a few keys, some of which stay in flight for long. The other keys must
+/// progress, and every key must get all its messages in order.
 #[test]
-fn held_keys_leave_others_room_and_lose_nothing() {
+fn blocked_keys_do_not_starve_others_or_lose_messages() {
     const MESSAGES: u64 = 40_000;
     let mut host = PartitionHost::new();
     let config = SubscriptionConfig { ordered_by_key: true, ..SubscriptionConfig::default() };
@@ -301,20 +303,20 @@ fn held_keys_leave_others_room_and_lose_nothing() {
         host.publish(1_000, None);
     }
     let key = |offset: u64| if offset.is_multiple_of(4) { 100 + offset % 50 } else { offset % 7 };
-    let look = |offset| Fed { offset, wanted: true, group: Some(key(offset)) };
+    let classify = |offset| Fed { offset, wanted: true, group: Some(key(offset)) };
     let mut newest = std::collections::BTreeMap::new();
-    let mut held: Vec<(u64, u32)> = Vec::new();
-    // The keys below `stuck` are held until all that there is of the others has come.
+    let mut in_flight: Vec<(u64, u32)> = Vec::new();
+    // The keys below `stuck` stay in flight until all other messages are delivered.
     for stuck in [5, 3, 1, 0] {
         loop {
-            let taken = host.pull(300, look);
+            let taken = host.pull(300, classify);
             for (offset, _) in &taken {
                 let before = newest.insert(key(*offset), *offset);
                 assert!(before < Some(*offset), "{offset} comes after {before:?}");
             }
-            held.extend(taken);
-            let (stay, items) = held.into_iter().partition(|(offset, _)| key(*offset) < stuck);
-            held = stay;
+            in_flight.extend(taken);
+            let (stay, items) = in_flight.into_iter().partition(|(offset, _)| key(*offset) < stuck);
+            in_flight = stay;
             if Vec::is_empty(&items) {
                 break;
             }
@@ -330,7 +332,7 @@ fn held_keys_leave_others_room_and_lose_nothing() {
 }
 
 #[test]
-pub(crate) fn a_seek_makes_old_deliveries_late() {
+pub(crate) fn seek_makes_earlier_deliveries_late() {
     let mut host = PartitionHost::new();
     host.subscribe(SubscriptionConfig::default(), Position::Earliest);
     host.publish(3, None);
@@ -345,7 +347,7 @@ pub(crate) fn a_seek_makes_old_deliveries_late() {
 }
 
 #[test]
-fn a_backlog_that_is_not_settled_stays_bounded() {
+fn unsettled_backlog_stays_bounded() {
     let mut host = PartitionHost::new();
     host.subscribe(SubscriptionConfig::default(), Position::Earliest);
     for _ in 0..12 {
@@ -358,7 +360,7 @@ fn a_backlog_that_is_not_settled_stays_bounded() {
 }
 
 #[test]
-pub(crate) fn who_leads_no_more_forgets_what_it_knew_alone_and_hands_out_nothing() {
+pub(crate) fn deposed_leader_drops_unreported_state_and_delivers_nothing() {
     let mut host = PartitionHost::new();
     host.subscribe(SubscriptionConfig::default(), Position::Earliest);
     host.publish(4, None);
@@ -374,7 +376,7 @@ pub(crate) fn who_leads_no_more_forgets_what_it_knew_alone_and_hands_out_nothing
     assert_eq!(leading.verdict(0, 0, 1, Epoch(1)), Err(NotLeading));
     host.partition.lead(Epoch(2));
     let again = host.pull(9, |_| unreachable!("nothing is filtered"));
-    assert_eq!(again, [(2, 1), (3, 1)], "what was reported stays with its holders");
+    assert_eq!(again, [(2, 1), (3, 1)], "reported deliveries stay in flight");
     let leading = host.partition.subscription_mut(SUBSCRIPTION).unwrap();
     assert_eq!(leading.verdict(0, 0, 1, Epoch(1)), Ok(Verdict::Held));
 }

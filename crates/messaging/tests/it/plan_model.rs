@@ -1,4 +1,5 @@
-//! Plans carried out to the end, by a catalog whose brokers come, go and are emptied.
+//! Property tests of replica placement: plans are executed to completion while brokers join, fail
+//! and drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +53,7 @@ impl Cluster {
         self.catalog.brokers().get(&node).is_some_and(|broker| broker.up)
     }
 
-    /// Checks a plan and carries it out. How many commands there were.
+    /// Checks and executes one plan. Returns its number of commands.
     fn round(&mut self) -> Result<usize, TestCaseError> {
         let seen = Seen { now_ms: self.now, leading_since_ms: 0 };
         let limits = PlanLimits::default();
@@ -107,7 +108,7 @@ impl Cluster {
         self.now += 61_000;
     }
 
-    /// Until nothing is left to do: in at most so many rounds.
+    /// Executes plans until one is empty, in at most `rounds` rounds.
     fn settle(&mut self, rounds: usize) -> Result<(), TestCaseError> {
         self.now += 61_000;
         for _ in 0..=rounds {
@@ -119,32 +120,32 @@ impl Cluster {
         Ok(())
     }
 
-    fn staying(&self) -> Vec<NodeId> {
+    fn active_brokers(&self) -> Vec<NodeId> {
         let brokers = self.catalog.brokers().iter();
-        let staying = brokers.filter(|(_, broker)| broker.up && !broker.draining);
-        staying.map(|(node, _)| *node).collect()
+        let active_brokers = brokers.filter(|(_, broker)| broker.up && !broker.draining);
+        active_brokers.map(|(node, _)| *node).collect()
     }
 
-    /// How far two brokers differ in what they carry.
-    fn unevenness(&self, of: impl Fn(&Load, NodeId) -> u32) -> u32 {
-        let staying = self.staying();
-        let counts = staying.iter().map(|node| of(self.catalog.load(), *node));
+    /// Returns the difference between the most and the least loaded broker.
+    fn imbalance(&self, of: impl Fn(&Load, NodeId) -> u32) -> u32 {
+        let active_brokers = self.active_brokers();
+        let counts = active_brokers.iter().map(|node| of(self.catalog.load(), *node));
         counts.clone().max().unwrap_or(0) - counts.min().unwrap_or(0)
     }
 
-    fn check_rest(&self) -> Result<(), TestCaseError> {
-        let staying = self.staying();
+    fn check_final_state(&self) -> Result<(), TestCaseError> {
+        let active_brokers = self.active_brokers();
         for placement in self.catalog.groups().values() {
             let nodes: BTreeSet<_> = placement.nodes().collect();
-            let least = target(placement.wanted, staying.len());
+            let least = target(placement.wanted, active_brokers.len());
             prop_assert!((least..=placement.wanted.into()).contains(&nodes.len()));
-            prop_assert!(nodes.iter().all(|node| staying.contains(node)), "{nodes:?}");
+            prop_assert!(nodes.iter().all(|node| active_brokers.contains(node)), "{nodes:?}");
             let zones: BTreeSet<_> = nodes.iter().map(|node| node.0 % self.zones).collect();
-            let all: BTreeSet<_> = staying.iter().map(|node| node.0 % self.zones).collect();
+            let all: BTreeSet<_> = active_brokers.iter().map(|node| node.0 % self.zones).collect();
             prop_assert_eq!(zones.len(), nodes.len().min(all.len()), "{:?}", nodes);
         }
         if self.zones == 1 {
-            prop_assert!(self.unevenness(|load, node| load.of(node).replicas) <= 1);
+            prop_assert!(self.imbalance(|load, node| load.of(node).replicas) <= 1);
         }
         let mut restored = Catalog::default();
         restored.restore(&self.catalog.snapshot()()).unwrap();
@@ -161,16 +162,16 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_just_placed_stays_where_it_is(brokers in 1_u64..9, copies in copies()) {
+    fn fresh_placement_needs_no_moves(brokers in 1_u64..9, copies in copies()) {
         let mut cluster = Cluster::new(brokers, 1);
         cluster.put(0, &copies);
-        prop_assert!(cluster.unevenness(|load, node| load.of(node).replicas) <= 1);
+        prop_assert!(cluster.imbalance(|load, node| load.of(node).replicas) <= 1);
         cluster.settle(copies.len())?;
         prop_assert_eq!(cluster.moves, 0);
     }
 
     #[test]
-    fn brokers_that_come_get_their_share(
+    fn new_brokers_get_their_share(
         (brokers, more) in (1_u64..7, 1_u64..4),
         zones in 1_u64..4,
         copies in copies(),
@@ -183,35 +184,35 @@ proptest! {
         }
         cluster.put(copies.len(), &copies);
         cluster.settle(5 * copies.len())?;
-        cluster.check_rest()?;
+        cluster.check_final_state()?;
     }
 
     #[test]
-    fn one_that_comes_costs_no_more_moves_than_there_are_groups(
+    fn one_new_broker_causes_at_most_one_move_per_group(
         brokers in 3_u64..9, groups in 1_usize..60,
     ) {
         let mut cluster = Cluster::new(brokers, 1);
         cluster.put(0, &vec![3; groups]);
         cluster.announce(brokers + 1);
         cluster.settle(groups)?;
-        cluster.check_rest()?;
+        cluster.check_final_state()?;
         prop_assert!(cluster.moves <= groups, "{} moves", cluster.moves);
-        prop_assert!(cluster.unevenness(|load, node| load.of(node).preferred) <= 1);
+        prop_assert!(cluster.imbalance(|load, node| load.of(node).preferred) <= 1);
     }
 
     #[test]
-    fn brokers_that_go_lose_everything_and_nothing_is_lost(
+    fn failed_or_drained_broker_loses_all_replicas_safely(
         brokers in 4_u64..9,
-        silent in any::<bool>(),
+        fails in any::<bool>(),
         copies in prop::collection::vec(Just(3_u8), 1..40),
     ) {
         let mut cluster = Cluster::new(brokers, 1);
         cluster.put(0, &copies);
         let node = NodeId(1);
-        if silent {
+        if fails {
             cluster.apply(&CatalogCommand::SetUp { node, up: false });
             cluster.round()?;
-            prop_assert_eq!(cluster.moves, 0, "it may come back");
+            prop_assert_eq!(cluster.moves, 0, "the broker may still recover");
             cluster.now += 600_000;
         } else {
             cluster.apply(&CatalogCommand::SetDraining { node, on: true });
@@ -219,12 +220,12 @@ proptest! {
         cluster.settle(3 * copies.len())?;
         prop_assert_eq!(cluster.catalog.load().of(node).replicas, 0);
         prop_assert_eq!(cluster.catalog.load().of(node).preferred, 0);
-        cluster.check_rest()?;
+        cluster.check_final_state()?;
         cluster.apply(&CatalogCommand::Forget { node });
     }
 
     #[test]
-    fn a_damaged_copy_is_made_anew_if_need_be_on_the_same_broker(
+    fn corrupt_replica_is_rebuilt_on_same_broker_if_necessary(
         brokers in 3_u64..6,
         groups in 1_usize..20,
     ) {
@@ -235,7 +236,7 @@ proptest! {
             cluster.apply(&CatalogCommand::ReportDamaged { node, group, since: 0 });
         }
         cluster.settle(3 * groups)?;
-        cluster.check_rest()?;
+        cluster.check_final_state()?;
         let groups = cluster.catalog.groups();
         let mut copies = groups.values().flat_map(|placement| &placement.replicas);
         prop_assert!(copies.all(|copy| !copy.damaged));

@@ -1,4 +1,4 @@
-//! A queue against a list that is searched from end to end.
+//! Model test of a queue against a list with linear search.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -29,12 +29,12 @@ enum Step {
     Receive {
         max: usize,
     },
-    /// Which of the deliveries so far.
+    /// Acks one of the earlier deliveries.
     Ack(prop::sample::Index),
     Nack(prop::sample::Index, Release),
     Extend(prop::sample::Index),
     Wait(u64),
-    Tend,
+    Maintain,
     Purge,
 }
 
@@ -51,7 +51,7 @@ fn step() -> impl Strategy<Value = Step> {
             count,
         },
     );
-    let how = prop_oneof![
+    let release = prop_oneof![
         Just(Release::Failed { delay_ms: None, reason: None }),
         (0_u64..80).prop_map(|delay| Release::Failed { delay_ms: Some(delay), reason: None }),
         (0_u64..80).prop_map(|delay_ms| Release::Free { delay_ms }),
@@ -60,15 +60,15 @@ fn step() -> impl Strategy<Value = Step> {
         4 => send,
         4 => (1_usize..5).prop_map(|max| Step::Receive { max }),
         3 => any::<prop::sample::Index>().prop_map(Step::Ack),
-        2 => (any::<prop::sample::Index>(), how).prop_map(|(at, how)| Step::Nack(at, how)),
+        2 => (any::<prop::sample::Index>(), release).prop_map(|(at, release)| Step::Nack(at, release)),
         1 => any::<prop::sample::Index>().prop_map(Step::Extend),
         3 => (1_u64..150).prop_map(Step::Wait),
-        1 => Just(Step::Tend),
+        1 => Just(Step::Maintain),
         1 => Just(Step::Purge),
     ]
 }
 
-/// What may be set differently from run to run.
+/// The queue settings that vary between cases.
 #[derive(Clone, Copy, Debug)]
 struct Settings {
     overflow: Overflow,
@@ -78,18 +78,18 @@ struct Settings {
 
 fn settings() -> impl Strategy<Value = Settings> {
     let overflow = prop_oneof![Just(Overflow::Reject), Just(Overflow::DropOldest)];
-    let most = prop_oneof![2 => Just(None), 1 => (1_u64..6).prop_map(Some)];
+    let limit = prop_oneof![2 => Just(None), 1 => (1_u64..6).prop_map(Some)];
     let delay = prop_oneof![2 => Just(0_u64), 1 => 1_u64..100];
-    (overflow, most, delay).prop_map(|(overflow, max_in_flight, delay_ms)| Settings {
+    (overflow, limit, delay).prop_map(|(overflow, max_in_flight, delay_ms)| Settings {
         overflow,
         max_in_flight,
         delay_ms,
     })
 }
 
-/// One message, as simply as it can be put.
+/// A message in the model.
 #[derive(Clone, Debug)]
-struct Naive {
+struct ModelMessage {
     id: u64,
     priority: u8,
     group: Option<u64>,
@@ -97,26 +97,26 @@ struct Naive {
     expires: u64,
     deliveries: u32,
     failed: u32,
-    held_until: Option<u64>,
+    in_flight_until: Option<u64>,
     doomed: bool,
 }
 
 struct Model {
     settings: Settings,
-    messages: Vec<Naive>,
+    messages: Vec<ModelMessage>,
     next: u64,
     now: u64,
 }
 
 impl Model {
-    /// Deadlines in the order they pass.
+    /// Applies the ack timeouts and expiries up to `now`.
     fn advance(&mut self, now: u64) {
         self.now = now;
         for message in &mut self.messages {
-            if message.held_until.is_some_and(|until| until <= now) {
-                give_back(message, now, &Release::Failed { delay_ms: None, reason: None });
+            if message.in_flight_until.is_some_and(|until| until <= now) {
+                release_message(message, now, &Release::Failed { delay_ms: None, reason: None });
             }
-            if message.held_until.is_none() && message.expires != 0 && message.expires <= now {
+            if message.in_flight_until.is_none() && message.expires != 0 && message.expires <= now {
                 message.doomed = true;
             }
         }
@@ -124,68 +124,68 @@ impl Model {
 
     fn receive(&mut self, max: usize) -> Vec<(u64, u32)> {
         let mut taken = Vec::new();
-        let held = self.messages.iter().filter(|message| message.held_until.is_some()).count();
-        let most = self
-            .settings
-            .max_in_flight
-            .map_or(max, |most| usize::try_from(most).unwrap().saturating_sub(held).min(max));
+        let in_flight =
+            self.messages.iter().filter(|message| message.in_flight_until.is_some()).count();
+        let limit = self.settings.max_in_flight.map_or(max, |limit| {
+            usize::try_from(limit).unwrap().saturating_sub(in_flight).min(max)
+        });
         let mut group = None;
-        while taken.len() < most {
-            // Whatever is before it in its group goes with it.
-            let has_its_turn = |message: &Naive| {
+        while taken.len() < limit {
+            // A message is eligible only if all earlier ones of its group are in the same batch.
+            let is_eligible = |message: &ModelMessage| {
                 message.group.is_none()
                     || !self.messages.iter().any(|other| {
-                        let goes_too = taken.iter().any(|(id, _)| *id == other.id);
-                        other.group == message.group && other.id < message.id && !goes_too
+                        let in_batch = taken.iter().any(|(id, _)| *id == other.id);
+                        other.group == message.group && other.id < message.id && !in_batch
                     })
             };
             let best = self
                 .messages
                 .iter()
-                .filter(|message| !message.doomed && message.held_until.is_none())
-                .filter(|message| message.due <= self.now && has_its_turn(message))
+                .filter(|message| !message.doomed && message.in_flight_until.is_none())
+                .filter(|message| message.due <= self.now && is_eligible(message))
                 .max_by_key(|message| {
-                    let goes_on = group.is_some() && message.group == group;
-                    (message.priority, goes_on, Reverse(message.id))
+                    let continues_group = group.is_some() && message.group == group;
+                    (message.priority, continues_group, Reverse(message.id))
                 })
                 .map(|message| message.id);
             let Some(id) = best else { break };
             let now = self.now;
             let message = self.get(id).unwrap();
             group = message.group;
-            message.held_until = Some(now + TIMEOUT);
+            message.in_flight_until = Some(now + TIMEOUT);
             message.deliveries += 1;
             taken.push((id, message.deliveries));
         }
         taken
     }
 
-    fn get(&mut self, id: u64) -> Option<&mut Naive> {
+    fn get(&mut self, id: u64) -> Option<&mut ModelMessage> {
         self.messages.iter_mut().find(|message| message.id == id)
     }
 
-    /// Whether so many fit; and what goes for them, if something may.
+    /// Returns true if `count` messages fit, after dropping old ones if the policy allows.
     fn admit(&mut self, count: usize, priority: u8) -> bool {
         let fits = |len: usize| len + count <= usize::try_from(CAPACITY).unwrap();
         let drops = self.settings.overflow == Overflow::DropOldest;
-        let may_go = |message: &Naive| drops && message.priority <= priority;
-        let stays = self.messages.iter().filter(|message| !may_go(message)).count();
+        let is_droppable = |message: &ModelMessage| drops && message.priority <= priority;
+        let stays = self.messages.iter().filter(|message| !is_droppable(message)).count();
         if !fits(self.messages.len()) && !fits(stays) {
             return false;
         }
         while !fits(self.messages.len()) {
-            let oldest = self.messages.iter().filter(|message| may_go(message));
+            let oldest = self.messages.iter().filter(|message| is_droppable(message));
             let oldest = oldest.min_by_key(|message| (message.priority, message.id)).unwrap().id;
             self.messages.retain(|message| message.id != oldest);
         }
         true
     }
 
-    /// What an ack of this delivery must answer.
-    fn judge(&mut self, id: u64, delivery: u32) -> SettleReply {
+    /// Returns the expected reply to an ack of this delivery.
+    fn expected_ack(&mut self, id: u64, delivery: u32) -> SettleReply {
         match self.get(id) {
             None => SettleReply::Unknown,
-            Some(it) if it.held_until.is_some() && it.deliveries == delivery => {
+            Some(it) if it.in_flight_until.is_some() && it.deliveries == delivery => {
                 SettleReply::Settled
             }
             Some(_) => SettleReply::Late,
@@ -193,9 +193,9 @@ impl Model {
     }
 }
 
-fn give_back(message: &mut Naive, now: u64, how: &Release) {
-    message.held_until = None;
-    let wait = match how {
+fn release_message(message: &mut ModelMessage, now: u64, release: &Release) {
+    message.in_flight_until = None;
+    let wait = match release {
         Release::Free { delay_ms } => *delay_ms,
         Release::Failed { delay_ms, .. } => {
             message.failed += 1;
@@ -207,13 +207,13 @@ fn give_back(message: &mut Naive, now: u64, how: &Release) {
     message.due = now + wait;
 }
 
-struct Both {
+struct Harness {
     host: QueueHost,
     model: Model,
     deliveries: Vec<Receipt>,
 }
 
-impl Both {
+impl Harness {
     fn new(settings: Settings) -> Self {
         let mut host = QueueHost::new();
         let max_deliveries = Some(MAX_DELIVERIES);
@@ -255,28 +255,29 @@ impl Both {
             }
             Step::Ack(at) if !self.deliveries.is_empty() => {
                 let id = self.host.ack_id(at.get(&self.deliveries));
-                let expected = self.model.judge(id.message, id.delivery);
+                let expected = self.model.expected_ack(id.message, id.delivery);
                 assert_eq!(self.host.ack(&id), expected);
                 if expected == SettleReply::Settled {
                     self.model.messages.retain(|message| message.id != id.message);
                 }
             }
-            Step::Nack(at, how) if !self.deliveries.is_empty() => {
+            Step::Nack(at, release) if !self.deliveries.is_empty() => {
                 let id = self.host.ack_id(at.get(&self.deliveries));
-                if self.model.judge(id.message, id.delivery) == SettleReply::Settled {
-                    self.host.queue.release(MessageId(id.message), how.clone());
-                    give_back(self.model.get(id.message).unwrap(), now, how);
+                if self.model.expected_ack(id.message, id.delivery) == SettleReply::Settled {
+                    self.host.queue.release(MessageId(id.message), release.clone());
+                    release_message(self.model.get(id.message).unwrap(), now, release);
                 }
             }
             Step::Extend(at) if !self.deliveries.is_empty() => {
                 let id = self.host.ack_id(at.get(&self.deliveries));
-                if self.model.judge(id.message, id.delivery) == SettleReply::Settled {
+                if self.model.expected_ack(id.message, id.delivery) == SettleReply::Settled {
                     self.host.queue.extend(MessageId(id.message), now + 300);
-                    self.model.get(id.message).unwrap().held_until = Some(now + 300);
+                    self.model.get(id.message).unwrap().in_flight_until = Some(now + 300);
                 }
             }
             Step::Ack(_) | Step::Nack(..) | Step::Extend(_) => (),
-            // One at a time: the list does not order what happens at different moments.
+            // Advance 1 ms at a time, because the model does not order deadlines that pass in one
+            // step.
             Step::Wait(ms) => {
                 for _ in 0..*ms {
                     self.host.now += 1;
@@ -284,8 +285,8 @@ impl Both {
                     self.host.queue.advance(self.host.now);
                 }
             }
-            Step::Tend => {
-                self.host.tend();
+            Step::Maintain => {
+                self.host.maintain();
                 self.model.messages.retain(|message| !message.doomed);
             }
             Step::Purge => {
@@ -302,19 +303,19 @@ impl Both {
         let fits = self.model.admit(count, outgoing.priority);
         match self.host.send(&ids, outgoing) {
             QueueReply::Sent(replies) => {
-                assert!(fits, "beyond its capacity");
+                assert!(fits, "the send exceeds the capacity");
                 let stored: Vec<u64> = replies.iter().map(|reply| reply.id.0).collect();
                 assert_eq!(stored, ids);
             }
             QueueReply::Refused(_) => {
-                assert!(!fits, "refused though there is room");
+                assert!(!fits, "the send was rejected despite free capacity");
                 return;
             }
-            other => panic!("a send answers {other:?}"),
+            other => panic!("unexpected reply to a send: {other:?}"),
         }
         let now = self.host.now;
         self.model.next += count as u64;
-        self.model.messages.extend(ids.into_iter().map(|id| Naive {
+        self.model.messages.extend(ids.into_iter().map(|id| ModelMessage {
             id,
             priority: outgoing.priority,
             group: outgoing.group,
@@ -322,23 +323,24 @@ impl Both {
             expires: outgoing.ttl_ms.map_or(0, |ttl| now + ttl),
             deliveries: 0,
             failed: 0,
-            held_until: None,
+            in_flight_until: None,
             doomed: false,
         }));
     }
 
     fn compare(&self) {
         let depth = self.host.queue.dispatcher().depth();
-        let count = |what: fn(&Naive) -> bool| {
-            self.model.messages.iter().filter(|message| what(message)).count() as u64
+        let count = |predicate: fn(&ModelMessage) -> bool| {
+            self.model.messages.iter().filter(|message| predicate(message)).count() as u64
         };
         assert_eq!(self.host.queue.len(), self.model.messages.len() as u64);
-        assert_eq!(depth.in_flight, count(|message| message.held_until.is_some()));
+        assert_eq!(depth.in_flight, count(|message| message.in_flight_until.is_some()));
         assert_eq!(depth.doomed, count(|message| message.doomed));
-        let waiting = count(|message| message.held_until.is_none() && !message.doomed);
+        let waiting = count(|message| message.in_flight_until.is_none() && !message.doomed);
         assert_eq!(depth.ready + depth.delayed, waiting);
         assert_eq!(self.host.queue.dispatcher().len(), self.model.messages.len());
-        let index = |message: &Naive| self.host.queue.get(MessageId(message.id)).unwrap().index.0;
+        let index =
+            |message: &ModelMessage| self.host.queue.get(MessageId(message.id)).unwrap().index.0;
         let live: BTreeSet<u64> = self.model.messages.iter().map(index).collect();
         let retained = self.host.queue.retained().into_iter();
         let retained: Vec<u64> = retained.flat_map(|it| it.start().0..=it.end().0).collect();
@@ -347,24 +349,24 @@ impl Both {
 }
 
 #[test]
-pub(crate) fn nothing_is_taken_before_the_limits_are_known() {
+pub(crate) fn unconfigured_queue_rejects_sends() {
     let mut host = QueueHost::unconfigured();
-    let refused = host.send(&[1], &Outgoing::default());
-    assert_eq!(refused, QueueReply::Refused(Refused::Unconfigured));
+    let reply = host.send(&[1], &Outgoing::default());
+    assert_eq!(reply, QueueReply::Refused(Refused::Unconfigured));
     let config = QueueConfig { max_messages: 1, ..QueueConfig::default() };
     host.propose(&QueueCommand::Configure { version: 1, config });
     assert!(matches!(host.send(&[1], &Outgoing::default()), QueueReply::Sent(_)));
-    let refused = host.send(&[2], &Outgoing::default());
-    assert_eq!(refused, QueueReply::Refused(Refused::TooMany { len: 1, max: 1 }));
+    let reply = host.send(&[2], &Outgoing::default());
+    assert_eq!(reply, QueueReply::Refused(Refused::TooMany { len: 1, max: 1 }));
 }
 
-/// The same cases each time, for planted bugs.
+/// Runs the model on fixed cases, for the mutation tests.
 #[cfg(feature = "mutants")]
 pub(crate) fn check() {
     let cases = (settings(), proptest::collection::vec(step(), 1..60));
     crate::mutants::model(&cases, |(settings, steps)| {
-        let mut both = Both::new(settings);
-        steps.iter().for_each(|step| both.run(step));
+        let mut harness = Harness::new(settings);
+        steps.iter().for_each(|step| harness.run(step));
         Ok(())
     });
 }
@@ -373,13 +375,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn the_queue_equals_a_naive_list(
+    fn queue_matches_naive_model(
         settings in settings(),
         steps in proptest::collection::vec(step(), 1..60),
     ) {
-        let mut both = Both::new(settings);
+        let mut harness = Harness::new(settings);
         for step in &steps {
-            both.run(step);
+            harness.run(step);
         }
     }
 }

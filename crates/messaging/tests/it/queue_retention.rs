@@ -1,4 +1,4 @@
-//! A change of a queue's TTL and its backlog.
+//! Tests of how a change of a queue's TTL affects its backlog.
 
 use bytes::Bytes;
 use consensus::Index;

@@ -1,6 +1,4 @@
-//! Dead letters on their way back, by leaders that are lost at any moment.
-//!
-//! Every run is a function of its seed, and planted bugs must be found.
+//! Seeded simulation of dead-letter redrive, with leader failures at any step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,19 +17,19 @@ const RATE: u32 = 50;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
     None,
-    /// Removed here before it is stored there.
+    /// A message is removed from the dead-letter queue before the target has stored it.
     RemovedFirst,
-    /// Stored there without saying where it was.
+    /// The target stores a message without its source, so it cannot deduplicate.
     NoSource,
-    /// The next leader goes on behind what the last one began.
+    /// A new leader skips the batch that its predecessor had started.
     Skips,
 }
 
 struct Run {
     rng: Rng,
     dead: QueueHost,
-    home: QueueHost,
-    /// By body: the group it came from.
+    target: QueueHost,
+    /// The source group of each message, by body.
     sent: BTreeMap<u64, u64>,
     acked: BTreeSet<u64>,
     bug: Bug,
@@ -39,9 +37,9 @@ struct Run {
 
 impl Run {
     fn new(seed: u64, bug: Bug) -> Self {
-        let (dead, home) = (QueueHost::new(), QueueHost::new());
+        let (dead, target) = (QueueHost::new(), QueueHost::new());
         let (sent, acked) = (BTreeMap::new(), BTreeSet::new());
-        Self { rng: Rng::new(seed), dead, home, sent, acked, bug }
+        Self { rng: Rng::new(seed), dead, target, sent, acked, bug }
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -49,12 +47,12 @@ impl Run {
         match self.rng.range(0..12) {
             0 | 1 => self.dead_letter(),
             2 => self.consume(),
-            3 => self.begin(),
+            3 => self.start(),
             4 if self.rng.chance(1, 3) => self.cancel(),
             5 => self.dead.take_snapshot(),
             6 => self.dead.restart(),
             7 => self.dead.depose(true)?,
-            _ => self.tend(),
+            _ => self.maintain(),
         }
         Ok(())
     }
@@ -70,7 +68,7 @@ impl Run {
         }
     }
 
-    /// Somebody looks after the dead letters by hand.
+    /// Consumes some dead letters manually.
     fn consume(&mut self) {
         for receipt in self.dead.receive(3) {
             let (body, id) = (self.dead.body(&receipt), self.dead.ack_id(&receipt));
@@ -80,7 +78,7 @@ impl Run {
         }
     }
 
-    fn begin(&mut self) {
+    fn start(&mut self) {
         let order = MoveOrder {
             to: Some("home".parse::<Name>().unwrap()),
             only: self.rng.chance(1, 2).then_some(50),
@@ -97,8 +95,8 @@ impl Run {
         }
     }
 
-    /// What the keeper does, and may be lost while it does it.
-    fn tend(&mut self) {
+    /// Runs one redrive step of the leader, which may crash partway.
+    fn maintain(&mut self) {
         let NextMove::Batch(batch) = self.dead.queue.next_move(self.dead.now, 10) else { return };
         let step = MoveStep {
             task: batch.task,
@@ -144,57 +142,57 @@ impl Run {
         for ((id, ..), body) in batch.messages.iter().zip(bodies) {
             let source = Source { group: DEAD, subscription: 0, message: id.0 };
             let source = (self.bug != Bug::NoSource).then_some(source);
-            self.home.send(&[*body], &Outgoing { source, ..Outgoing::default() });
+            self.target.send(&[*body], &Outgoing { source, ..Outgoing::default() });
         }
     }
 
-    /// Everything heals, and one task without limits takes the rest.
+    /// Stops all faults, and redrives the remaining messages without limits.
     fn finish(&mut self) -> Result<(), String> {
         let id = self.dead.queue.task().map_or(0, |task| task.id);
         self.dead.propose(&QueueCommand::CancelMove(id));
         self.dead.now += 500_000;
         self.dead.queue.advance(self.dead.now);
-        self.dead.tend();
-        // What was delivered and came to nothing waits no more.
+        self.dead.maintain();
+        // Let the backoff of the timed-out deliveries expire.
         self.dead.now += 500_000;
         let before = self.dead.queue.len();
         let only = Some(50);
         self.dead.propose(&QueueCommand::BeginMove(MoveOrder { only, ..MoveOrder::default() }));
         let bug = self.bug;
-        self.carry_through();
+        self.run_to_completion();
         let task = self.dead.queue.tasks().last().unwrap().clone();
         if (task.state, task.left) != (MoveState::Done, 0) {
-            return Err(format!("it does not end: {task:?}"));
+            return Err(format!("the task did not complete: {task:?}"));
         }
         if bug == Bug::None && before - self.dead.queue.len() != task.moved {
             return Err(format!("{} are gone, {task:?}", before - self.dead.queue.len()));
         }
         let all = MoveOrder { rate: None, ..MoveOrder::default() };
         self.dead.propose(&QueueCommand::BeginMove(all));
-        self.carry_through();
+        self.run_to_completion();
         self.check()
     }
 
-    fn carry_through(&mut self) {
+    fn run_to_completion(&mut self) {
         for _ in 0..1_000 {
             if self.dead.queue.task().is_none() {
                 return;
             }
-            self.tend();
+            self.maintain();
         }
     }
 
     fn check(&mut self) -> Result<(), String> {
-        let at_home: Vec<u64> =
-            self.home.receive(usize::MAX).iter().map(|r| self.home.body(r)).collect();
-        let home: BTreeSet<u64> = at_home.iter().copied().collect();
-        if home.len() < at_home.len() {
+        let redriven: Vec<u64> =
+            self.target.receive(usize::MAX).iter().map(|r| self.target.body(r)).collect();
+        let target: BTreeSet<u64> = redriven.iter().copied().collect();
+        if target.len() < redriven.len() {
             return Err("a message is there twice".to_owned());
         }
         if !self.dead.queue.is_empty() {
             return Err(format!("{} stay behind", self.dead.queue.len()));
         }
-        match self.sent.keys().find(|body| !home.contains(body) && !self.acked.contains(body)) {
+        match self.sent.keys().find(|body| !target.contains(body) && !self.acked.contains(body)) {
             Some(lost) => Err(format!("message {lost} is in neither queue")),
             None => Ok(()),
         }
@@ -210,14 +208,14 @@ fn run(seed: u64, bug: Bug) -> Result<(), String> {
 }
 
 #[test]
-pub(crate) fn every_dead_letter_comes_home_once() {
+pub(crate) fn every_dead_letter_is_redriven_exactly_once() {
     for seed in sim::seeds(50) {
         run(seed, Bug::None).unwrap_or_else(|violation| panic!("{violation}"));
     }
 }
 
 #[test]
-fn every_planted_bug_of_a_task_is_found() {
+fn injected_redrive_bugs_are_detected() {
     for bug in [Bug::RemovedFirst, Bug::NoSource, Bug::Skips] {
         let found = (0..50).find(|seed| run(*seed, bug).is_err());
         assert!(found.is_some(), "{bug:?} was not found in 50 seeds");
@@ -225,14 +223,14 @@ fn every_planted_bug_of_a_task_is_found() {
 }
 
 #[test]
-fn a_task_keeps_to_its_rate_and_its_maximum_and_can_be_cancelled() {
+fn redrive_respects_rate_and_maximum_and_can_be_cancelled() {
     let mut host = QueueHost::new();
     host.send(&(1..=1_000).collect::<Vec<_>>(), &Outgoing::default());
     let order = MoveOrder { rate: Some(RATE), max: Some(60), ..MoveOrder::default() };
-    let begun = host.propose(&QueueCommand::BeginMove(order.clone()));
-    assert!(matches!(begun, QueueReply::Move(_)));
+    let started = host.propose(&QueueCommand::BeginMove(order.clone()));
+    assert!(matches!(started, QueueReply::Move(_)));
     assert!(matches!(host.propose(&QueueCommand::BeginMove(order)), QueueReply::Moving(_)));
-    let begin = host.now;
+    let start = host.now;
     loop {
         let batch = match host.queue.next_move(host.now, 100) {
             NextMove::Idle => break,
@@ -247,17 +245,17 @@ fn a_task_keeps_to_its_rate_and_its_maximum_and_can_be_cancelled() {
         let (left, reason, failed) = (0, None, false);
         let step = MoveStep { task: batch.task, moved, left, reason, through, failed };
         host.propose(&QueueCommand::AdvanceMove(step));
-        let elapsed = host.now - begin;
+        let elapsed = host.now - start;
         assert!(host.queue.counters().redriven <= u64::from(RATE) * (elapsed + 100) / 1_000);
     }
     let task = host.queue.tasks().last().unwrap();
     assert_eq!((task.state, task.moved), (MoveState::Done, 60));
-    // All but a tenth of a second of what 60 messages take at 50 a second.
-    assert!(host.now - begin >= 1_000);
+    // 60 messages at 50 per second take 1.2 s, less the initial burst.
+    assert!(host.now - start >= 1_000);
 
     host.propose(&QueueCommand::BeginMove(MoveOrder::default()));
     let NextMove::Batch(batch) = host.queue.next_move(host.now, 100) else {
-        panic!("it may begin")
+        panic!("a batch is due")
     };
     assert_eq!(batch.messages[0].0, MessageId(61));
     let reply = host.propose(&QueueCommand::CancelMove(2));

@@ -1,4 +1,5 @@
-//! The same log gives the same machine, from the start or from a snapshot at any point.
+//! Determinism: replaying a log yields the same state, from the start or from a snapshot at any
+//! index.
 
 use bytes::Bytes;
 use consensus::Index;
@@ -11,7 +12,7 @@ use sim::Rng;
 use crate::host::QueueHost;
 use crate::partition_model::{PartitionHost, SUBSCRIPTION};
 
-/// What both machines have in common here.
+/// The common interface of queues and partitions.
 trait Machine {
     fn fresh() -> Self;
     fn apply(&mut self, at: usize, payload: &Bytes);
@@ -53,7 +54,8 @@ impl Machine for Partition {
     }
 }
 
-/// Replays `log` with a snapshot and restore after every entry, and compares with one that led.
+/// Replays `log` with a snapshot and restore after every entry, and compares the result with the
+/// leader's state.
 fn every_prefix<M: Machine>(log: &[Bytes], leader: &M, seed: u64) {
     let mut plain = M::fresh();
     let mut through_snapshots = M::fresh();
@@ -63,11 +65,14 @@ fn every_prefix<M: Machine>(log: &[Bytes], leader: &M, seed: u64) {
         assert_eq!(through_snapshots.encoded(), plain.encoded(), "seed {seed}, entry {at}");
         through_snapshots = M::restored(&through_snapshots.encoded());
     }
-    assert!(plain.encoded() == leader.encoded(), "seed {seed}: leading changed what is replicated");
+    assert!(
+        plain.encoded() == leader.encoded(),
+        "seed {seed}: leadership changed the replicated state"
+    );
 }
 
 #[test]
-pub(crate) fn a_queue_is_a_function_of_its_log() {
+pub(crate) fn queue_state_depends_only_on_log() {
     for seed in sim::seeds(20) {
         let mut rng = Rng::new(seed);
         let mut host = QueueHost::new();
@@ -96,7 +101,7 @@ pub(crate) fn a_queue_is_a_function_of_its_log() {
                         host.ack(&id);
                     }
                 }
-                _ => host.tend(),
+                _ => host.maintain(),
             }
         }
         every_prefix(&host.log.clone(), &host.queue, seed);
@@ -104,12 +109,12 @@ pub(crate) fn a_queue_is_a_function_of_its_log() {
 }
 
 #[test]
-pub(crate) fn a_partition_is_a_function_of_its_log() {
+pub(crate) fn partition_state_depends_only_on_log() {
     for seed in sim::seeds(20) {
         let mut rng = Rng::new(seed);
         let mut host = PartitionHost::new();
         host.subscribe(SubscriptionConfig::default(), Position::Earliest);
-        let (mut held, mut seq) = (Vec::new(), 0);
+        let (mut in_flight, mut seq) = (Vec::new(), 0);
         for _ in 0..120 {
             host.now += rng.range(0..3_000);
             match rng.range(0..6) {
@@ -120,9 +125,9 @@ pub(crate) fn a_partition_is_a_function_of_its_log() {
                     let next = host.partition.next().0;
                     host.published.resize(usize::try_from(next).unwrap(), 0);
                 }
-                2 => held.extend(host.pull(rng.index(5) + 1, |_| unreachable!("no filter"))),
+                2 => in_flight.extend(host.pull(rng.index(5) + 1, |_| unreachable!("no filter"))),
                 3 => {
-                    if let Some((offset, delivery)) = rng.pick(&held).copied() {
+                    if let Some((offset, delivery)) = rng.pick(&in_flight).copied() {
                         host.ack(offset, delivery);
                     }
                 }
@@ -133,7 +138,7 @@ pub(crate) fn a_partition_is_a_function_of_its_log() {
                         host.propose(&PartitionCommand::Delivered { id, delivered });
                     }
                 }
-                // Some of them are repeats, and some leave out one.
+                // Some sequence numbers are duplicates, and some leave a gap.
                 _ if rng.chance(1, 2) => {
                     let sent = (seq + rng.range(0..3)).saturating_sub(1);
                     let producer = Producer { id: "p".to_owned(), epoch: 0, seq: sent };

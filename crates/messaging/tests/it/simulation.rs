@@ -1,7 +1,7 @@
-//! A queue with senders, consumers that come late or not at all, and crashes at any moment.
+//! Seeded simulation of one queue with producers, slow or failing consumers, crashes and leader
+//! changes.
 //!
-//! Every run is a function of its seed. Each planted bug is a way in which the code around or in
-//! a queue could go wrong; the checks must find every one of them.
+//! Each injected [`Bug`] is a possible mistake in the queue's host, which the checks must detect.
 
 use messaging::ack::AckId;
 use messaging::config::{Policy, QueueConfig};
@@ -11,7 +11,7 @@ use messaging::queue::{Outgoing, QueueCommand, QueueReply, Receipt, Why};
 use messaging::subscription::SettleReply;
 use sim::Rng;
 
-use crate::checks::{History, Seen};
+use crate::checks::{History, ObservedDelivery};
 use crate::host::QueueHost;
 
 const CAPACITY: u64 = 25;
@@ -21,21 +21,21 @@ const MAX_DELIVERIES: u32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
     None,
-    /// A send is answered before it is in the log.
+    /// A send is acknowledged before it is logged.
     LostSend,
-    /// An ack is answered before it is in the log.
+    /// An ack is acknowledged before it is logged.
     LostAck,
-    /// Deliveries of earlier lives settle what was delivered again since.
+    /// A stale ack settles a message that has since been redelivered.
     StaleAck,
-    /// Progress is counted as reported and does not reach the log.
+    /// Delivery progress is marked as reported but never logged.
     LostProgress,
-    /// Groups are not passed on.
+    /// Message groups are dropped from sends.
     NoGroups,
-    /// The queue is told of a larger capacity.
+    /// The queue is configured with too large a capacity.
     Overshoot,
-    /// What is given back untried counts as failed.
-    FreeBurns,
-    /// Who is deposed keeps what it knew alone, and uses it when it leads again.
+    /// A release without an attempt counts as a failure.
+    ReleaseCountsAsFailure,
+    /// A deposed leader keeps its leader-only state, and uses it when it is re-elected.
     NoFollow,
 }
 
@@ -43,9 +43,9 @@ struct Run {
     rng: Rng,
     host: QueueHost,
     history: History,
-    held: Vec<(Receipt, AckId)>,
+    in_flight: Vec<(Receipt, AckId)>,
     next_body: u64,
-    /// How much leadership moves. Where it does not, failures add up.
+    /// Controls the rate of leader changes. Without them, failure counts accumulate.
     turbulence: u64,
     bug: Bug,
 }
@@ -64,8 +64,8 @@ impl Run {
         host.propose(&QueueCommand::Configure { version: 1, config });
         let mut rng = Rng::new(seed);
         let turbulence = if rng.chance(1, 2) { 20 } else { 24 };
-        let (history, held) = (History::default(), Vec::new());
-        Self { rng, host, history, held, next_body: 1, turbulence, bug }
+        let (history, in_flight) = (History::default(), Vec::new());
+        Self { rng, host, history, in_flight, next_body: 1, turbulence, bug }
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -74,8 +74,8 @@ impl Run {
             0..6 => self.send()?,
             6..12 => self.receive()?,
             12..16 => self.ack()?,
-            16 => self.give_back(),
-            17 => self.tend()?,
+            16 => self.release_one(),
+            17 => self.maintain()?,
             18 => self.host.take_snapshot(),
             19 => self.crash(),
             _ => self.host.depose(self.bug != Bug::NoFollow)?,
@@ -112,38 +112,41 @@ impl Run {
         let max = self.rng.index(4) + 1;
         let mut others = Vec::new();
         for receipt in self.host.receive(max) {
-            let seen = Seen {
+            let observed = ObservedDelivery {
                 body: self.host.body(&receipt),
                 id: receipt.taken.id,
                 delivery: receipt.taken.delivery,
                 group: receipt.stored.group,
             };
-            // Only what the sender said counts, whatever the queue made of it.
-            let group = self.group_of(seen.id).or(seen.group);
-            self.history.delivered(Seen { group, ..seen }, &others)?;
-            others.push(seen.id);
+            // Use the producer's group, even if the queue has dropped it.
+            let group = self.group_of(observed.id).or(observed.group);
+            self.history.delivered(ObservedDelivery { group, ..observed }, &others)?;
+            others.push(observed.id);
             let id = self.host.ack_id(&receipt);
-            self.held.push((receipt, id));
+            self.in_flight.push((receipt, id));
         }
         Ok(())
     }
 
     fn ack(&mut self) -> Result<(), String> {
-        if self.held.is_empty() {
+        if self.in_flight.is_empty() {
             return Ok(());
         }
-        let at = self.rng.index(self.held.len());
+        let at = self.rng.index(self.in_flight.len());
         // Some consumers send an ack twice.
-        let (_, id) =
-            if self.rng.chance(1, 5) { self.held[at].clone() } else { self.held.remove(at) };
+        let (_, id) = if self.rng.chance(1, 5) {
+            self.in_flight[at].clone()
+        } else {
+            self.in_flight.remove(at)
+        };
         let reply = if self.bug == Bug::StaleAck {
             self.host.settle(id.message, u32::MAX, Why::Acked)
         } else {
             self.host.ack(&id)
         };
         if reply == SettleReply::Settled {
-            // A delivery that was followed by another is not the one to settle the message.
-            let newer = self.held.iter().any(|(_, other)| {
+            // A superseded delivery must not settle the message.
+            let newer = self.in_flight.iter().any(|(_, other)| {
                 other.message == id.message
                     && (other.epoch, other.delivery) > (id.epoch, id.delivery)
             });
@@ -159,11 +162,11 @@ impl Run {
         Ok(())
     }
 
-    fn give_back(&mut self) {
-        if self.held.is_empty() {
+    fn release_one(&mut self) {
+        if self.in_flight.is_empty() {
             return;
         }
-        let (_, id) = self.held.remove(self.rng.index(self.held.len()));
+        let (_, id) = self.in_flight.remove(self.rng.index(self.in_flight.len()));
         if self.host.verdict(&id) != Verdict::Held {
             return;
         }
@@ -171,15 +174,15 @@ impl Run {
         if !tried {
             self.history.untried(id.message);
         }
-        let how = if tried || self.bug == Bug::FreeBurns {
+        let release = if tried || self.bug == Bug::ReleaseCountsAsFailure {
             Release::Failed { delay_ms: None, reason: None }
         } else {
             Release::Free { delay_ms: self.rng.range(0..50) }
         };
-        self.host.queue.release(MessageId(id.message), how);
+        self.host.queue.release(MessageId(id.message), release);
     }
 
-    fn tend(&mut self) -> Result<(), String> {
+    fn maintain(&mut self) -> Result<(), String> {
         self.host.queue.advance(self.host.now);
         let progress = self.host.queue.take_progress(usize::MAX);
         for (id, progress) in &progress {
@@ -191,25 +194,25 @@ impl Run {
         for (doomed, _) in self.host.queue.doomed(usize::MAX) {
             let reply = self.host.settle(doomed.id, doomed.attempts, Why::Discarded);
             if reply == SettleReply::Settled {
-                self.history.given_up(doomed.id, MAX_DELIVERIES)?;
+                self.history.discarded(doomed.id, MAX_DELIVERIES)?;
                 self.history.settled(doomed.id)?;
             }
         }
         Ok(())
     }
 
-    /// What was delivered and not reported is forgotten; consumers still hold their ack ids.
+    /// Loses the unreported deliveries. Consumers keep their ack IDs.
     fn crash(&mut self) {
         self.host.restart();
     }
 
-    /// Everything heals: consumers take and ack until nothing is left.
+    /// Stops all faults, and receives and acks until the queue is empty.
     fn drain(&mut self) -> Result<(), String> {
         for _ in 0..400 {
             self.host.now += 250;
-            self.tend()?;
+            self.maintain()?;
             self.receive()?;
-            for (_, id) in std::mem::take(&mut self.held) {
+            for (_, id) in std::mem::take(&mut self.in_flight) {
                 if self.host.ack(&id) == SettleReply::Settled {
                     self.history.settled(id.message)?;
                 }
@@ -235,14 +238,14 @@ fn run(seed: u64, bug: Bug) -> Result<(), String> {
 }
 
 #[test]
-pub(crate) fn every_promise_is_kept_through_crashes() {
+pub(crate) fn delivery_guarantees_hold_across_crashes() {
     for seed in sim::seeds(200) {
         run(seed, Bug::None).unwrap_or_else(|violation| panic!("{violation}"));
     }
 }
 
 #[test]
-fn every_planted_bug_is_found() {
+fn injected_host_bugs_are_detected() {
     for bug in [
         Bug::LostSend,
         Bug::LostAck,
@@ -250,7 +253,7 @@ fn every_planted_bug_is_found() {
         Bug::LostProgress,
         Bug::NoGroups,
         Bug::Overshoot,
-        Bug::FreeBurns,
+        Bug::ReleaseCountsAsFailure,
         Bug::NoFollow,
     ] {
         let found = (0..100).find(|seed| run(*seed, bug).is_err());

@@ -1,4 +1,4 @@
-//! Streams against a naive model: the whole content of each, and every request a producer made.
+//! Model test of streams. The model keeps each stream's full content and every producer request.
 
 use std::collections::BTreeMap;
 
@@ -33,15 +33,15 @@ enum Step {
     Delete {
         path: u8,
     },
-    /// Time passes, and the leader lets expire what it finds.
+    /// Advances time, and lets the leader expire idle streams.
     Pass {
         ms: u64,
     },
-    /// The leader hears of a reader.
+    /// Reports a read to the leader.
     Read {
         path: u8,
     },
-    /// A node takes over a snapshot and goes on from there.
+    /// Restores the state machine from its snapshot.
     Restore,
 }
 
@@ -76,20 +76,20 @@ fn content_type(text: bool) -> String {
     if text { "text/plain" } else { "application/octet-stream" }.to_owned()
 }
 
-/// What a stream is, told in full.
+/// A stream in the model.
 #[derive(Clone, Debug)]
-struct Naive {
+struct ModelStream {
     text: bool,
     lifetime: Lifetime,
     appends: Vec<Vec<u8>>,
     closed: Option<Option<(u8, u64, u64)>>,
     seq: Option<String>,
-    /// Every request that was carried out.
-    taken: Vec<(u8, u64, u64)>,
+    /// Every accepted producer request.
+    accepted: Vec<(u8, u64, u64)>,
     due: Option<u64>,
 }
 
-impl Naive {
+impl ModelStream {
     fn tail(&self) -> Position {
         let bytes = self.appends.iter().map(|body| body.len() as u64).sum();
         Position { appends: self.appends.len() as u64, bytes }
@@ -104,12 +104,12 @@ impl Naive {
     }
 
     fn epoch_of(&self, producer: u8) -> Option<u64> {
-        self.taken.iter().filter(|(id, ..)| *id == producer).map(|(_, epoch, _)| *epoch).max()
+        self.accepted.iter().filter(|(id, ..)| *id == producer).map(|(_, epoch, _)| *epoch).max()
     }
 
-    /// How many requests of this epoch were carried out: they are numbered from 0.
+    /// Returns the number of accepted requests in this epoch, which is the next sequence number.
     fn count_of(&self, producer: u8, epoch: u64) -> u64 {
-        self.taken.iter().filter(|(id, at, _)| (*id, *at) == (producer, epoch)).count() as u64
+        self.accepted.iter().filter(|(id, at, _)| (*id, *at) == (producer, epoch)).count() as u64
     }
 }
 
@@ -117,7 +117,7 @@ impl Naive {
 struct World {
     machine: Streams,
     log: BTreeMap<u64, Bytes>,
-    model: BTreeMap<u8, Naive>,
+    model: BTreeMap<u8, ModelStream>,
     now: u64,
 }
 
@@ -138,13 +138,14 @@ impl World {
 
     fn step(&mut self, step: Step) -> Result<(), TestCaseError> {
         let now = self.now;
-        let ended = |naive: &Naive| matches!(naive.lifetime, Lifetime::Until(end) if end <= now);
-        self.model.retain(|_, naive| !ended(naive));
+        let ended =
+            |model: &ModelStream| matches!(model.lifetime, Lifetime::Until(end) if end <= now);
+        self.model.retain(|_, model| !ended(model));
         match step {
             Step::Create { path: at, text, lifetime, closed, body } => {
                 let config = StreamConfig { content_type: content_type(text), lifetime };
                 let command = StreamCommand::Create { path: path(at), config, closed };
-                let expected = self.create(at, (text, lifetime, closed), &body);
+                let expected = self.create(at, text, lifetime, closed, &body);
                 let reply = self.apply(&command, &body);
                 match expected {
                     Ok(expected) => prop_assert_eq!(reply, Ok(expected)),
@@ -167,7 +168,7 @@ impl World {
                     producer: by,
                     close,
                 };
-                let expected = self.append(at, text, (seq, producer, close), &body);
+                let expected = self.append(at, text, seq, producer, close, &body);
                 prop_assert_eq!(self.apply(&command, &body), expected);
             }
             Step::Delete { path: at } => {
@@ -185,14 +186,14 @@ impl World {
                 let now = self.now;
                 let (streams, next) = self.machine.overdue(now, 100);
                 prop_assert!(next.is_none_or(|next| now < next));
-                let gone = streams.len() as u64;
+                let overdue = streams.len() as u64;
                 let expired = self.apply(&StreamCommand::Expire { streams }, &[]);
-                prop_assert_eq!(expired, Ok(StreamDone::Expired(gone)));
-                self.model.retain(|_, naive| naive.due.is_none_or(|due| now < due));
+                prop_assert_eq!(expired, Ok(StreamDone::Expired(overdue)));
+                self.model.retain(|_, model| model.due.is_none_or(|due| now < due));
             }
             Step::Read { path: at } => {
                 self.machine.touch(&path(at), now);
-                self.model.entry(at).and_modify(|naive| naive.touch(now));
+                self.model.entry(at).and_modify(|model| model.touch(now));
             }
             Step::Restore => {
                 let mut restored = Streams::default();
@@ -200,7 +201,7 @@ impl World {
                 self.machine = restored;
                 self.machine.lead(Epoch(2));
                 self.machine.overdue(now, 0);
-                self.model.values_mut().for_each(|naive| naive.touch(now));
+                self.model.values_mut().for_each(|model| model.touch(now));
             }
         }
         self.check()
@@ -209,22 +210,24 @@ impl World {
     fn create(
         &mut self,
         at: u8,
-        (text, lifetime, closed): (bool, Lifetime, bool),
+        text: bool,
+        lifetime: Lifetime,
+        closed: bool,
         body: &[u8],
     ) -> Result<StreamDone, ()> {
-        if let Some(naive) = self.model.get(&at) {
-            let has = (naive.text, naive.lifetime, naive.closed.is_some());
+        if let Some(model) = self.model.get(&at) {
+            let has = (model.text, model.lifetime, model.closed.is_some());
             let exists =
-                StreamDone::Exists { content_type: content_type(text), tail: naive.tail() };
+                StreamDone::Exists { content_type: content_type(text), tail: model.tail() };
             return if has == (text, lifetime, closed) { Ok(exists) } else { Err(()) };
         }
         let appends = if body.is_empty() { Vec::new() } else { vec![body.to_vec()] };
         let closed = closed.then_some(None);
-        let (seq, taken, due) = (None, Vec::new(), None);
-        let mut naive = Naive { text, lifetime, appends, closed, seq, taken, due };
-        naive.touch(self.now);
-        let tail = naive.tail();
-        self.model.insert(at, naive);
+        let (seq, accepted, due) = (None, Vec::new(), None);
+        let mut model = ModelStream { text, lifetime, appends, closed, seq, accepted, due };
+        model.touch(self.now);
+        let tail = model.tail();
+        self.model.insert(at, model);
         Ok(StreamDone::Created { tail })
     }
 
@@ -232,15 +235,17 @@ impl World {
         &mut self,
         at: u8,
         text: bool,
-        (seq, producer, close): (Option<u8>, Option<(u8, u64, u64)>, bool),
+        seq: Option<u8>,
+        producer: Option<(u8, u64, u64)>,
+        close: bool,
         body: &[u8],
     ) -> StreamReply {
         let now = self.now;
-        let naive = self.model.get_mut(&at).ok_or(StreamRefused::NoStream)?;
-        let tail = naive.tail();
-        let newest = producer.and_then(|(id, ..)| naive.epoch_of(id));
+        let model = self.model.get_mut(&at).ok_or(StreamRefused::NoStream)?;
+        let tail = model.tail();
+        let newest = producer.and_then(|(id, ..)| model.epoch_of(id));
         let stale = producer.and_then(|(_, epoch, _)| newest.filter(|newest| epoch < *newest));
-        if let Some(by) = &naive.closed {
+        if let Some(by) = &model.closed {
             let is_repeat = close && producer.is_some() && *by == producer;
             let is_idle = close && producer.is_none() && body.is_empty();
             let done = match (is_repeat, is_idle, stale) {
@@ -249,19 +254,19 @@ impl World {
                 (.., Some(known)) => return Err(StreamRefused::Stale { known }),
                 _ => return Err(StreamRefused::Closed { tail }),
             };
-            naive.touch(now);
+            model.touch(now);
             return Ok(done);
         }
-        if !body.is_empty() && naive.text != text {
-            return Err(StreamRefused::ContentType { stream: content_type(naive.text) });
+        if !body.is_empty() && model.text != text {
+            return Err(StreamRefused::ContentType { stream: content_type(model.text) });
         }
         if let Some(known) = stale {
             return Err(StreamRefused::Stale { known });
         }
         if let Some((id, epoch, received)) = producer {
-            let expected = naive.count_of(id, epoch);
+            let expected = model.count_of(id, epoch);
             if received < expected {
-                naive.touch(now);
+                model.touch(now);
                 return Ok(StreamDone::Repeated { tail, closed: false, seq: expected - 1 });
             }
             if expected < received {
@@ -271,50 +276,51 @@ impl World {
             }
         }
         let seq = seq.map(|seq| seq.to_string());
-        if let (Some(last), Some(seq)) = (&naive.seq, &seq)
+        if let (Some(last), Some(seq)) = (&model.seq, &seq)
             && seq <= last
         {
             return Err(StreamRefused::Seq { last: last.clone() });
         }
         if !body.is_empty() {
-            naive.appends.push(body.to_vec());
+            model.appends.push(body.to_vec());
         }
-        naive.taken.extend(producer);
-        naive.seq = seq.or(naive.seq.take());
+        model.accepted.extend(producer);
+        model.seq = seq.or(model.seq.take());
         if close {
-            naive.closed = Some(producer);
+            model.closed = Some(producer);
         }
-        naive.touch(now);
-        Ok(StreamDone::Appended { tail: naive.tail(), closed: naive.closed.is_some() })
+        model.touch(now);
+        Ok(StreamDone::Appended { tail: model.tail(), closed: model.closed.is_some() })
     }
 
-    /// Every stream is read from every position, from entries that are retained.
+    /// Reads every stream from every position, using only retained entries.
     fn check(&self) -> Result<(), TestCaseError> {
         let retained = self.machine.retained();
         let (mut live, mut seen) = (0, 0);
         for at in 0..3 {
             let stream = self.machine.get(&path(at), self.now);
-            let naive = self
+            let model = self
                 .model
                 .get(&at)
-                .filter(|naive| !matches!(naive.lifetime, Lifetime::Until(end) if end <= self.now));
-            prop_assert_eq!(stream.is_some(), naive.is_some());
-            let (Some(stream), Some(naive)) = (stream, naive) else { continue };
-            prop_assert_eq!(stream.tail, naive.tail());
-            prop_assert_eq!(stream.is_closed(), naive.closed.is_some());
-            live += naive.appends.len();
+                .filter(|model| !matches!(model.lifetime, Lifetime::Until(end) if end <= self.now));
+            prop_assert_eq!(stream.is_some(), model.is_some());
+            let (Some(stream), Some(model)) = (stream, model) else { continue };
+            prop_assert_eq!(stream.tail, model.tail());
+            prop_assert_eq!(stream.is_closed(), model.closed.is_some());
+            live += model.appends.len();
             seen += 1;
-            for skipped in 0..=naive.appends.len() {
-                let bytes = naive.appends[..skipped].iter().map(|body| body.len() as u64).sum();
+            for skipped in 0..=model.appends.len() {
+                let bytes = model.appends[..skipped].iter().map(|body| body.len() as u64).sum();
                 let from = Position { appends: skipped as u64, bytes };
                 let read = self.read(stream, from, &retained);
-                prop_assert_eq!(read, naive.appends[skipped..].concat());
+                prop_assert_eq!(read, model.appends[skipped..].concat());
             }
         }
-        let kept: u64 = retained.iter().map(|range| range.end().0 - range.start().0 + 1).sum();
-        prop_assert!(live as u64 <= kept, "what is read is retained");
+        let retained_count: u64 =
+            retained.iter().map(|range| range.end().0 - range.start().0 + 1).sum();
+        prop_assert!(live as u64 <= retained_count, "every readable entry is retained");
         if self.machine.len() == seen {
-            prop_assert_eq!(live as u64, kept, "and nothing else is");
+            prop_assert_eq!(live as u64, retained_count, "no other entry is retained");
         }
         Ok(())
     }
@@ -347,7 +353,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     #[test]
-    fn streams_are_what_was_appended_to_them(steps in proptest::collection::vec(step(), 1..80)) {
+    fn streams_match_model(steps in proptest::collection::vec(step(), 1..80)) {
         let mut world = World::new();
         for step in steps {
             world.step(step)?;
@@ -355,9 +361,9 @@ proptest! {
     }
 }
 
-/// Appends of one stream in a row share a piece, and a long read is cut where it is asked to be.
+/// Consecutive appends to one stream share an index entry, and a long read stops at its byte limit.
 #[test]
-fn a_stream_that_is_alone_takes_little_memory() {
+fn consecutive_appends_share_index_entries() {
     let mut world = World::new();
     let config = StreamConfig { content_type: content_type(true), lifetime: Lifetime::Unbounded };
     let create = StreamCommand::Create { path: path(0), config, closed: false };
@@ -381,9 +387,9 @@ fn a_stream_that_is_alone_takes_little_memory() {
     assert_eq!(stream.from(stream.tail, u64::MAX), []);
 }
 
-/// Between a leader's look and its entry others come in.
+/// Other commands may be applied between the leader's expiry check and its `Expire` entry.
 #[test]
-fn what_is_used_after_its_leader_looked_does_not_expire() {
+fn stream_used_after_expiry_check_does_not_expire() {
     let mut world = World::new();
     let lifetime = Lifetime::Idle(1);
     let config = StreamConfig { content_type: content_type(true), lifetime };
@@ -409,6 +415,6 @@ fn what_is_used_after_its_leader_looked_does_not_expire() {
     world.apply(&create(1), b"another").unwrap();
     let expired = world.apply(&StreamCommand::Expire { streams }, b"");
     assert_eq!(expired, Ok(StreamDone::Expired(1)));
-    let is_there = |at: u8| world.machine.get(&path(at), world.now).is_some();
-    assert_eq!([0, 1, 2].map(is_there), [true, true, false]);
+    let exists = |at: u8| world.machine.get(&path(at), world.now).is_some();
+    assert_eq!([0, 1, 2].map(exists), [true, true, false]);
 }

@@ -73,7 +73,7 @@ impl Migration {
     pub fn settled(&mut self, source: Table, own: &Table, at: Position) {
         let expected = own.arrivals().iter().find(|arrival| arrival.id == self.arrival.id);
         self.arrival.unwanted |= expected.is_some_and(|arrival| arrival.unwanted);
-        self.next = match source.fate(&self.me, &self.arrival.slots, own) {
+        self.next = match source.handover_state(&self.me, &self.arrival.slots, own) {
             HandoverState::Given => MigrationStep::Claim { table: Box::new(source), at },
             HandoverState::Here if !self.arrival.unwanted => MigrationStep::Copy { through: None },
             HandoverState::Here | HandoverState::Gone => MigrationStep::Abandon,

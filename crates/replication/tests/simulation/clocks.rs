@@ -1,4 +1,4 @@
-//! Time, and the clocks that show it: each node's is set wrong and runs a little too fast or too slow.
+//! Simulated time, and node clocks that each have an offset and a drift.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,13 @@ use replication::wire::{FromPrimary, Stamp};
 use replication::{Epoch, Index};
 use sim::Rng;
 
-/// Quartz is off by less than that.
+/// Exceeds the drift of a typical quartz oscillator.
 const DRIFT_MAX_PPM: u64 = 50;
 
-/// The time of the whole simulation, in milliseconds, which no node knows.
+/// The true simulation time in milliseconds, which no node can read.
 pub(crate) struct Time {
     pub(crate) now_ms: u64,
-    /// By epoch: since when its primary's log went how far.
+    /// For each epoch: the times at which its primary's log grew, with the new last index.
     lengths: BTreeMap<Epoch, Vec<(u64, Index)>>,
 }
 
@@ -22,7 +22,7 @@ impl Time {
         Self { now_ms: 1000, lengths: BTreeMap::new() }
     }
 
-    pub(crate) fn passes(&mut self, ms: u64) {
+    pub(crate) fn advance(&mut self, ms: u64) {
         self.now_ms += ms;
     }
 
@@ -33,7 +33,7 @@ impl Time {
         }
     }
 
-    /// How far an epoch's log went at a time.
+    /// Returns the last index of an epoch's log at `at_ms`.
     pub(crate) fn length(&self, epoch: Epoch, at_ms: u64) -> Index {
         let lengths = self.lengths.get(&epoch).map_or(&[][..], Vec::as_slice);
         let past = lengths.partition_point(|(since, _)| *since <= at_ms);
@@ -41,15 +41,15 @@ impl Time {
     }
 }
 
-/// A node's own clock, and what it tells from it about its primary.
+/// A node's clock and its lag estimator.
 pub(crate) struct Clock {
     ahead_ms: u64,
     drift_ppm: u64,
     pub(crate) lag: LagClock,
-    /// Of whose primary the stamps were.
+    /// The epoch of the primary whose stamps `lag` holds.
     pub(crate) epoch: Epoch,
-    /// The shortest that a stamp was on its way: so much nobody can tell from clocks that are set wrong.
-    pub(crate) shortest_way_ms: u64,
+    /// The shortest network delay of a stamp. A replica cannot distinguish it from clock offset.
+    pub(crate) min_delay_ms: u64,
 }
 
 impl Clock {
@@ -59,30 +59,30 @@ impl Clock {
             drift_ppm: rng.range(0..2 * DRIFT_MAX_PPM),
             lag: LagClock::default(),
             epoch: Epoch::default(),
-            shortest_way_ms: u64::MAX,
+            min_delay_ms: u64::MAX,
         }
     }
 
-    /// What it shows.
-    pub(crate) const fn shows(&self, now_ms: u64) -> u64 {
+    /// Converts true time to this clock's time.
+    pub(crate) const fn read(&self, now_ms: u64) -> u64 {
         now_ms + self.ahead_ms + now_ms * self.drift_ppm / 1_000_000
     }
 
-    /// Another primary stamps from now on.
+    /// Resets the lag estimator if the primary has changed.
     pub(crate) fn follows(&mut self, epoch: Epoch) {
         if self.epoch != epoch {
-            (self.epoch, self.lag, self.shortest_way_ms) = (epoch, LagClock::default(), u64::MAX);
+            (self.epoch, self.lag, self.min_delay_ms) = (epoch, LagClock::default(), u64::MAX);
         }
     }
 
-    /// A message of the primary arrives, which was sent at `sent_ms`.
-    pub(crate) fn hears(&mut self, message: &FromPrimary, (sent_ms, now_ms): (u64, u64)) {
+    /// Records a message that the primary sent at `sent_ms`.
+    pub(crate) fn record_message(&mut self, message: &FromPrimary, sent_ms: u64, now_ms: u64) {
         match message {
             FromPrimary::Welcome { epoch, .. } => self.follows(*epoch),
             FromPrimary::Entries { stamp, .. } | FromPrimary::Heartbeat { stamp, .. } => {
                 let Stamp { last, now_ms: stamp_ms } = *stamp;
-                self.shortest_way_ms = self.shortest_way_ms.min(now_ms - sent_ms);
-                self.lag.stamped(last, stamp_ms, self.shows(now_ms));
+                self.min_delay_ms = self.min_delay_ms.min(now_ms - sent_ms);
+                self.lag.stamped(last, stamp_ms, self.read(now_ms));
             }
             _ => (),
         }

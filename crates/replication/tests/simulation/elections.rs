@@ -1,58 +1,57 @@
-//! Groups that choose their primary themselves: candidates, their letters, and nodes that are cut
-//! off or stand still while the others go on.
+//! Elections in the simulated group, and the partitions and pauses that trigger them.
 
 use std::collections::BTreeMap;
 
-use replication::promotion::{Candidacy, PromiseReply, Verdict, recall};
+use replication::promotion::{Candidacy, PromiseReply, Verdict, recover_epoch};
 use replication::{Epoch, MemberId};
 
 use crate::cluster::{Bug, Cluster};
 use crate::node::Core;
 
-/// What keeps a running node from the others.
+/// The fault that isolates a running node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum Isolation {
     #[default]
     None,
-    /// Nothing comes through to it or from it; it goes on by itself.
-    CutOff,
-    /// Nor does it do anything.
+    /// The node keeps running, but can neither send nor receive.
+    Partitioned,
+    /// The node is frozen.
     Paused,
 }
 
-/// From node to node. May be late, lost, repeated and overtaken.
+/// An election message. It may be delayed, lost, duplicated or reordered.
 #[derive(Clone, Copy, Debug)]
-struct Letter {
+struct ElectionMessage {
     from: usize,
     to: usize,
     epoch: Epoch,
-    says: Says,
+    payload: Payload,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Says {
-    /// Will you promise?
-    Call,
+enum Payload {
+    /// Requests a promise.
+    Request,
     Promised(PromiseReply),
-    /// No, because of this newer epoch.
+    /// Rejects the request because of this epoch.
     Refused(Epoch),
 }
 
 #[derive(Default)]
-pub(crate) struct Ballots {
-    letters: Vec<Letter>,
-    /// By candidate: the epoch it wants, and the count once its own promise is durable.
+pub(crate) struct Elections {
+    messages: Vec<ElectionMessage>,
+    /// For each candidate: its epoch, and its tally once its own promise is durable.
     candidates: BTreeMap<usize, (Epoch, Option<Candidacy>)>,
-    /// By member: to whom it promises which epoch.
+    /// For each member: the epoch of its pending promise, and the candidate.
     promises: BTreeMap<usize, (Epoch, usize)>,
-    /// The newest epoch that refused a node.
-    heard: BTreeMap<usize, Epoch>,
-    /// How often somebody won.
+    /// For each candidate: the epoch named in its latest rejection.
+    rejected_by: BTreeMap<usize, Epoch>,
+    /// Elections won.
     pub(crate) won: u32,
 }
 
-impl Ballots {
-    /// The process is gone, and with it what it remembered of this.
+impl Elections {
+    /// Drops a crashed node's volatile election state.
     pub(crate) fn crashed(&mut self, node: usize) {
         self.candidates.remove(&node);
         self.promises.remove(&node);
@@ -60,70 +59,70 @@ impl Ballots {
 }
 
 impl Cluster {
-    /// What may happen besides in a group that chooses its primary.
-    pub(crate) fn step_of_ballots(&mut self) -> bool {
+    /// Runs a random election-related step. Returns false if none was chosen.
+    pub(crate) fn election_step(&mut self) -> bool {
         let node = self.rng.index(self.nodes.len());
         match self.rng.index(300) {
-            0..40 if self.carry_letter() => (),
+            0..40 if self.deliver_election_message() => (),
             40 if self.rng.chance(1, 3) => self.campaign(node),
-            41..45 if !self.is_led() => self.campaign(node),
-            45 => self.nodes[node].trouble = Trouble::CutOff,
-            46 => self.nodes[node].trouble = Trouble::Paused,
-            47..65 => self.nodes[node].trouble = Trouble::None,
-            65..67 => self.hear(node),
+            41..45 if !self.has_primary() => self.campaign(node),
+            45 => self.nodes[node].isolation = Isolation::Partitioned,
+            46 => self.nodes[node].isolation = Isolation::Paused,
+            47..65 => self.nodes[node].isolation = Isolation::None,
+            65..67 => self.exchange_epochs(node),
             67 if self.rng.chance(1, 3) => self.power_cut(),
-            67 => self.overthrow(node),
+            67 => self.crash_replicas_and_fail_over(node),
             299 if self.rng.chance(1, 8) => self.lose_disk(node),
-            298 if self.rng.chance(1, 16) => self.forget_successor(),
+            298 if self.rng.chance(1, 16) => self.lose_promise_after_failover(),
             68..80 => self.start(node),
-            // Each change of primary ends every connection.
+            // Reconnect often, because each failover closes all connections.
             80..100 => self.connect(node),
             _ => return false,
         }
         true
     }
 
-    /// No more faults. Somebody campaigns now and then until there is a primary.
-    pub(crate) fn heal_ballots(&mut self, round: usize) {
+    /// Clears all faults, and starts an election periodically until there is a primary.
+    pub(crate) fn heal_elections(&mut self, round: usize) {
         for node in 0..self.nodes.len() {
-            self.nodes[node].trouble = Trouble::None;
-            self.hear(node);
+            self.nodes[node].isolation = Isolation::None;
+            self.exchange_epochs(node);
         }
-        for _ in 0..self.ballots.letters.len() {
-            self.carry_letter();
+        for _ in 0..self.elections.messages.len() {
+            self.deliver_election_message();
         }
-        if !self.is_led() && round.is_multiple_of(8) {
+        if !self.has_primary() && round.is_multiple_of(8) {
             self.campaign(round / 8 % self.nodes.len());
         }
     }
 
-    /// Whether somebody takes writes, and is not cut off.
-    fn is_led(&self) -> bool {
-        let leads = |node| self.is_primary(node) && self.nodes[node].trouble == Trouble::None;
+    /// Returns true if a reachable primary exists.
+    fn has_primary(&self) -> bool {
+        let leads = |node| self.is_primary(node) && self.nodes[node].isolation == Isolation::None;
         (0..self.nodes.len()).any(leads)
     }
 
     pub(crate) fn reach(&self, one: usize, other: usize) -> bool {
-        [one, other].into_iter().all(|node| self.nodes[node].trouble == Trouble::None)
+        [one, other].into_iter().all(|node| self.nodes[node].isolation == Isolation::None)
     }
 
-    /// The primary is cut off while the power of the others fails, and one of them wants to take
-    /// over. What it has confirmed for them has to be on their disks: by chance alone, a crash that
-    /// forgets something hardly ever meets a change of primary that relies on it.
-    fn overthrow(&mut self, candidate: usize) {
+    /// Partitions the primary, crashes all other nodes, and starts an election. Their
+    /// acknowledgements must have been durable. Random faults almost never combine a lossy crash
+    /// with a failover that depends on it.
+    fn crash_replicas_and_fail_over(&mut self, candidate: usize) {
         let primary = self.primary;
         for node in (0..self.nodes.len()).filter(|node| *node != primary) {
             self.crash(node);
             self.start(node);
-            self.nodes[node].trouble = Trouble::None;
+            self.nodes[node].isolation = Isolation::None;
         }
-        self.nodes[primary].trouble = Trouble::CutOff;
+        self.nodes[primary].isolation = Isolation::Partitioned;
         if candidate != primary {
             self.campaign(candidate);
         }
     }
 
-    /// As long as a majority of the disks has everything.
+    /// Replaces a node's disk, as long as a majority of the disks stays complete.
     fn lose_disk(&mut self, node: usize) {
         let filling = self.nodes.iter().filter(|node| node.is_filling).count();
         if self.nodes.len() <= 2 * (filling + 1) {
@@ -131,57 +130,58 @@ impl Cluster {
         }
         self.crash(node);
         self.nodes[node].lose_disk();
-        // It was the only one that knew of them.
-        self.answered.clear();
+        // The lost disk may have held the only record of these writes.
+        self.weakly_acked.clear();
         self.start(node);
     }
 
-    /// The primary is cut off and gets a successor. Then a third member loses its disk, and the cut moves:
-    /// it meets only the former primary. Chance alone hardly ever has these in a row.
-    fn forget_successor(&mut self) {
+    /// Partitions the primary and elects a successor. A third member then loses its disk and can
+    /// reach only the former primary. Random faults almost never produce this sequence.
+    fn lose_promise_after_failover(&mut self) {
         let count = self.nodes.len();
-        self.calm(10);
+        self.run_without_faults(10);
         let [former, successor, third] = [0, 1, 2].map(|after| (self.primary + after) % count);
-        self.nodes[former].trouble = Trouble::CutOff;
+        self.nodes[former].isolation = Isolation::Partitioned;
         self.campaign(successor);
         self.serve(8);
         self.lose_disk(third);
-        self.nodes[former].trouble = Trouble::None;
-        self.nodes[successor].trouble = Trouble::CutOff;
+        self.nodes[former].isolation = Isolation::None;
+        self.nodes[successor].isolation = Isolation::Partitioned;
         self.serve(16);
     }
 
-    /// Clients write and read, and nothing goes wrong that is not wrong already.
+    /// Runs client traffic without injecting new faults.
     fn serve(&mut self, rounds: usize) {
         for round in 0..rounds {
-            for _ in 0..self.ballots.letters.len() {
-                self.carry_letter();
+            for _ in 0..self.elections.messages.len() {
+                self.deliver_election_message();
             }
             self.write(round % self.nodes.len());
-            self.ask(round % self.nodes.len());
+            self.start_read(round % self.nodes.len());
             self.work();
         }
     }
 
-    /// Whether a node knows what it has promised, if need be from those that it reaches.
-    pub(crate) fn recalls(&mut self, node: usize) -> bool {
-        if !self.nodes[node].has_forgotten {
+    /// Runs epoch recovery if the node needs it. Returns true once the node knows what it may have
+    /// promised.
+    pub(crate) fn ensure_epoch_recovered(&mut self, node: usize) -> bool {
+        if !self.nodes[node].needs_epoch_recovery {
             return true;
         }
-        let answers = |other: &usize| {
+        let responds = |other: &usize| {
             *other != node && self.reach(node, *other) && self.nodes[*other].core.is_some()
         };
-        let others = (0..self.nodes.len()).filter(answers);
+        let others = (0..self.nodes.len()).filter(responds);
         let epochs: Vec<_> = others.map(|other| self.nodes[other].epoch_seen()).collect();
-        let Some(epoch) = recall(self.nodes.len() - 1, &epochs) else { return false };
+        let Some(epoch) = recover_epoch(self.nodes.len() - 1, &epochs) else { return false };
         let Some(Core::Replica(replica)) = &mut self.nodes[node].core else { return false };
         let _ = replica.promise(epoch);
-        self.nodes[node].has_forgotten = false;
+        self.nodes[node].needs_epoch_recovery = false;
         self.settle(node);
         true
     }
 
-    /// Everybody is gone at once, and comes back.
+    /// Crashes and restarts all nodes.
     fn power_cut(&mut self) {
         for node in 0..self.nodes.len() {
             self.crash(node);
@@ -191,8 +191,8 @@ impl Cluster {
         }
     }
 
-    /// A primary learns of a newer epoch from whomever it meets.
-    fn hear(&mut self, node: usize) {
+    /// Lets a primary learn a newer epoch from a random peer.
+    fn exchange_epochs(&mut self, node: usize) {
         let other = self.rng.index(self.nodes.len());
         if !self.reach(node, other) {
             return;
@@ -205,25 +205,25 @@ impl Cluster {
 
     pub(crate) fn demote(&mut self, node: usize) {
         self.settle(node);
-        self.leave_all(node);
+        self.disconnect_all(node);
         self.nodes[node].demote(format!("r{node}"));
         self.settle(node);
     }
 
     fn campaign(&mut self, node: usize) {
-        if self.nodes[node].core.is_none() || self.nodes[node].trouble == Trouble::Paused {
+        if self.nodes[node].core.is_none() || self.nodes[node].isolation == Isolation::Paused {
             return;
         }
-        if !self.recalls(node) {
+        if !self.ensure_epoch_recovered(node) {
             return;
         }
-        let heard = self.ballots.heard.get(&node).copied().unwrap_or_default();
-        let epoch = self.nodes[node].epoch_seen().max(heard).next();
-        self.ballots.candidates.insert(node, (epoch, None));
+        let rejected_by = self.elections.rejected_by.get(&node).copied().unwrap_or_default();
+        let epoch = self.nodes[node].epoch_seen().max(rejected_by).next();
+        self.elections.candidates.insert(node, (epoch, None));
         self.promise(node, epoch, node);
     }
 
-    /// `node` is asked by `candidate`. A primary's time ends with the promise.
+    /// Handles a promise request from `candidate`. A primary steps down first.
     fn promise(&mut self, node: usize, epoch: Epoch, candidate: usize) {
         if self.is_primary(node) && self.nodes[node].epoch_seen() < epoch {
             self.demote(node);
@@ -236,93 +236,96 @@ impl Cluster {
         };
         match promised {
             Ok(()) => {
-                self.ballots.promises.insert(node, (epoch, candidate));
+                self.elections.promises.insert(node, (epoch, candidate));
                 self.settle(node);
             }
-            Err(newer) => self.post(node, candidate, epoch, Says::Refused(newer)),
+            Err(newer) => self.post(node, candidate, epoch, Payload::Refused(newer)),
         }
     }
 
-    /// A node's promise is durable.
-    pub(crate) fn promised(&mut self, node: usize, epoch: Epoch, word: PromiseReply) {
+    /// Handles a promise that has become durable.
+    pub(crate) fn promised(&mut self, node: usize, epoch: Epoch, reply: PromiseReply) {
         let Some(&(_, candidate)) =
-            self.ballots.promises.get(&node).filter(|(promised, _)| *promised == epoch)
+            self.elections.promises.get(&node).filter(|(promised, _)| *promised == epoch)
         else {
             return;
         };
         if candidate != node {
-            return self.post(node, candidate, epoch, Says::Promised(word));
+            return self.post(node, candidate, epoch, Payload::Promised(reply));
         }
         let others = match self.bug {
             Some(Bug::BlindPromotion) => 0,
             _ => self.nodes.len() - 1,
         };
-        let candidacy = Candidacy::new(epoch, word, others);
-        self.ballots.candidates.insert(node, (epoch, Some(candidacy)));
+        let candidacy = Candidacy::new(epoch, reply, others);
+        self.elections.candidates.insert(node, (epoch, Some(candidacy)));
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            self.post(node, other, epoch, Says::Call);
+            self.post(node, other, epoch, Payload::Request);
         }
         self.count(node);
     }
 
-    fn post(&mut self, from: usize, to: usize, epoch: Epoch, says: Says) {
-        self.ballots.letters.push(Letter { from, to, epoch, says });
+    fn post(&mut self, from: usize, to: usize, epoch: Epoch, payload: Payload) {
+        self.elections.messages.push(ElectionMessage { from, to, epoch, payload });
     }
 
-    /// False if there is none.
-    fn carry_letter(&mut self) -> bool {
-        if self.ballots.letters.is_empty() {
+    /// Delivers a random message. Returns false if none is in flight.
+    fn deliver_election_message(&mut self) -> bool {
+        if self.elections.messages.is_empty() {
             return false;
         }
-        let any = self.rng.index(self.ballots.letters.len());
-        let letter = self.ballots.letters[any];
+        let any = self.rng.index(self.elections.messages.len());
+        let letter = self.elections.messages[any];
         if !self.rng.chance(1, 16) {
-            self.ballots.letters.swap_remove(any);
+            self.elections.messages.swap_remove(any);
         }
-        self.read_letter(letter);
+        self.handle_election_message(letter);
         true
     }
 
-    fn read_letter(&mut self, Letter { from, to, epoch, says }: Letter) {
+    fn handle_election_message(
+        &mut self,
+        ElectionMessage { from, to, epoch, payload }: ElectionMessage,
+    ) {
         if !self.reach(from, to) || self.nodes[to].core.is_none() {
             return;
         }
-        if let Says::Call = says {
+        if let Payload::Request = payload {
             return self.promise(to, epoch, from);
         }
-        let Some((_, Some(candidacy))) = self.ballots.candidates.get_mut(&to) else { return };
+        let Some((_, Some(candidacy))) = self.elections.candidates.get_mut(&to) else { return };
         if candidacy.epoch() != epoch {
             return;
         }
         let member = MemberId(from as u32);
-        match says {
-            Says::Promised(word) => candidacy.promised(member, word),
-            Says::Refused(newer) => {
+        match payload {
+            Payload::Promised(reply) => candidacy.promised(member, reply),
+            Payload::Refused(newer) => {
                 candidacy.refused(member);
-                self.ballots.heard.insert(to, newer);
+                self.elections.rejected_by.insert(to, newer);
             }
-            Says::Call => (),
+            Payload::Request => (),
         }
         self.count(to);
     }
 
     fn count(&mut self, node: usize) {
-        let Some((_, Some(candidacy))) = self.ballots.candidates.get(&node) else { return };
-        let mandate = match candidacy.verdict() {
+        let Some((_, Some(candidacy))) = self.elections.candidates.get(&node) else { return };
+        let grant = match candidacy.verdict() {
             Verdict::Open => return,
-            Verdict::Won(mandate) => Some(mandate),
+            Verdict::Won(grant) => Some(grant),
             Verdict::Lost { .. } => None,
         };
-        self.ballots.candidates.remove(&node);
-        let Some(mandate) = mandate else { return };
+        self.elections.candidates.remove(&node);
+        let Some(grant) = grant else { return };
         let replicas = (0..self.nodes.len()).filter(|other| *other != node);
         let replicas: Vec<_> = replicas.map(|id| MemberId(id as u32)).collect();
         let nonce = u128::from(self.rng.next_u64());
-        if self.nodes[node].promote(&mandate, replicas, nonce) {
-            self.leave_all(node);
-            self.ballots.won += 1;
-            if self.highest < mandate.epoch() {
-                (self.highest, self.primary) = (mandate.epoch(), node);
+        if self.nodes[node].promote(&grant, replicas, nonce) {
+            self.disconnect_all(node);
+            self.elections.won += 1;
+            if self.highest < grant.epoch() {
+                (self.highest, self.primary) = (grant.epoch(), node);
             }
             self.settle(node);
         }

@@ -1,8 +1,9 @@
-//! A primary and its replicas under lost connections, crashes, slow and lost disks, clocks that are set wrong and
-//! run apart, compaction, and a change of primary: by operators, or by the members under partitions and pauses.
+//! Seeded simulation of a primary and its replicas under lost connections, crashes, slow and lost
+//! disks, clock offset and drift, and compaction. Failovers are either manual, or elections under
+//! partitions and pauses.
 //!
-//! Every run is a function of its seed. `QUARTET_SIM_SEED=17 cargo test -p replication --test
-//! simulation` replays one.
+//! The seed determines a run. `QUARTET_SIM_SEED=17 cargo test -p replication --test simulation`
+//! replays one.
 
 mod clocks;
 mod cluster;
@@ -15,21 +16,21 @@ mod reads;
 mod rules;
 mod slots;
 
-use cluster::{Bug, Choice, Cluster};
+use cluster::{Bug, Cluster, Failover};
 use invariants::Invariants;
 
 const STEPS: usize = 3000;
 
-/// What a run has shown.
-struct Seen {
-    /// How often members made somebody the primary.
+/// Counters that show what a run exercised.
+struct RunStats {
+    /// Elections won.
     won: u32,
     strong_reads: u32,
 }
 
-/// One run. Returns the first violation.
-fn run(nodes: usize, choice: Choice, seed: u64, bug: Option<Bug>) -> Result<Seen, String> {
-    let mut cluster = Cluster::new(nodes, choice, seed, bug);
+/// Runs one seed, and returns the first violation as an error.
+fn run(nodes: usize, failover: Failover, seed: u64, bug: Option<Bug>) -> Result<RunStats, String> {
+    let mut cluster = Cluster::new(nodes, failover, seed, bug);
     let mut invariants = Invariants::default();
     for step in 0..STEPS {
         cluster.step();
@@ -38,48 +39,48 @@ fn run(nodes: usize, choice: Choice, seed: u64, bug: Option<Bug>) -> Result<Seen
     cluster.heal();
     invariants.check(&cluster)?;
     invariants.check_healed(&cluster)?;
-    Ok(Seen { won: cluster.ballots.won, strong_reads: cluster.strong_reads })
+    Ok(RunStats { won: cluster.elections.won, strong_reads: cluster.strong_reads })
 }
 
 #[test]
-fn histories_never_fork_and_what_a_quorum_has_stays() {
+fn manual_failover_never_forks_history_or_loses_quorum_writes() {
     for seed in sim::seeds(40) {
         for nodes in [1, 2, 3, 5] {
-            run(nodes, Choice::Operator, seed, None)
+            run(nodes, Failover::Operator, seed, None)
                 .unwrap_or_else(|violation| panic!("seed {seed}, {nodes} nodes, {violation}"));
         }
     }
 }
 
 #[test]
-fn members_choose_a_primary_that_has_what_a_quorum_acknowledged() {
+fn elected_primary_has_all_quorum_acknowledged_writes() {
     let (mut won, mut strong_reads) = (0, 0);
     for seed in sim::seeds(60) {
         for nodes in [1, 2, 3, 5] {
-            let seen = run(nodes, Choice::Members, seed, None)
+            let stats = run(nodes, Failover::Members, seed, None)
                 .unwrap_or_else(|violation| panic!("seed {seed}, {nodes} nodes, {violation}"));
-            won += seen.won;
-            strong_reads += seen.strong_reads;
+            won += stats.won;
+            strong_reads += stats.strong_reads;
         }
     }
-    assert!(won > 0 && strong_reads > 0, "there has to be something for this to say anything");
+    assert!(won > 0 && strong_reads > 0, "the runs must include elections and strong reads");
 }
 
-/// The checks above are worth what they catch.
+/// Proves that the invariant checks can fail.
 #[test]
-fn planted_bugs_are_caught() {
+fn injected_host_bugs_are_detected() {
     for bug in Bug::ALL {
-        for choice in [Choice::Operator, Choice::Members] {
-            let caught = (0..200).find_map(|seed| run(3, choice, seed, Some(bug)).err());
-            assert!(caught.is_some(), "{bug:?} survives 200 seeds of {choice:?}");
+        for failover in [Failover::Operator, Failover::Members] {
+            let caught = (0..200).find_map(|seed| run(3, failover, seed, Some(bug)).err());
+            assert!(caught.is_some(), "{bug:?} survives 200 seeds of {failover:?}");
         }
     }
 }
 
 #[test]
-fn a_seed_replays_to_the_same_end() {
+fn same_seed_yields_same_final_state() {
     let end = |seed| {
-        let mut cluster = Cluster::new(3, Choice::Members, seed, None);
+        let mut cluster = Cluster::new(3, Failover::Members, seed, None);
         (0..STEPS).for_each(|_| cluster.step());
         cluster.fingerprint()
     };

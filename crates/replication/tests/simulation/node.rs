@@ -1,4 +1,4 @@
-//! One node: a core, a disk that forgets what was not synced, and an engine.
+//! A simulated node: a core, a disk that loses unsynced writes, and a storage engine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,7 +12,7 @@ use replication::{
     Recovered, Replica,
 };
 
-use crate::elections::Trouble;
+use crate::elections::Isolation;
 
 pub(crate) const GROUP: &str = "sim";
 
@@ -21,7 +21,7 @@ pub(crate) enum Core {
     Replica(Replica),
 }
 
-/// What a write to the disk does once it is synced.
+/// A log write.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     KeepEpoch(Epoch),
@@ -29,7 +29,7 @@ pub(crate) enum Op {
     Truncate(Head),
 }
 
-/// Committed state. Applied atomically, so it survives crashes as it is.
+/// The committed state. It is updated atomically and survives crashes.
 #[derive(Clone)]
 pub(crate) struct Engine {
     pub(crate) applied: Head,
@@ -52,7 +52,8 @@ impl Engine {
 
     pub(crate) fn apply(&mut self, entry: &Entry) {
         assert!(entry.follows(&self.applied), "the engine is fed its own history");
-        let command = Command::decode(entry.position, &entry.command).expect("we encoded it");
+        let command =
+            Command::decode(entry.position, &entry.command).expect("the command is valid");
         for (key, new) in command.mutations(entry.position) {
             let old = self.records.get(&key).cloned();
             self.digest.replace(&key, old.as_ref(), new.as_ref());
@@ -72,7 +73,7 @@ impl Engine {
         self.digest.root()
     }
 
-    /// The digest of the records, whatever led to them.
+    /// Recomputes the digest from all records.
     pub(crate) fn digest_of_records(&self) -> Digest {
         let mut digest = Digest::default();
         for (key, record) in &self.records {
@@ -81,35 +82,35 @@ impl Engine {
         digest
     }
 
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn digest_matches_records(&self) -> bool {
         self.digest == self.digest_of_records()
     }
 }
 
 pub(crate) struct Node {
-    /// Nothing while it is down.
+    /// `None` while the node is down.
     pub(crate) core: Option<Core>,
     pub(crate) engine: Engine,
-    /// The log as the process sees it; the first `synced` operations of it are on disk.
+    /// The log as the process sees it, including unsynced writes.
     pub(crate) log: Vec<Entry>,
-    /// Entries up to here are compacted away.
+    /// The last compacted index.
     pub(crate) base: Index,
     epoch: Epoch,
     disk: Vec<Entry>,
     disk_base: Index,
     disk_epoch: Epoch,
-    /// Its disk was lost, and does not have everything again.
+    /// True while the node is catching up after a disk loss.
     pub(crate) is_filling: bool,
-    /// It was so at its start, and the others have not told it yet what it may have promised.
-    pub(crate) has_forgotten: bool,
+    /// True if the node started while catching up and has not recovered its epoch yet.
+    pub(crate) needs_epoch_recovery: bool,
     pub(crate) pending: VecDeque<(IoToken, Op)>,
     pub(crate) fault: Option<Fault>,
-    /// How often it crashed.
+    /// The number of crashes so far.
     pub(crate) crashes: u32,
-    pub(crate) trouble: Trouble,
-    /// Its disk takes long, so that a crash finds much that is not on it.
+    pub(crate) isolation: Isolation,
+    /// A slow disk accumulates unsynced writes for a crash to lose.
     pub(crate) is_slow: bool,
-    /// Entries dropped from its log for a newer primary's. On disk before they are dropped.
+    /// Entries dropped in a failover. They are saved durably first.
     pub(crate) discarded: BTreeSet<Position>,
 }
 
@@ -125,17 +126,17 @@ impl Node {
             disk_base: Index::ZERO,
             disk_epoch: Epoch(0),
             is_filling: true,
-            has_forgotten: false,
+            needs_epoch_recovery: false,
             pending: VecDeque::new(),
             fault: None,
             crashes: 0,
-            trouble: Trouble::None,
+            isolation: Isolation::None,
             is_slow: false,
             discarded: BTreeSet::new(),
         }
     }
 
-    /// What a start finds.
+    /// Returns the state that a restart recovers.
     pub(crate) fn recovered(&self) -> Recovered {
         let mut epochs = self.engine.epochs.clone();
         let newer =
@@ -150,7 +151,7 @@ impl Node {
         }
     }
 
-    /// The hash of the history's first entry.
+    /// Returns the hash of the history's first entry.
     pub(crate) fn birth(&self) -> Option<Hash> {
         let first = self.log.first().filter(|_| self.base == Index::ZERO);
         self.engine.birth.or(first.map(|entry| entry.hash))
@@ -158,21 +159,27 @@ impl Node {
 
     pub(crate) fn demote(&mut self, name: String) {
         if let Some(Core::Primary(primary)) = self.core.take() {
-            let replica = primary.demote((GROUP.to_owned(), name), self.birth(), self.knows_from());
+            let replica = Replica::from_primary(
+                primary,
+                GROUP.to_owned(),
+                name,
+                self.birth(),
+                self.oldest_known_index(),
+            );
             self.core = Some(Core::Replica(replica));
         }
     }
 
-    /// Whether the mandate still counts for something here.
+    /// Promotes the node. Returns false if the grant is no longer valid.
     pub(crate) fn promote(
         &mut self,
-        mandate: &QuorumGrant,
+        grant: &QuorumGrant,
         replicas: Vec<MemberId>,
         nonce: u128,
     ) -> bool {
         match self.core.take() {
-            Some(Core::Replica(replica)) if replica.may_lead(mandate) => {
-                let primary = replica.promote(mandate, replicas, nonce);
+            Some(Core::Replica(replica)) if replica.may_lead(grant) => {
+                let primary = replica.promote(grant, replicas, nonce);
                 self.core = Some(Core::Primary(primary));
                 true
             }
@@ -183,7 +190,7 @@ impl Node {
         }
     }
 
-    /// The highest epoch this node knows of.
+    /// Returns the highest epoch that this node has seen.
     pub(crate) fn epoch_seen(&self) -> Epoch {
         match &self.core {
             Some(Core::Primary(primary)) => primary.epoch(),
@@ -192,19 +199,19 @@ impl Node {
         }
     }
 
-    /// Takes note of entries that are about to go.
-    pub(crate) fn keep_discarded(&mut self, goes: impl Fn(Position) -> bool) {
+    /// Saves the entries that are about to be discarded.
+    pub(crate) fn keep_discarded(&mut self, is_discarded: impl Fn(Position) -> bool) {
         let positions = self.log.iter().map(|entry| entry.position);
-        self.discarded.extend(positions.filter(|position| goes(*position)));
+        self.discarded.extend(positions.filter(|position| is_discarded(*position)));
     }
 
     pub(crate) fn start_replica(&mut self, name: String) {
-        let (birth, base) = (self.birth(), self.knows_from());
-        let replica = Replica::new((GROUP.to_owned(), name), self.recovered(), birth, base);
+        let (birth, base) = (self.birth(), self.oldest_known_index());
+        let replica = Replica::recover(GROUP.to_owned(), name, self.recovered(), birth, base);
         self.core = Some(Core::Replica(replica));
     }
 
-    /// Where the log ends, on disk or not.
+    /// Returns the end of the log, including unsynced entries.
     pub(crate) fn head(&self) -> Head {
         self.log.last().map_or(self.engine.applied, Entry::head)
     }
@@ -222,7 +229,7 @@ impl Node {
         (index == applied.index()).then_some(applied).or_else(|| self.entry(index).map(Entry::head))
     }
 
-    /// Takes an operation of the core. It is on disk after a sync.
+    /// Submits a log write. It is durable after a sync.
     pub(crate) fn write(&mut self, token: IoToken, op: Op) {
         match &op {
             Op::KeepEpoch(epoch) => self.epoch = *epoch,
@@ -245,7 +252,7 @@ impl Node {
         Some(token)
     }
 
-    /// The process dies. Of what was not synced, nothing is left.
+    /// Simulates a crash, which loses all unsynced writes.
     pub(crate) fn crash(&mut self) {
         self.core = None;
         self.crashes += 1;
@@ -255,36 +262,38 @@ impl Node {
         self.epoch = self.disk_epoch;
     }
 
-    /// The process dies, and its disk is replaced by an empty one.
+    /// Simulates a crash that replaces the disk with an empty one.
     pub(crate) fn lose_disk(&mut self) {
         *self = Self { crashes: self.crashes + 1, ..Self::new() };
     }
 
-    /// Drops log that the engine covers. In the simulation at once durable.
+    /// Compacts the entries that the engine has applied. The compaction is durable immediately.
     pub(crate) fn compact(&mut self, through: Index) {
         let through = through.min(self.engine.applied.index());
-        // What is on its way to the disk would land in the wrong place.
+        // Pending writes would land at the wrong offset.
         if self.base < through && self.pending.is_empty() {
-            let gone = (through.0 - self.base.0) as usize;
-            self.log.drain(..gone);
-            self.disk.drain(..gone);
+            let count = (through.0 - self.base.0) as usize;
+            self.log.drain(..count);
+            self.disk.drain(..count);
             (self.base, self.disk_base) = (through, through);
         }
     }
 
-    /// The oldest index whose hash it knows.
-    pub(crate) fn knows_from(&self) -> Index {
+    /// Returns the oldest index whose hash the node knows.
+    pub(crate) fn oldest_known_index(&self) -> Index {
         match self.base {
             base if base == Index::ZERO || base == self.engine.applied.index() => base,
             base => base.next(),
         }
     }
 
-    /// A snapshot takes the place of everything.
+    /// Replaces the engine and the log with a snapshot.
     pub(crate) fn install(&mut self, engine: Engine) {
         while self.sync().is_some() {}
         let at = engine.applied;
-        self.keep_discarded(|position| discarded::given_up(position, &engine.epochs, at.index()));
+        self.keep_discarded(|position| {
+            discarded::is_discarded(position, &engine.epochs, at.index())
+        });
         if let Some(Core::Replica(replica)) = &self.core {
             self.is_filling = replica.would_lack(at.index());
         }
@@ -304,7 +313,7 @@ impl Node {
         }
     }
 
-    /// Up to where its log is on disk: what readers may see.
+    /// Returns the last durable index, which is the limit of what readers may see.
     pub(crate) fn durable(&self) -> Option<Index> {
         match self.core.as_ref()? {
             Core::Primary(primary) => Some(primary.durable()),

@@ -1,4 +1,4 @@
-//! Rules that a sound group never has to use, so that no simulation shows them.
+//! Direct tests of safety rules that the random simulation does not trigger.
 
 use bytes::Bytes;
 use replication::ack::Confirmed;
@@ -11,33 +11,33 @@ use replication::{
 };
 
 #[test]
-pub(crate) fn what_is_committed_is_not_dropped_for_anybody() {
+pub(crate) fn replica_halts_instead_of_truncating_committed_entries() {
     let first = Head::genesis("g").extend(Epoch(1), Bytes::from_static(b"a"));
     let second = first.head().extend(Epoch(1), Bytes::from_static(b"b"));
     let mut epochs = Epochs::default();
     epochs.push(first.position);
     let (head, commit, is_filling) = (second.head(), Index(2), false);
     let recovered = Recovered { epoch: Epoch(1), head, commit, epochs, is_filling };
-    let me = ("g".to_owned(), "a".to_owned());
-    let mut replica = Replica::new(me, recovered, Some(first.hash), Index::ZERO);
+    let mut replica =
+        Replica::recover("g".into(), "a".into(), recovered, Some(first.hash), Index::ZERO);
     let _ = replica.hello();
     let plan = Plan::TruncateTo(Index(1));
     replica.handle(FromPrimary::Welcome { epoch: Epoch(2), plan, at: first.head() });
-    assert!(replica.halted().is_some(), "it stops instead");
+    assert!(replica.halted().is_some(), "the replica halts");
     assert_eq!(replica.head(), second.head());
 }
 
 #[test]
-pub(crate) fn a_new_disk_has_no_say_in_what_was_confirmed() {
+pub(crate) fn empty_disk_does_not_count_towards_majority() {
     let last = Position { epoch: Epoch(1), index: Index(5) };
     let mut candidacy = Candidacy::new(Epoch(2), PromiseReply { last, is_filling: false }, 2);
     candidacy.promised(MemberId(0), PromiseReply::default());
-    assert_eq!(candidacy.verdict(), Verdict::Open, "the third may have more");
+    assert_eq!(candidacy.verdict(), Verdict::Open, "the third member may be ahead");
 }
 
-/// Of a majority, the one with the copy may be asked by nobody, and another log wins.
+/// The next election may not include the replica that has the entry, and another log may win.
 #[test]
-pub(crate) fn copies_of_an_older_epochs_write_confirm_nothing() {
+pub(crate) fn write_of_older_epoch_is_not_committed_by_counting() {
     let old = Head::genesis("g").extend(Epoch(1), Bytes::from_static(b"a"));
     let mut epochs = Epochs::default();
     epochs.push(old.position);
@@ -51,8 +51,8 @@ pub(crate) fn copies_of_an_older_epochs_write_confirm_nothing() {
     let mut confirms = |last| {
         let confirmed = Confirmed { received: Index(last), durable: Index(last) };
         assert!(primary.report(MemberId(0), session, confirmed, Index::ZERO));
-        let is_answer = |effect: &Effect| matches!(effect, Effect::Acked { .. });
-        (primary.take_effects().iter().any(is_answer), primary.commit())
+        let is_ack = |effect: &Effect| matches!(effect, Effect::Acked { .. });
+        (primary.take_effects().iter().any(is_ack), primary.commit())
     };
     assert_eq!(confirms(1), (false, Index::ZERO));
     assert_eq!(confirms(2), (true, Index(2)));

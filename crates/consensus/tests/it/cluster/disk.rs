@@ -1,16 +1,16 @@
-//! What a node has on disk, what is on its way there, and what a crash leaves.
+//! A node's simulated disk: its durable state, and the pending writes that a crash loses.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use consensus::{
-    Entry, EntryKind, HardState, Index, Membership, NodeId, Persist, Restored, SnapshotMeta, Term,
-    TermRun, Ticket,
+    Entry, HardState, Index, Membership, NodeId, Persist, Restored, SnapshotMeta, Term, Ticket,
 };
+use sim::raft_log;
 
 use super::state_machine::Machine;
 
-/// One write of a group, atomic.
+/// One atomic write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Write {
     HardState(HardState),
@@ -19,7 +19,7 @@ pub(crate) enum Write {
     Install(Snapshot),
 }
 
-/// A state with what goes with it.
+/// A snapshot of the state machine, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Snapshot {
     pub(crate) meta: SnapshotMeta,
@@ -29,22 +29,22 @@ pub(crate) struct Snapshot {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
-    /// The last entry that was cut, and the membership in force there.
+    /// The last compacted entry. `base_membership` is the membership in effect there.
     pub(crate) base: (Index, Term),
     base_membership: Option<(Index, Arc<Membership>)>,
     log: Vec<Entry>,
     pub(crate) snapshot: Option<Snapshot>,
-    /// Submitted, not durable.
+    /// Writes that are submitted but not durable.
     pub(crate) pending: VecDeque<(Ticket, Vec<Write>)>,
-    /// What it had before it left the group, and confirmed then.
+    /// The entries that the node had before it left the group.
     former: Vec<(Index, Term)>,
 }
 
 impl Disk {
-    /// Of a founder, or of a node that will join.
-    pub(crate) fn new(founders: Option<&Membership>) -> Self {
-        let Some(founders) = founders else { return Self::default() };
-        let (hard_state, first) = Restored::bootstrap_records(founders);
+    /// Creates the disk of an initial member, or with `None` the empty disk of a joining node.
+    pub(crate) fn new(initial_members: Option<&Membership>) -> Self {
+        let Some(initial_members) = initial_members else { return Self::default() };
+        let (hard_state, first) = Restored::bootstrap_records(initial_members);
         Self { hard_state, log: vec![first], ..Self::default() }
     }
 
@@ -68,7 +68,7 @@ impl Disk {
             .any(|(_, writes)| writes.iter().any(|write| matches!(write, Write::Install(_))))
     }
 
-    /// The oldest write becomes durable.
+    /// Makes the oldest pending write durable.
     pub(crate) fn sync_one(&mut self) -> Option<Ticket> {
         let (ticket, writes) = self.pending.pop_front()?;
         for write in writes {
@@ -97,7 +97,7 @@ impl Disk {
         }
     }
 
-    /// The power goes: what is on its way is lost.
+    /// Simulates a power failure, which loses all pending writes.
     pub(crate) fn crash(&mut self) {
         self.pending.clear();
     }
@@ -111,7 +111,7 @@ impl Disk {
         self.log.get(at as usize)
     }
 
-    /// The term of a durable entry.
+    /// Returns the term of a durable entry.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.0 {
             return Some(self.base.1);
@@ -119,17 +119,17 @@ impl Disk {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Whether this entry is in the durable log, or under its snapshot.
+    /// Returns true if the entry is in the durable log or covered by its snapshot.
     pub(crate) fn has(&self, index: Index, term: Term) -> bool {
         index < self.base.0 || self.term(index) == Some(term)
     }
 
-    /// Whether it has this entry, or had it when it left.
+    /// Like [`Self::has`], but includes the entries discarded on leaving the group.
     pub(crate) fn had(&self, index: Index, term: Term) -> bool {
         self.has(index, term) || self.former.contains(&(index, term))
     }
 
-    /// The node is no member any more: the log goes, what was promised stays.
+    /// Discards the log after the node's removal, but keeps its hard state.
     pub(crate) fn leave(&mut self) {
         let last = self.last();
         let last_term = self.term(last).unwrap_or_default();
@@ -139,66 +139,41 @@ impl Disk {
             Self { hard_state: self.hard_state.left(last_term, last), former, ..Self::default() };
     }
 
-    /// What is here cannot be read any more, the promise included; the others have renewed the node
-    /// by this entry.
-    pub(crate) fn begin_anew(&mut self, by: (Term, Index), node: NodeId) {
+    /// Discards a corrupt disk, including the hard state, after the entry at `by` renewed the node.
+    pub(crate) fn rebuild(&mut self, by: (Term, Index), node: NodeId) {
         self.leave();
         self.hard_state = HardState::default().renewed(by, node);
     }
 
-    /// Entries through `through` go; a snapshot covers them.
+    /// Discards the entries up to `through`, which a snapshot covers.
     pub(crate) fn compact(&mut self, through: Index) {
         let Some(count) = through.0.checked_sub(self.base.0.0) else { return };
-        let term = self.term(through).expect("only what is durable is cut");
-        for entry in self.log.drain(..count as usize) {
-            if entry.kind == EntryKind::Membership {
-                let membership = Membership::decode(&entry.payload).expect("it was encoded");
-                self.base_membership = Some((entry.index, Arc::new(membership)));
-            }
-        }
+        let term = self.term(through).expect("only durable entries are compacted");
+        let compacted: Vec<Entry> = self.log.drain(..count as usize).collect();
+        self.base_membership =
+            raft_log::memberships(&compacted).pop().or(self.base_membership.take());
         self.base = (through, term);
     }
 
-    /// The membership in force with everything durable, and the entry that made it so.
+    /// Returns the membership at the base and every later durable one, with their indexes.
     pub(crate) fn memberships(&self) -> Vec<(Index, Arc<Membership>)> {
-        let decode = |entry: &Entry| {
-            let membership = Membership::decode(&entry.payload).expect("it was encoded");
-            (entry.index, Arc::new(membership))
-        };
-        let in_log = self.log.iter().filter(|entry| entry.kind == EntryKind::Membership);
-        self.base_membership.iter().cloned().chain(in_log.map(decode)).collect()
+        self.base_membership.iter().cloned().chain(raft_log::memberships(&self.log)).collect()
     }
 
-    /// What the core starts from.
+    /// Returns the state from which the core restarts.
     pub(crate) fn restored(&self) -> Restored {
-        let mut runs: VecDeque<TermRun> = VecDeque::new();
-        for entry in &self.log {
-            if runs.back().is_none_or(|run| run.term != entry.term) {
-                runs.push_back(TermRun { first: entry.index, term: entry.term });
-            }
-        }
         Restored {
             hard_state: self.hard_state,
             snapshot: self.snapshot.as_ref().map(|snapshot| snapshot.meta.clone()),
             base: self.base,
-            runs,
+            runs: raft_log::term_runs(&self.log),
             last: self.last(),
             memberships: self.memberships(),
         }
     }
 
-    /// At least one entry, at most `max_bytes` of them.
+    /// Reads up to `max_bytes` of entries. The first entry may exceed the limit.
     pub(crate) fn read(&self, from: Index, through: Index, max_bytes: usize) -> Vec<Entry> {
-        let mut bytes = 0;
-        let mut entries = Vec::new();
-        for index in from.0..=through.0 {
-            let Some(entry) = self.entry(Index(index)) else { break };
-            bytes += entry.cost();
-            if bytes > max_bytes && !entries.is_empty() {
-                break;
-            }
-            entries.push(entry.clone());
-        }
-        entries
+        raft_log::read(from, through, max_bytes, |index| self.entry(index))
     }
 }

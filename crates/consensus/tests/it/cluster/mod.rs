@@ -1,23 +1,22 @@
-//! Nodes around real cores, and what has to hold for them at any time.
+//! The test host around a real Raft core, and the oracle that checks its invariants.
 
 mod disk;
 mod oracle;
 mod state_machine;
 mod store;
 
-use bytes::Bytes;
 use consensus::{Membership, NodeId, NodeSet};
 
 pub(crate) use oracle::Oracle;
 pub(crate) use state_machine::{Command, Machine, REGISTERS, mix};
-pub(crate) use store::{Store, Wish};
+pub(crate) use store::{HostRequest, Store};
 
-/// A membership of these voters.
-pub(crate) fn founders(voters: impl IntoIterator<Item = u64>) -> Membership {
-    Membership::of(voters.into_iter().map(|node| (NodeId(node), Bytes::new())))
+/// Returns a membership with these voters.
+pub(crate) fn initial_members(voters: impl IntoIterator<Item = u64>) -> Membership {
+    sim::raft_log::membership_of(voters.into_iter().map(NodeId))
 }
 
-/// Whether these nodes are a majority of every set of voters that decides.
+/// Returns true if `nodes` contains a majority of each voter set.
 pub(crate) fn is_quorum(membership: &Membership, nodes: &NodeSet) -> bool {
     let majority = |voters: &NodeSet| {
         voters.is_empty()

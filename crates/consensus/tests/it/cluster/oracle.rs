@@ -1,7 +1,7 @@
-//! What has to hold after every step, whatever happened.
+//! The oracle: checks Raft's safety properties after every step.
 //!
-//! The oracle remembers what the nodes may forget: who led each term, who was voted for, what was
-//! committed. It looks only at what a step has changed, so that it costs little.
+//! It records the global history that nodes may forget: each term's leader, every vote and every
+//! committed entry. To stay cheap, it checks only what a step changed.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -11,22 +11,23 @@ use consensus::{
     AppendOutcome, Effect, Entry, HardState, Index, Message, NodeId, NodeSet, Persist, Raft,
     RoleName, SnapshotMeta, Term, VoteReply,
 };
+use sim::{Check, ensure};
 
 use super::state_machine::content;
 use super::{Store, is_quorum};
 
-/// What is known of an entry with this index and term, wherever it is seen.
+/// The identity of an entry. It must be the same in every log that has its index and term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Known {
+struct EntryIdentity {
     term: Term,
     content: u64,
-    /// The term of the entry before it.
+    /// The term of the preceding entry.
     previous: Term,
 }
 
-/// What a node last showed.
+/// A node's state at its previous check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Shown {
+struct ObservedNode {
     term: Term,
     commit: Index,
     is_leader: bool,
@@ -36,30 +37,20 @@ struct Shown {
 pub(crate) struct Oracle {
     leaders: BTreeMap<Term, NodeId>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
-    /// Per index, from 1: every entry that ever was in a log.
-    entries: Arc<Vec<Vec<Known>>>,
-    /// Per index, from 1: the term of what is committed.
+    /// For each index, starting at 1: every entry that was ever in a log.
+    entries: Arc<Vec<Vec<EntryIdentity>>>,
+    /// For each index, starting at 1: the term of the committed entry.
     committed: Vec<Term>,
-    /// The same: the term in which a leader committed it.
+    /// For each index, starting at 1: the term in which a leader committed it.
     committed_in: Vec<Term>,
-    /// Per index, from 1: the machine's hash behind it.
+    /// For each index, starting at 1: the state machine's hash after applying it.
     states: Vec<u64>,
-    shown: BTreeMap<NodeId, Shown>,
-    /// No read that begins now may be served from below.
+    observed: BTreeMap<NodeId, ObservedNode>,
+    /// The lowest index from which a new read may be served.
     read_floor: Index,
 }
 
-type Check = Result<(), String>;
-
-macro_rules! ensure {
-    ($condition:expr, $($text:tt)*) => {
-        if !$condition {
-            return Err(format!($($text)*));
-        }
-    };
-}
-
-/// What the future is judged by; not what a node last showed, which the node itself says.
+/// Hashes only the state that affects future checks. `observed` is derived from the nodes.
 impl Hash for Oracle {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (&self.leaders, &self.votes, &self.entries).hash(hasher);
@@ -68,26 +59,26 @@ impl Hash for Oracle {
 }
 
 impl Oracle {
-    /// The founders' first entry is committed from the beginning.
+    /// Creates an oracle for which the bootstrap entry `first` is already committed.
     pub(crate) fn new(first: &Entry) -> Self {
         let mut oracle = Self::default();
-        oracle.see_entry(first, Term(0)).expect("the first entry contradicts nothing");
+        oracle.check_log_matching(first, Term(0)).expect("the first entry contradicts nothing");
         oracle.committed.push(first.term);
         oracle.committed_in.push(first.term);
         oracle
     }
 
-    /// The highest index that is known to be committed.
+    /// Returns the highest index that is known to be committed.
     pub(crate) fn committed(&self) -> Index {
         Index(self.committed.len() as u64)
     }
 
-    /// What was elected so far.
+    /// Returns the number of terms that had a leader.
     pub(crate) fn terms(&self) -> usize {
         self.leaders.len()
     }
 
-    /// Checks what a node wants done, before it is done.
+    /// Checks an effect before it is executed.
     pub(crate) fn check_effect(&mut self, store: &Store, raft: &Raft, effect: &Effect) -> Check {
         match effect {
             Effect::Persist(persist) => self.check_persist(store, raft, persist),
@@ -113,13 +104,13 @@ impl Oracle {
             return Ok(());
         };
         for entry in &persist.entries {
-            self.see_entry(entry, previous)?;
+            self.check_log_matching(entry, previous)?;
             previous = entry.term;
         }
         Ok(())
     }
 
-    /// What is committed is not dropped by anybody who has it.
+    /// No node may truncate a committed entry.
     fn check_truncation(&self, store: &Store, from: Index) -> Check {
         let last = store.disk.last().min(self.committed());
         for index in from.0..=last.0 {
@@ -130,13 +121,13 @@ impl Oracle {
         Ok(())
     }
 
-    /// The node does not know for whom it voted in this term, and votes for nobody there.
+    /// Records a renewal. The node has lost its vote of `term`, and must not vote in it again.
     pub(crate) fn renewed(&mut self, id: NodeId, term: Term) {
         self.votes.insert((id, term), id);
     }
 
-    /// §5.1, §5.2: one vote per term, however often the node starts again. Called when the disk
-    /// has written something: only then it is a vote.
+    /// Checks that a node votes once per term, across restarts (§5.1, §5.2). Called after each disk
+    /// write, because only a durable vote counts.
     pub(crate) fn check_durable(&mut self, store: &Store) -> Check {
         let (id, HardState { term, voted_for, .. }) = (store.id, store.disk.hard_state);
         let Some(voted_for) = voted_for else {
@@ -149,21 +140,21 @@ impl Oracle {
         Ok(())
     }
 
-    /// §5.3, Log Matching: index and term say what the entry is and all that came before it.
-    fn see_entry(&mut self, entry: &Entry, previous: Term) -> Check {
+    /// Log Matching (§5.3): index and term identify an entry and all entries before it.
+    fn check_log_matching(&mut self, entry: &Entry, previous: Term) -> Check {
         let at = entry.index.0 as usize - 1;
-        let seen = Known { term: entry.term, content: content(entry), previous };
-        let known = self.entries.get(at).map_or(&[][..], |known| known);
-        match known.iter().find(|known| known.term == entry.term) {
+        let identity = EntryIdentity { term: entry.term, content: content(entry), previous };
+        let recorded = self.entries.get(at).map_or(&[][..], |recorded| recorded);
+        match recorded.iter().find(|recorded| recorded.term == entry.term) {
             None => {
                 let entries = Arc::make_mut(&mut self.entries);
                 entries.resize(entries.len().max(at + 1), Vec::new());
-                entries[at].push(seen);
-                entries[at].sort_unstable_by_key(|known| known.term);
+                entries[at].push(identity);
+                entries[at].sort_unstable_by_key(|recorded| recorded.term);
             }
-            Some(known) => ensure!(
-                *known == seen,
-                "two entries at index {} of term {}: {known:?}, {seen:?}",
+            Some(recorded) => ensure!(
+                *recorded == identity,
+                "two entries at index {} of term {}: {recorded:?}, {identity:?}",
                 entry.index,
                 entry.term
             ),
@@ -171,19 +162,26 @@ impl Oracle {
         Ok(())
     }
 
-    /// Nothing leaves that promises what is not durable (B4, B11).
+    /// No message may depend on state that is not durable yet.
     fn check_send(&self, store: &Store, effect: &Effect, message: &Message) -> Check {
         let Effect::Send { to, .. } = effect else { return Ok(()) };
         let (id, durable) = (store.id, store.disk.hard_state);
-        let promised = |term: Term, to: NodeId| {
+        let is_vote_durable = |term: Term, to: NodeId| {
             term < durable.term || term == durable.term && durable.voted_for == Some(to)
         };
         match message {
             Message::Vote(vote) if !vote.pre => {
-                ensure!(promised(vote.term, id), "{id} campaigns in {} too early", vote.term);
+                ensure!(
+                    is_vote_durable(vote.term, id),
+                    "{id} campaigns in {} too early",
+                    vote.term
+                );
             }
             Message::VoteReply(VoteReply { term, pre: false, granted: true }) => {
-                ensure!(promised(*term, *to), "{id} votes for {to} in {term} before it is durable");
+                ensure!(
+                    is_vote_durable(*term, *to),
+                    "{id} votes for {to} in {term} before it is durable"
+                );
             }
             Message::AppendReply(reply) => {
                 let AppendOutcome::Matched(matched) = reply.outcome else { return Ok(()) };
@@ -199,7 +197,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A snapshot stands for what is committed.
+    /// An installed snapshot must be committed, and newer than the node's commit index.
     fn check_snapshot(&self, store: &Store, snapshot: &SnapshotMeta) -> Check {
         let SnapshotMeta { index, term, .. } = snapshot;
         let committed = self.committed.get(index.0 as usize - 1);
@@ -208,10 +206,10 @@ impl Oracle {
         Ok(())
     }
 
-    /// What a node is told to apply is committed and durable on it.
+    /// A node may apply only entries that are committed and locally durable.
     fn check_commit(&self, store: &Store, through: Index) -> Check {
         let id = store.id;
-        ensure!(through <= self.committed(), "{id} commits {through}, which nobody did");
+        ensure!(through <= self.committed(), "{id} commits {through}, which no leader committed");
         let last = store.disk.last();
         ensure!(through <= last, "{id} commits {through}; durable are {last}");
         let term = self.committed[through.0 as usize - 1];
@@ -219,14 +217,15 @@ impl Oracle {
         Ok(())
     }
 
-    /// What a node last showed, when another history has led to the same.
-    pub(crate) fn recall(&mut self, id: NodeId, raft: &Raft) {
+    /// Resets the observation of a node, when the explorer has reached this history by another
+    /// path.
+    pub(crate) fn observe(&mut self, id: NodeId, raft: &Raft) {
         let HardState { term, commit, .. } = raft.hard_state();
         let is_leader = raft.role() == RoleName::Leader;
-        self.shown.insert(id, Shown { term, commit, is_leader });
+        self.observed.insert(id, ObservedNode { term, commit, is_leader });
     }
 
-    /// Checks a node after a step of it, before its effects are carried out.
+    /// Checks a node after a step, before its effects are executed.
     pub(crate) fn check_node<'a>(
         &mut self,
         store: &Store,
@@ -236,17 +235,18 @@ impl Oracle {
         let id = store.id;
         let HardState { term, commit, .. } = raft.hard_state();
         let is_leader = raft.role() == RoleName::Leader;
-        let before = self.shown.insert(id, Shown { term, commit, is_leader }).unwrap_or_default();
+        let before =
+            self.observed.insert(id, ObservedNode { term, commit, is_leader }).unwrap_or_default();
         ensure!(before.term <= term, "{id} went back from term {} to {term}", before.term);
         ensure!(before.commit <= commit, "{id} went back from {} to {commit}", before.commit);
         if is_leader && (!before.is_leader || before.term < term) {
-            self.see_leader(id, raft, term)?;
+            self.check_new_leader(id, raft, term)?;
         }
         if self.committed() < commit {
-            // One that was removed ends with the commit that says so.
-            let may = is_leader || before.is_leader;
-            ensure!(may, "{id} knows that {commit} is committed before any leader");
-            self.see_commit(raft, store, commit, others)?;
+            // A removed leader steps down in the step that commits its removal.
+            let is_allowed = is_leader || before.is_leader;
+            ensure!(is_allowed, "{id} knows that {commit} is committed before any leader");
+            self.check_new_commit(raft, store, commit, others)?;
         } else if before.commit < commit {
             let expected = self.committed[commit.0 as usize - 1];
             let actual = raft.term_at(commit);
@@ -254,17 +254,17 @@ impl Oracle {
         }
         ensure!(
             store.disk.base.0 <= store.machine.applied,
-            "{id} has cut {} and applied {}",
+            "{id} has compacted {} and applied {}",
             store.disk.base.0,
             store.machine.applied
         );
         Ok(())
     }
 
-    /// §5.2 Election Safety; §5.4 Leader Completeness: what was committed in a term is in the logs
-    /// of the leaders of all later terms. One of an earlier term may be elected after that, by a
-    /// vote that was long on its way: it will not commit anything.
-    fn see_leader(&mut self, id: NodeId, raft: &Raft, term: Term) -> Check {
+    /// Election Safety (§5.2) and Leader Completeness (§5.4): a leader has every entry committed in
+    /// an earlier term. A delayed vote may still elect a leader of an older term, which cannot
+    /// commit anything.
+    fn check_new_leader(&mut self, id: NodeId, raft: &Raft, term: Term) -> Check {
         let first = *self.leaders.entry(term).or_insert(id);
         ensure!(first == id, "{first} and {id} both led term {term}");
         let earlier = self.committed_in.iter().rposition(|by| *by <= term);
@@ -281,8 +281,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// §5.3, §5.4.2: a majority has it on disk, and the last of it is of the leader's term.
-    fn see_commit<'a>(
+    /// The commit rule (§5.3, §5.4.2): the entry is durable on a quorum and has the leader's term.
+    fn check_new_commit<'a>(
         &mut self,
         raft: &Raft,
         store: &Store,
@@ -297,20 +297,23 @@ impl Oracle {
             self.committed_in.push(raft.hard_state().term);
         }
         let (id, term) = (store.id, raft.hard_state().term);
-        let last = *self.committed.last().expect("it was just added");
+        let last = *self.committed.last().expect("an entry was just committed");
         ensure!(last == term, "{id} commits {commit} of term {last} in term {term}");
-        let have: NodeSet =
+        let holders: NodeSet =
             others.filter(|other| other.disk.had(commit, last)).map(|other| other.id).collect();
         let membership = &store.membership;
-        ensure!(is_quorum(membership, &have), "{id} commits {commit}, durable only on {have:?}");
+        ensure!(
+            is_quorum(membership, &holders),
+            "{id} commits {commit}, durable only on {holders:?}"
+        );
         Ok(())
     }
 
-    /// §5.4.3, State Machine Safety: everybody applies the same.
+    /// State Machine Safety (§5.4.3): all nodes apply the same entries.
     pub(crate) fn check_applied(&mut self, store: &Store) -> Check {
         let (index, hash) = (store.machine.applied.0 as usize, store.machine.hash);
         if self.states.len() < index {
-            // A hole is filled when somebody applies it.
+            // A zero marks an index that no node has applied yet.
             self.states.resize(index, 0);
         }
         let first = &mut self.states[index - 1];
@@ -321,17 +324,17 @@ impl Oracle {
         Ok(())
     }
 
-    /// A client was told that an entry is applied: later reads see it.
+    /// Records that a client saw `index` applied, so all later reads must reflect it.
     pub(crate) fn acknowledge(&mut self, index: Index) {
         self.read_floor = self.read_floor.max(index);
     }
 
-    /// A read begins: what it has to see.
+    /// Returns the lowest index from which a read that starts now may be served.
     pub(crate) fn read_floor(&self) -> Index {
         self.read_floor
     }
 
-    /// A read that began at `floor` is served as of `index`.
+    /// Checks a read that started at `floor` and is served at `index`.
     pub(crate) fn check_read(&mut self, id: NodeId, floor: Index, index: Index) -> Check {
         ensure!(floor <= index, "{id} serves a read from {index}; it has to see {floor}");
         ensure!(index <= self.committed(), "{id} serves a read from {index}, not committed");
@@ -339,18 +342,19 @@ impl Oracle {
         Ok(())
     }
 
-    /// A node starts again with what its disk holds.
+    /// Checks a node that has restarted from its disk.
     pub(crate) fn check_start(&mut self, store: &Store, raft: &Raft) -> Check {
         let id = store.id;
         let HardState { term, commit, .. } = raft.hard_state();
         ensure!(commit <= store.disk.last(), "{id} starts with {commit} beyond its log");
         ensure!(commit <= self.committed(), "{id} starts with {commit}, not committed");
         ensure!(store.disk.hard_state.term <= term, "{id} starts in an old term");
-        self.shown.insert(id, Shown { term, commit, is_leader: false });
+        self.observed.insert(id, ObservedNode { term, commit, is_leader: false });
         Ok(())
     }
 
-    /// §6: the membership in force is the newest in the log, durable or on its way.
+    /// The membership in effect must be the newest one in the log (§6). Skipped while writes are
+    /// pending.
     pub(crate) fn check_membership(&self, store: &Store) -> Check {
         if !store.disk.pending.is_empty() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The state machine of the tests: a few registers, and a hash of all it has applied.
+//! The test state machine: a few registers, and a running hash of all applied entries.
 
 use bytes::Bytes;
 use consensus::{Entry, EntryKind, Index};
@@ -34,7 +34,7 @@ impl Command {
 
 impl Machine {
     pub(crate) fn apply(&mut self, entry: &Entry) {
-        assert_eq!(entry.index, self.applied.next(), "a machine applies without gaps");
+        assert_eq!(entry.index, self.applied.next(), "entries are applied in order");
         self.applied = entry.index;
         self.hash = mix(self.hash, content(entry));
         if entry.kind == EntryKind::Command
@@ -45,7 +45,7 @@ impl Machine {
     }
 }
 
-/// A number for what an entry says; equal for equal entries.
+/// Hashes an entry.
 pub(crate) fn content(entry: &Entry) -> u64 {
     let head = mix(mix(entry.index.0, entry.term.0), entry.kind as u64);
     entry.payload.chunks(8).fold(head, |hash, chunk| {
@@ -55,7 +55,7 @@ pub(crate) fn content(entry: &Entry) -> u64 {
     })
 }
 
-/// One step of a hash that is quick rather than strong.
+/// One step of a fast, non-cryptographic hash.
 pub(crate) fn mix(hash: u64, word: u64) -> u64 {
     let mixed = (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed.rotate_left(29) ^ (mixed >> 31)

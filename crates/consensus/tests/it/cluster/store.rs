@@ -1,4 +1,4 @@
-//! What surrounds a core on its node: disk and machine, and the effects that concern them.
+//! A node's local state: its disk and state machine, and the effects that act on them.
 
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use consensus::{
 use super::disk::{Disk, Snapshot};
 use super::state_machine::Machine;
 
-/// What a node wants of others.
+/// An effect that the test harness has to execute.
 #[derive(Clone, Debug)]
-pub(crate) enum Wish {
+pub(crate) enum HostRequest {
     Send {
         to: NodeId,
         message: Message,
@@ -32,7 +32,7 @@ pub(crate) enum Wish {
         from: NodeId,
         snapshot: SnapshotMeta,
     },
-    /// Something was given to the disk.
+    /// A write was submitted to the disk.
     Sync,
     Poison(&'static str),
 }
@@ -42,19 +42,19 @@ pub(crate) struct Store {
     pub(crate) id: NodeId,
     pub(crate) disk: Disk,
     pub(crate) machine: Machine,
-    /// What the core says is committed.
+    /// The commit index that the core last reported.
     pub(crate) commit: Index,
-    /// What it fetched and has not installed yet.
+    /// A downloaded snapshot that is not installed yet.
     pub(crate) fetched: Option<Snapshot>,
-    /// As the core last told it.
+    /// The membership that the core last reported.
     pub(crate) membership: Arc<Membership>,
 }
 
 impl Store {
-    pub(crate) fn new(id: NodeId, founders: Option<&Membership>) -> Self {
+    pub(crate) fn new(id: NodeId, initial_members: Option<&Membership>) -> Self {
         Self {
             id,
-            disk: Disk::new(founders),
+            disk: Disk::new(initial_members),
             machine: Machine::default(),
             commit: Index::ZERO,
             fetched: None,
@@ -62,7 +62,7 @@ impl Store {
         }
     }
 
-    /// Starts from what the disk holds.
+    /// Starts a core from the disk.
     pub(crate) fn start(&mut self, config: Config, now_ms: u64, seed: u64) -> Raft {
         let snapshot = self.disk.snapshot.as_ref();
         self.machine = snapshot.map_or_else(Machine::default, |snapshot| snapshot.machine.clone());
@@ -73,40 +73,40 @@ impl Store {
         Raft::new(config, restored, now_ms, seed)
     }
 
-    /// The process ends, and with it what was not durable.
+    /// Simulates a crash, which loses everything that is not durable.
     pub(crate) fn crash(&mut self) {
         self.fetched = None;
         self.disk.crash();
     }
 
-    /// The node is no member any more, and its process has ended.
+    /// Discards the log of a stopped node that is no longer a member.
     pub(crate) fn leave(&mut self) {
         self.disk.leave();
         self.machine = Machine::default();
         self.commit = Index::ZERO;
     }
 
-    /// The others have renewed the node by this entry, and its process has ended.
-    pub(crate) fn begin_anew(&mut self, by: (Term, Index)) {
-        self.disk.begin_anew(by, self.id);
+    /// Discards all state of a stopped node after the entry at `by` renewed it.
+    pub(crate) fn rebuild(&mut self, by: (Term, Index)) {
+        self.disk.rebuild(by, self.id);
         self.machine = Machine::default();
         self.commit = Index::ZERO;
     }
 
-    /// Does what it can by itself, and says what others have to do.
-    pub(crate) fn perform(&mut self, effect: Effect) -> Option<Wish> {
+    /// Executes the local part of an effect, and returns the part left to the harness.
+    pub(crate) fn perform(&mut self, effect: Effect) -> Option<HostRequest> {
         Some(match effect {
             Effect::Persist(persist) => {
                 self.disk.submit(persist);
-                Wish::Sync
+                HostRequest::Sync
             }
             Effect::Install { ticket, snapshot } => {
-                let fetched = self.fetched.take().expect("only what was fetched is installed");
+                let fetched = self.fetched.take().expect("the snapshot was fetched");
                 assert_eq!(fetched.meta, snapshot, "the snapshot that was fetched");
                 self.machine = fetched.machine.clone();
                 self.commit = self.commit.max(fetched.meta.index);
                 self.disk.submit_install(ticket, fetched);
-                Wish::Sync
+                HostRequest::Sync
             }
             Effect::Commit { through } => {
                 self.commit = self.commit.max(through);
@@ -117,16 +117,18 @@ impl Store {
                 return None;
             }
             Effect::Leader { .. } => return None,
-            Effect::Send { to, message } => Wish::Send { to, message },
-            Effect::ReadReady { reads, index } => Wish::ReadReady { reads, index },
-            Effect::ReadFailed { reads } => Wish::ReadFailed { reads },
-            Effect::Load { from, through, max_bytes } => Wish::Load { from, through, max_bytes },
-            Effect::Fetch { from, snapshot } => Wish::Fetch { from, snapshot },
-            Effect::Poison { reason } => Wish::Poison(reason),
+            Effect::Send { to, message } => HostRequest::Send { to, message },
+            Effect::ReadReady { reads, index } => HostRequest::ReadReady { reads, index },
+            Effect::ReadFailed { reads } => HostRequest::ReadFailed { reads },
+            Effect::Load { from, through, max_bytes } => {
+                HostRequest::Load { from, through, max_bytes }
+            }
+            Effect::Fetch { from, snapshot } => HostRequest::Fetch { from, snapshot },
+            Effect::Poison { reason } => HostRequest::Poison(reason),
         })
     }
 
-    /// A snapshot has arrived.
+    /// Passes a downloaded snapshot to the core.
     pub(crate) fn handle_fetched(&mut self, raft: &mut Raft, snapshot: Snapshot) {
         let meta = snapshot.meta.clone();
         self.fetched = Some(snapshot);
@@ -140,14 +142,14 @@ impl Store {
         }
         let next = self.machine.applied.next();
         let Some(entry) = self.disk.entry(next) else {
-            return Err(format!("{} was told that {next} is committed, but lacks it", self.id));
+            return Err(format!("{} lacks the committed entry {next}", self.id));
         };
         self.machine.apply(entry);
         Ok(true)
     }
 
-    /// Makes a snapshot of what is applied and cuts the log, all but `keep` entries. False if
-    /// there is nothing to cut.
+    /// Takes a snapshot and compacts all but `keep` entries. Returns false if there is nothing to
+    /// compact.
     pub(crate) fn compact(&mut self, raft: &mut Raft, keep: u64) -> Result<bool, String> {
         let applied = self.machine.applied;
         let newest = self.disk.snapshot.as_ref().map_or(Index::ZERO, |newest| newest.meta.index);

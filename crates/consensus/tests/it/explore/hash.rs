@@ -1,25 +1,25 @@
-//! Names for what is too long to be kept or compared.
+//! 128-bit fingerprints of states.
 
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 use crate::cluster::mix;
 
-/// Only asked for what is in it, so that its order does not matter.
+/// A hash map for lookups only, so its iteration order does not matter.
 #[expect(clippy::disallowed_types, reason = "never iterated over")]
-pub(super) type Map<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<Quick>>;
+pub(super) type Map<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<FastHasher>>;
 
-/// A quick hash of two lanes. One is for tables; both together, 128 bits, name what was hashed: among
-/// ten million states two are taken for one with a chance of 10^-25.
+/// A fast hasher with two 64-bit lanes. Hash tables use one, and fingerprints use both. The
+/// probability of a collision among 10 million states is about 10^-25.
 #[derive(Default)]
-pub(crate) struct Quick(u64, u64);
+pub(crate) struct FastHasher(u64, u64);
 
-impl Quick {
+impl FastHasher {
     pub(crate) fn wide(&self) -> u128 {
         u128::from(self.finish()) << 64 | u128::from(mix(self.1, 0x1405_7b7e_f767_814f))
     }
 }
 
-impl Hasher for Quick {
+impl Hasher for FastHasher {
     fn finish(&self) -> u64 {
         mix(self.0, 0x5851_f42d_4c95_7f2d)
     }
@@ -57,7 +57,7 @@ impl Hasher for Quick {
 }
 
 pub(crate) fn hash_of(value: &impl Hash) -> u128 {
-    let mut hasher = Quick::default();
+    let mut hasher = FastHasher::default();
     value.hash(&mut hasher);
     hasher.wide()
 }

@@ -1,49 +1,47 @@
-//! Every state that a small cluster can reach, within bounds, over the real core.
+//! Bounded model checking: visits every reachable state of a small cluster of real cores.
 //!
-//! Messages arrive in any order, late, as often as they like or never; disks finish one write at a
-//! time; nodes crash between any two of these. Every step is checked by the same oracle as the
-//! simulation. `scripts/explore` goes further than a test run; `QUARTET_SIM_STATES=<n>` sets how many
-//! states every cluster gets.
+//! Messages may be reordered, delayed, duplicated or lost. Disks complete one write at a time, and
+//! nodes may crash between any two steps. The simulation's oracle checks every step.
+//! `QUARTET_SIM_STATES=<n>` sets the state limit per cluster, and `scripts/explore` runs with a
+//! high one.
 //!
-//! # What is left out, and why nothing is lost by it
+//! # Reductions, and why they are sound
 //!
-//! A *history* is what the oracle remembers. A state is the nodes, the messages sent so far, the
-//! history and what may still happen ([`Budget`](state::Budget)). A *step* changes one node; what it
-//! does is decided by that node, the message or action, and the history; only whether a commit is on
-//! enough disks, and what a snapshot has in it, is decided by others as well.
+//! The *history* is the oracle's state. A *state* consists of the nodes, the messages sent so far,
+//! the history and the remaining [`Budget`](state::Budget). A *step* changes one node. Its result
+//! depends only on that node, the message or action, and the history, except that commits and
+//! snapshot contents also depend on other nodes.
 //!
-//! 1. **A message that was sent stays.** So to lose one, to repeat one and to send one again are no
-//!    states of their own. Nothing is lost: whatever happens with messages that arrive once, happens
-//!    with messages that may.
-//! 2. **What others can do no less than is not looked at.** If two states differ only in that the
-//!    second has more messages, or more left of timeouts, crashes and the like, then every step of
-//!    the first is one of the second, with the same outcome and the same check, and leads to two
-//!    states that differ in the same way. So all violations behind the first are behind the second.
-//!    Proposals, reads and changes have to be equal: how many are left gives them their names.
-//! 3. **What is said without a change is said at once.** If a message makes a node send others and
-//!    changes neither it nor the history, the state after it has more messages and is else the same:
-//!    by 2 the state before it need not be looked at. This is a partial order of steps: the step
-//!    commutes with all others and takes none of them away.
-//! 4. **Messages without a future are dropped, and such that are alike are one**
-//!    ([`fate`]). Unlike 1 to 3 this rests on the core, and says on what.
-//! 5. **Each step is taken once.** What it does is remembered by node, message and history, and by
-//!    the budget where it uses that up. Not for commits and snapshots, which others have a part in.
-//! 6. **Nodes are equal until one campaigns,** so the first to campaign is the first node. Where a
-//!    cluster removes a member, that says who leads first.
-//! 7. **States are named by their parts,** and parts by 128 bits of hash ([`hash`]).
+//! 1. **Sent messages stay in the network.** Loss, duplication and retransmission then need no
+//!    states of their own. Every execution with at-most-once delivery is still covered.
+//! 2. **Subsumed states are skipped.** If a state differs from another only by having more messages
+//!    or more budget, it can take every step of the other, with the same check and with successors
+//!    that differ in the same way. It therefore reaches every violation that the other does. The
+//!    budgets for proposals, reads and changes must be equal, because they determine the IDs of
+//!    those requests.
+//! 3. **Stateless replies are sent eagerly.** If a message only makes a node send messages, without
+//!    changing the node or the history, the successor subsumes its predecessor by rule 2. This is a
+//!    partial-order reduction: the step commutes with all others and disables none.
+//! 4. **Irrelevant messages are dropped, and equivalent ones merged** ([`relevance`]). Unlike rules
+//!    1 to 3, this depends on properties of the core, which that module lists.
+//! 5. **Steps are memoized** by node, message and history, and by the budget if they consume it.
+//!    Commits and snapshots are not memoized, because they depend on other nodes.
+//! 6. **Symmetry.** Nodes are interchangeable until one campaigns, so node 1 always campaigns
+//!    first. In a cluster that removes a member, this also fixes the first leader.
+//! 7. **Hash compaction.** A state is identified by its parts, and each part by a 128-bit hash
+//!    ([`hash`]).
 //!
-//! The order of looking ([`Order`]) decides nothing in a cluster that is exhausted.
+//! The search [`Order`] does not affect the result of an exhaustive search.
 //!
-//! `the_reductions_lose_nothing` compares this with [`plain`], which leaves out nothing: the same
-//! nodes with the same histories are reached. With planted bugs, both find the same ones
-//! (`mutants.rs`).
+//! `reductions_preserve_reachable_states` checks that [`unreduced`] reaches the same nodes and
+//! histories. `mutants.rs` checks that both searches detect the same injected bugs.
 //!
-//! # What bounds it
+//! # Bounds
 //!
-//! Voters (at most three), timeouts (so terms), proposals and changes (so the log), crashes,
-//! compactions, transfers, reads of the leader. A crash keeps none or all of what waits for the disk
-//! (some of it: the disk finishes that, then the crash). Not explored: learners, reads of followers,
-//! members that are reported silent or unreachable.
+//! At most three voters, and a budget for timeouts (and thus terms), proposals and changes (and
+//! thus log length), crashes, compactions, transfers and leader reads. A crash keeps none or all of
+//! the pending writes. Keeping some is equivalent to completing them first. Not explored: learners,
+//! follower reads, and failure detector reports.
 
 mod hash;
 mod reduced;
@@ -57,17 +55,17 @@ use reduced::visit;
 pub(crate) use reduced::{Explored, Order, explore};
 use state::{Budget, Network, State};
 
-/// What is explored.
+/// A configuration to explore.
 pub(crate) struct Cluster {
     pub(crate) name: &'static str,
-    pub(crate) first: State,
+    pub(crate) initial: State,
     pub(crate) order: Order,
 }
 
-/// How many states of a cluster a test run looks at.
+/// State limit per cluster in a normal test run.
 const STATES: usize = 30_000;
 
-/// Small enough to be exhausted, most of them in every test run.
+/// Returns the clusters that can be explored exhaustively, most of them within the default limit.
 fn exhaustible() -> Vec<Cluster> {
     let none = Budget::default;
     let timeouts = |timeouts| Budget { timeouts, ..none() };
@@ -75,8 +73,8 @@ fn exhaustible() -> Vec<Cluster> {
     let two = || timeouts(2);
     let alone = Budget { proposals: 3, crashes: 3, compactions: 1, ..timeouts(3) };
     let of = |name, voters, budget| {
-        let first = State::new(voters, 0, budget);
-        Cluster { name, first, order: Order::Early }
+        let initial = State::new(voters, 0, budget);
+        Cluster { name, initial, order: Order::Early }
     };
     vec![
         of("one voter", 1, alone),
@@ -95,7 +93,7 @@ fn exhaustible() -> Vec<Cluster> {
     ]
 }
 
-/// Larger ones, of which a part is seen.
+/// Returns the clusters that are explored only in part.
 fn larger() -> Vec<Cluster> {
     let two = || Budget { timeouts: 2, ..Budget::default() };
     let everything = || Budget {
@@ -111,8 +109,8 @@ fn larger() -> Vec<Cluster> {
     };
     let of_two = Budget { timeouts: 2, proposals: 1, changes: vec![], ..everything() };
     let of = |name, voters, budget| {
-        let first = State::new(voters, 0, budget);
-        Cluster { name, first, order: Order::Deep }
+        let initial = State::new(voters, 0, budget);
+        Cluster { name, initial, order: Order::Deep }
     };
     vec![
         of("everything but removals of two", 2, of_two),
@@ -134,26 +132,26 @@ pub(crate) fn clusters() -> Vec<Cluster> {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "how long it took is printed, not judged")]
+#[expect(clippy::disallowed_methods, reason = "the duration is printed, not asserted")]
 fn no_state_of_a_small_cluster_breaks_an_invariant() {
     let limit = sim::states(STATES);
-    let (mut sum, begin) = ((0, 0), std::time::Instant::now());
+    let (mut sum, start) = ((0, 0), std::time::Instant::now());
     println!("cluster                             states transitions depth  extent   seconds");
-    for Cluster { name, first, order } in clusters() {
-        let since = std::time::Instant::now();
+    for Cluster { name, initial, order } in clusters() {
+        let cluster_start = std::time::Instant::now();
         let Explored { states, transitions, depth, is_complete, violation } =
-            explore(&first, limit, order);
+            explore(&initial, limit, order);
         let extent = if is_complete { "all" } else { "cut off" };
-        let seconds = since.elapsed().as_secs_f64();
+        let seconds = cluster_start.elapsed().as_secs_f64();
         println!("{name:<32} {states:>9} {transitions:>11} {depth:>5}  {extent:<8} {seconds:>7.1}");
         assert!(violation.is_none(), "{name}: {}", violation.unwrap_or_default());
         sum = (sum.0 + states, sum.1 + transitions);
     }
-    let (states, transitions, seconds) = (sum.0, sum.1, begin.elapsed().as_secs_f64());
+    let (states, transitions, seconds) = (sum.0, sum.1, start.elapsed().as_secs_f64());
     println!("{:<32} {states:>9} {transitions:>11} {:>24.1}", "together", seconds);
 }
 
-/// So small that nothing has to be left out.
+/// Returns the clusters that are small enough for the unreduced search.
 pub(crate) fn smallest() -> Vec<Cluster> {
     let names = ["two terms of two", "a transfer of two", "a read of two"];
     let is_small = |cluster: &Cluster| names.contains(&cluster.name);
@@ -161,38 +159,39 @@ pub(crate) fn smallest() -> Vec<Cluster> {
     let crash = Budget { timeouts: 1, crashes: 1, ..Budget::default() };
     let snapshot = Budget { timeouts: 1, compactions: 1, ..Budget::default() };
     for (name, budget) in [("a crash of two", crash), ("a short snapshot of two", snapshot)] {
-        small.push(Cluster { name, first: State::new(2, 0, budget), order: Order::Early });
+        small.push(Cluster { name, initial: State::new(2, 0, budget), order: Order::Early });
     }
-    assert_eq!(small.len(), 5, "every name is one of a cluster");
+    assert_eq!(small.len(), 5, "every name matches a cluster");
     small
 }
 
-/// What the exploration without reductions finds; `None` if it is cut off before.
+/// Runs the unreduced search. Returns `None` if it exceeds `max_states`.
 #[cfg(feature = "mutants")]
-pub(crate) fn explore_whole(first: State, max_states: usize) -> Option<Result<(), String>> {
-    let found = unreduced::explore(first, Network::Again, max_states)?;
+pub(crate) fn explore_unreduced(initial: State, max_states: usize) -> Option<Result<(), String>> {
+    let found = unreduced::explore(initial, Network::Again, max_states)?;
     Some(found.map(drop))
 }
 
 #[test]
-fn the_reductions_lose_nothing() {
-    for Cluster { name, first, order } in smallest() {
-        let reduced = visit(&first, order);
-        let whole = unreduced::explore(first.clone(), Network::Again, usize::MAX).unwrap().unwrap();
-        assert_eq!(reduced.len(), whole.len(), "{name}");
-        assert!(reduced == whole, "{name}: other nodes or histories");
-        let once = unreduced::explore(first, Network::Once, usize::MAX).unwrap().unwrap();
-        assert!(once.is_subset(&whole), "{name}: messages that arrive once lead elsewhere");
-        println!("{name}: {} nodes with histories, {} of them once", whole.len(), once.len());
+fn reductions_preserve_reachable_states() {
+    for Cluster { name, initial, order } in smallest() {
+        let reduced = visit(&initial, order);
+        let complete =
+            unreduced::explore(initial.clone(), Network::Again, usize::MAX).unwrap().unwrap();
+        assert_eq!(reduced.len(), complete.len(), "{name}");
+        assert!(reduced == complete, "{name}: other nodes or histories");
+        let once = unreduced::explore(initial, Network::Once, usize::MAX).unwrap().unwrap();
+        assert!(once.is_subset(&complete), "{name}: at-most-once delivery reaches other states");
+        println!("{name}: {} nodes with histories, {} of them once", complete.len(), once.len());
     }
 }
 
-/// Too large for [`plain`] with messages that stay.
+/// This cluster is too large for [`unreduced`] with persistent messages.
 #[test]
-fn messages_that_arrive_once_lead_nowhere_else() {
+fn at_most_once_delivery_reaches_no_additional_state() {
     let name = "an election of three";
     let cluster = exhaustible().into_iter().find(|cluster| cluster.name == name).unwrap();
-    let reduced = visit(&cluster.first, cluster.order);
-    let once = unreduced::explore(cluster.first, Network::Once, usize::MAX).unwrap().unwrap();
+    let reduced = visit(&cluster.initial, cluster.order);
+    let once = unreduced::explore(cluster.initial, Network::Once, usize::MAX).unwrap().unwrap();
     assert!(once.is_subset(&reduced), "{} of {}", once.len(), reduced.len());
 }

@@ -1,53 +1,53 @@
-//! DOCS
+//! The state-space search with reductions. The [parent module](super) explains them.
 use std::collections::BinaryHeap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use super::hash::{Map, hash_of};
-use super::relevance::{Fate, Left};
-use super::state::{Action, Budget, History, Letter, Node, State};
+use super::relevance::{Relevance, Remaining};
+use super::state::{Action, Budget, History, InFlight, Node, State};
 use super::unreduced::Visited;
 
-/// The number under which a part of a state is kept.
+/// The ID of an interned part of a state.
 type Id = u32;
 
-/// The largest cluster.
+/// The maximum cluster size.
 const NODES: usize = 3;
 
-/// Writes that wait for the disk of a node. The core does not get there; a bug may, and would have a
-/// search count them.
+/// Limit on a node's pending writes. The correct core stays below it, but a mutant could make the
+/// search unbounded.
 const MAX_PENDING: usize = 12;
 
-/// A state, in numbers of its parts.
+/// A state, as the IDs of its interned parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Compact {
     nodes: [Id; NODES],
-    /// By receiver: what was ever sent to it and may still matter.
+    /// For each recipient: all messages sent to it that are still relevant.
     inboxes: [Id; NODES],
     history: Id,
     budget: Id,
 }
 
-/// What a state is besides its nodes and its history: budget and inboxes.
+/// The parts of a state that subsumption compares: budget and inboxes.
 type Rest = (Id, [Id; NODES]);
 
-/// Parts of states, each once.
-struct Kept<T> {
+/// An interner for one kind of state part.
+struct Interner<T> {
     ids: Map<u128, Id>,
     all: Vec<T>,
 }
 
-impl<T> Default for Kept<T> {
+impl<T> Default for Interner<T> {
     fn default() -> Self {
         Self { ids: Map::default(), all: Vec::new() }
     }
 }
 
-impl<T> Kept<T> {
+impl<T> Interner<T> {
     fn id(&mut self, hash: u128, part: impl FnOnce() -> T) -> Id {
         *self.ids.entry(hash).or_insert_with(|| {
             self.all.push(part());
-            Id::try_from(self.all.len() - 1).expect("memory ends before")
+            Id::try_from(self.all.len() - 1).expect("the number of states fits in 32 bits")
         })
     }
 
@@ -56,102 +56,102 @@ impl<T> Kept<T> {
     }
 }
 
-/// One thing that happens.
+/// A message arrival or a local action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Event {
     Arrival(Id),
     Own(Action),
 }
 
-/// What an event does to the node that it happens to.
+/// The effect of an event on its node.
 #[derive(Clone, Debug)]
 enum Outcome {
     Nothing,
-    /// It only says something.
+    /// The node only sends messages.
     Echo(Rc<[Id]>),
     Changed {
         node: Id,
         sent: Rc<[Id]>,
         history: Id,
-        /// `None` if it uses nothing up.
+        /// `None` if the event consumes no budget.
         budget: Option<Id>,
     },
-    /// What others have decides as well, so it is not remembered.
+    /// The result depends on other nodes, so it is not memoized.
     Shared,
 }
 
 #[derive(Default)]
 struct Explorer {
     count: usize,
-    nodes: Kept<Arc<Node>>,
-    letters: Kept<Letter>,
-    inboxes: Kept<Rc<[Id]>>,
-    histories: Kept<Arc<History>>,
-    budgets: Kept<Budget>,
-    /// By node, event, history and budget.
+    nodes: Interner<Arc<Node>>,
+    messages: Interner<InFlight>,
+    inboxes: Interner<Rc<[Id]>>,
+    histories: Interner<Arc<History>>,
+    budgets: Interner<Budget>,
+    /// Memoized steps, by node, event, history and budget.
     outcomes: Map<(Id, Event, Id, Id), Outcome>,
-    /// An inbox with one more letter.
-    larger: Map<(Id, Id), Id>,
-    /// What is left of an inbox, by its owner and whether there may be campaigns.
-    alive: Map<(Id, Id, Left), Id>,
-    /// By nodes and history.
+    /// Memoized insertions of a message into an inbox.
+    with_message: Map<(Id, Id), Id>,
+    /// Memoized pruning of an inbox, by its node and the remaining budget.
+    alive: Map<(Id, Id, Remaining), Id>,
+    /// The visited states that no other state subsumes, by nodes and history.
     seen: Map<([Id; NODES], Id), Vec<Rest>>,
-    /// By node.
+    /// A progress score for each interned node.
     progress: Vec<i64>,
-    /// Something was not followed: more waits for a disk than [`MAX_PENDING`].
+    /// A step was skipped because it exceeded [`MAX_PENDING`].
     is_bounded: bool,
 }
 
-/// What an exploration found.
+/// The result of an exploration.
 pub(crate) struct Explored {
     pub(crate) states: usize,
     pub(crate) transitions: u64,
-    /// The most that happened on the way to a state.
+    /// The length of the longest path.
     pub(crate) depth: usize,
-    /// Nothing was left out.
+    /// True if the search was exhaustive.
     pub(crate) is_complete: bool,
     pub(crate) violation: Option<String>,
 }
 
-/// In which order states are looked at.
+/// The search order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// Those first in which least has happened: what is reached by two ways is known by both before
-    /// it is looked at. For clusters that can be exhausted.
+    /// Least progress first, so that a state reached by several paths is merged before it is
+    /// expanded. Suits exhaustive searches.
     Early,
-    /// The newest first, so that a bounded search gets far.
+    /// Depth first, so that a bounded search reaches long executions.
     Deep,
 }
 
-/// A state, and how it was first reached.
+/// A state with the step that first reached it.
 struct Reached {
     state: Compact,
     from: Option<(Id, Event, usize)>,
     depth: usize,
 }
 
-pub(crate) fn explore(first: &State, max_states: usize, order: Order) -> Explored {
-    search(first, max_states, order).0
+pub(crate) fn explore(initial: &State, max_states: usize, order: Order) -> Explored {
+    search(initial, max_states, order).0
 }
 
-/// What the nodes are in all states, and what they are judged by.
-pub(super) fn visit(first: &State, order: Order) -> Visited {
-    let (explored, explorer) = search(first, usize::MAX, order);
+/// Returns the nodes and histories of all reachable states.
+pub(super) fn visit(initial: &State, order: Order) -> Visited {
+    let (explored, explorer) = search(initial, usize::MAX, order);
     assert!(explored.is_complete, "{:?}", explored.violation);
     explorer.visited()
 }
 
-fn search(first: &State, max_states: usize, order: Order) -> (Explored, Explorer) {
-    let mut explorer = Explorer { count: first.nodes.len(), ..Explorer::default() };
+fn search(initial: &State, max_states: usize, order: Order) -> (Explored, Explorer) {
+    let mut explorer = Explorer { count: initial.nodes.len(), ..Explorer::default() };
     let mut waiting = BinaryHeap::new();
-    let mut reached = vec![Reached { state: explorer.compact(first), from: None, depth: 0 }];
+    let mut reached = vec![Reached { state: explorer.compact(initial), from: None, depth: 0 }];
     let mut explored =
         Explored { states: 0, transitions: 0, depth: 0, is_complete: true, violation: None };
     explorer.insert(&reached[0].state.clone());
     waiting.push((0, 0));
     while let Some((_, id)) = waiting.pop() {
         let Reached { state, depth, .. } = reached[id as usize];
-        if !explorer.is_kept(&state) {
+        if !explorer.is_maximal(&state) {
             continue;
         }
         if explored.states >= max_states {
@@ -163,7 +163,7 @@ fn search(first: &State, max_states: usize, order: Order) -> (Explored, Explorer
         let mut next = match explorer.successors(&state) {
             Ok(next) => next,
             Err(violation) => {
-                explored.violation = Some(explorer.tell(&reached, id, violation));
+                explored.violation = Some(explorer.format_trace(&reached, id, violation));
                 explored.is_complete = false;
                 break;
             }
@@ -175,7 +175,7 @@ fn search(first: &State, max_states: usize, order: Order) -> (Explored, Explorer
             if !explorer.insert(&state) {
                 continue;
             }
-            let new = Id::try_from(reached.len()).expect("memory ends before");
+            let new = Id::try_from(reached.len()).expect("the number of states fits in 32 bits");
             let priority = match order {
                 Order::Early => -explorer.progress(&state),
                 Order::Deep => i64::from(new),
@@ -192,7 +192,7 @@ type Violation = (Event, usize, String);
 
 impl Explorer {
     fn compact(&mut self, state: &State) -> Compact {
-        assert!(state.letters.is_empty(), "nothing is on its way yet");
+        assert!(state.messages.is_empty(), "the initial state has no messages");
         let mut nodes = [0; NODES];
         for (at, node) in state.nodes.iter().enumerate() {
             nodes[at] = self.node(node);
@@ -220,8 +220,8 @@ impl Explorer {
         id
     }
 
-    fn inbox(&mut self, letters: Vec<Id>) -> Id {
-        self.inboxes.id(hash_of(&letters), || letters.into())
+    fn inbox(&mut self, messages: Vec<Id>) -> Id {
+        self.inboxes.id(hash_of(&messages), || messages.into())
     }
 
     fn history(&mut self, history: &History) -> Id {
@@ -240,19 +240,19 @@ impl Explorer {
         self.seen.keys().map(visited).collect()
     }
 
-    /// How much has happened.
+    /// Returns the progress score of a state.
     fn progress(&self, state: &Compact) -> i64 {
         let nodes = state.nodes[..self.count].iter();
         nodes.map(|node| self.progress[*node as usize]).sum()
     }
 
-    /// Nobody was found that can do all that it can do.
-    fn is_kept(&self, state: &Compact) -> bool {
-        let known = self.seen.get(&(state.nodes, state.history));
-        known.is_some_and(|known| known.contains(&(state.budget, state.inboxes)))
+    /// Returns true if no visited state subsumes this one.
+    fn is_maximal(&self, state: &Compact) -> bool {
+        let cached = self.seen.get(&(state.nodes, state.history));
+        cached.is_some_and(|cached| cached.contains(&(state.budget, state.inboxes)))
     }
 
-    /// False if the state can do nothing that another one cannot.
+    /// Records a state. Returns false if a visited state subsumes it.
     fn insert(&mut self, state: &Compact) -> bool {
         let Self { seen, inboxes, budgets, .. } = self;
         let within = |less: &Rest, more: &Rest| {
@@ -262,13 +262,13 @@ impl Explorer {
                     less == more || is_subset(inboxes.get(*less), inboxes.get(*more))
                 })
         };
-        let known = seen.entry((state.nodes, state.history)).or_default();
+        let cached = seen.entry((state.nodes, state.history)).or_default();
         let new = (state.budget, state.inboxes);
-        if known.iter().any(|known| within(&new, known)) {
+        if cached.iter().any(|cached| within(&new, cached)) {
             return false;
         }
-        known.retain(|known| !within(known, &new));
-        known.push(new);
+        cached.retain(|cached| !within(cached, &new));
+        cached.push(new);
         true
     }
 
@@ -276,8 +276,8 @@ impl Explorer {
         let mut found = Vec::new();
         for at in 0..self.count {
             let inbox = self.inboxes.get(state.inboxes[at]).clone();
-            for letter in inbox.iter() {
-                self.follow(state, at, Event::Arrival(*letter), &mut found)?;
+            for in_flight in inbox.iter() {
+                self.follow(state, at, Event::Arrival(*in_flight), &mut found)?;
             }
         }
         let mut own = Vec::new();
@@ -301,7 +301,7 @@ impl Explorer {
     ) -> Result<(), Violation> {
         let outcome = match self.outcome(state, at, event)? {
             Outcome::Shared => self.run(state, at, event)?,
-            known => known,
+            cached => cached,
         };
         if let Outcome::Changed { node, sent, history, budget } = outcome {
             let budget = budget.unwrap_or(state.budget);
@@ -313,41 +313,42 @@ impl Explorer {
         Ok(())
     }
 
-    /// Delivers what was sent, forgets the dead, and lets everybody say at once what needs no
-    /// change of anybody.
+    /// Posts the sent messages, prunes irrelevant ones, and eagerly sends all stateless replies.
     fn settle(&mut self, state: &mut Compact, at: usize, sent: &[Id]) -> Result<(), Violation> {
         for node in 0..self.count {
-            self.forget_the_dead(state, node);
+            self.prune_messages(state, node);
         }
         let mut todo: Vec<Id> = self.inboxes.get(state.inboxes[at]).to_vec();
-        for letter in sent {
-            self.post(state, *letter, &mut todo);
+        for in_flight in sent {
+            self.post(state, *in_flight, &mut todo);
         }
-        while let Some(letter) = todo.pop() {
-            let to = self.letters.get(letter).to;
-            if let Outcome::Echo(sent) = self.outcome(state, to, Event::Arrival(letter))? {
-                for letter in sent.iter() {
-                    self.post(state, *letter, &mut todo);
+        while let Some(in_flight) = todo.pop() {
+            let to = self.messages.get(in_flight).to;
+            if let Outcome::Echo(sent) = self.outcome(state, to, Event::Arrival(in_flight))? {
+                for in_flight in sent.iter() {
+                    self.post(state, *in_flight, &mut todo);
                 }
             }
         }
         Ok(())
     }
 
-    fn left(&self, state: &Compact) -> Left {
-        Left::of(self.budgets.get(state.budget))
+    fn remaining(&self, state: &Compact) -> Remaining {
+        Remaining::of(self.budgets.get(state.budget))
     }
 
-    fn forget_the_dead(&mut self, state: &mut Compact, at: usize) {
-        let left = self.left(state);
-        let key = (state.inboxes[at], state.nodes[at], left);
+    fn prune_messages(&mut self, state: &mut Compact, at: usize) {
+        let remaining = self.remaining(state);
+        let key = (state.inboxes[at], state.nodes[at], remaining);
         if let Some(alive) = self.alive.get(&key) {
             state.inboxes[at] = *alive;
             return;
         }
-        let letters = self.inboxes.get(state.inboxes[at]).clone();
-        let mut alive: Vec<Id> =
-            letters.iter().filter_map(|letter| self.remains(state, left, *letter)).collect();
+        let messages = self.inboxes.get(state.inboxes[at]).clone();
+        let mut alive: Vec<Id> = messages
+            .iter()
+            .filter_map(|in_flight| self.simplify(state, remaining, *in_flight))
+            .collect();
         alive.sort_unstable();
         alive.dedup();
         let alive = self.inbox(alive);
@@ -355,39 +356,41 @@ impl Explorer {
         state.inboxes[at] = alive;
     }
 
-    /// What has to be kept of a letter.
-    fn remains(&mut self, state: &Compact, left: Left, id: Id) -> Option<Id> {
-        let letter = self.letters.get(id);
-        let receiver = self.nodes.get(state.nodes[letter.to]);
-        match letter.fate(receiver, left) {
-            Fate::Alive => Some(id),
-            Fate::Dead => None,
-            Fate::Like(message) => {
-                let letter = Letter::new(letter.from, letter.to, message);
-                Some(self.letters.id(letter.hash, || letter))
+    /// Returns the simplest equivalent of a message, or `None` if it is irrelevant.
+    fn simplify(&mut self, state: &Compact, remaining: Remaining, id: Id) -> Option<Id> {
+        let in_flight = self.messages.get(id);
+        let receiver = self.nodes.get(state.nodes[in_flight.to]);
+        match in_flight.relevance(receiver, remaining) {
+            Relevance::Relevant => Some(id),
+            Relevance::Irrelevant => None,
+            Relevance::EquivalentTo(message) => {
+                let in_flight = InFlight::new(in_flight.from, in_flight.to, message);
+                Some(self.messages.id(in_flight.hash, || in_flight))
             }
         }
     }
 
-    fn post(&mut self, state: &mut Compact, letter: Id, todo: &mut Vec<Id>) {
-        let Some(letter) = self.remains(state, self.left(state), letter) else { return };
-        let to = self.letters.get(letter).to;
+    fn post(&mut self, state: &mut Compact, in_flight: Id, todo: &mut Vec<Id>) {
+        let Some(in_flight) = self.simplify(state, self.remaining(state), in_flight) else {
+            return;
+        };
+        let to = self.messages.get(in_flight).to;
         let inbox = state.inboxes[to];
-        let larger = match self.larger.get(&(inbox, letter)) {
-            Some(larger) => *larger,
+        let with_message = match self.with_message.get(&(inbox, in_flight)) {
+            Some(with_message) => *with_message,
             None => {
-                let mut letters = self.inboxes.get(inbox).to_vec();
-                if let Err(place) = letters.binary_search(&letter) {
-                    letters.insert(place, letter);
+                let mut messages = self.inboxes.get(inbox).to_vec();
+                if let Err(position) = messages.binary_search(&in_flight) {
+                    messages.insert(position, in_flight);
                 }
-                let larger = self.inbox(letters);
-                self.larger.insert((inbox, letter), larger);
-                larger
+                let with_message = self.inbox(messages);
+                self.with_message.insert((inbox, in_flight), with_message);
+                with_message
             }
         };
-        if larger != inbox {
-            state.inboxes[to] = larger;
-            todo.push(letter);
+        if with_message != inbox {
+            state.inboxes[to] = with_message;
+            todo.push(in_flight);
         }
     }
 
@@ -401,15 +404,15 @@ impl Explorer {
             return Ok(outcome.clone());
         }
         let outcome = self.run(state, at, event)?;
-        let known = match (event, &outcome) {
+        let cached = match (event, &outcome) {
             (Event::Own(Action::Fetched(_)), _) => Outcome::Shared,
             (_, Outcome::Changed { history, .. }) if self.is_commit(state.history, *history) => {
                 Outcome::Shared
             }
             _ => outcome,
         };
-        self.outcomes.insert(key, known.clone());
-        Ok(known)
+        self.outcomes.insert(key, cached.clone());
+        Ok(cached)
     }
 
     fn is_commit(&self, before: Id, after: Id) -> bool {
@@ -417,46 +420,46 @@ impl Explorer {
         committed(before) < committed(after)
     }
 
-    fn whole(&self, state: &Compact) -> State {
+    fn expanded(&self, state: &Compact) -> State {
         let nodes = state.nodes[..self.count].iter().map(|node| self.nodes.get(*node).clone());
         let history = History::clone(self.histories.get(state.history));
         State::of(nodes.collect(), self.budgets.get(state.budget).clone(), history)
     }
 
     fn run(&mut self, state: &Compact, at: usize, event: Event) -> Result<Outcome, Violation> {
-        let mut whole = self.whole(state);
-        let Node { raft, store, .. } = whole.nodes[at].as_ref();
-        whole.history.oracle.recall(store.id, raft);
+        let mut expanded = self.expanded(state);
+        let Node { raft, store, .. } = expanded.nodes[at].as_ref();
+        expanded.history.oracle.observe(store.id, raft);
         let action = match event {
-            Event::Arrival(letter) => {
-                whole.letters.push(self.letters.get(letter).clone());
+            Event::Arrival(in_flight) => {
+                expanded.messages.push(self.messages.get(in_flight).clone());
                 Action::Deliver(0)
             }
             Event::Own(action) => action,
         };
-        if !whole.step(action).map_err(|text| (event, at, text))? {
+        if !expanded.step(action).map_err(|text| (event, at, text))? {
             return Ok(Outcome::Nothing);
         }
-        if whole.nodes[at].store.disk.pending.len() > MAX_PENDING {
+        if expanded.nodes[at].store.disk.pending.len() > MAX_PENDING {
             self.is_bounded = true;
             return Ok(Outcome::Nothing);
         }
-        let node = self.node(&whole.nodes[at]);
-        let history = self.history(&whole.history);
-        let sent = whole.letters.into_iter();
-        let sent = sent.map(|letter| self.letters.id(letter.hash, || letter)).collect();
+        let node = self.node(&expanded.nodes[at]);
+        let history = self.history(&expanded.history);
+        let sent = expanded.messages.into_iter();
+        let sent = sent.map(|in_flight| self.messages.id(in_flight.hash, || in_flight)).collect();
         let is_arrival = matches!(event, Event::Arrival(_));
         if is_arrival && (node, history) == (state.nodes[at], state.history) {
             return Ok(Outcome::Echo(sent));
         }
         let budget = match event {
             Event::Arrival(_) | Event::Own(Action::Sync(_)) => None,
-            Event::Own(_) => Some(self.budget(&whole.budget)),
+            Event::Own(_) => Some(self.budget(&expanded.budget)),
         };
         Ok(Outcome::Changed { node, sent, history, budget })
     }
 
-    fn tell(&self, reached: &[Reached], id: Id, violation: Violation) -> String {
+    fn format_trace(&self, reached: &[Reached], id: Id, violation: Violation) -> String {
         let (event, at, text) = violation;
         let mut steps = vec![self.describe(event, at)];
         let mut from = reached[id as usize].from;
@@ -470,8 +473,8 @@ impl Explorer {
 
     fn describe(&self, event: Event, at: usize) -> String {
         match event {
-            Event::Arrival(letter) => {
-                let Letter { from, message, .. } = self.letters.get(letter);
+            Event::Arrival(in_flight) => {
+                let InFlight { from, message, .. } = self.messages.get(in_flight);
                 format!("{} -> {}: {message:?}", from + 1, at + 1)
             }
             Event::Own(action) => format!("{action:?}"),
@@ -481,5 +484,5 @@ impl Explorer {
 
 fn is_subset(less: &[Id], more: &[Id]) -> bool {
     let mut more = more.iter();
-    less.len() <= more.len() && less.iter().all(|letter| more.any(|other| other == letter))
+    less.len() <= more.len() && less.iter().all(|in_flight| more.any(|other| other == in_flight))
 }

@@ -1,63 +1,63 @@
-//! Messages that nobody will ever listen to, and those that say no more than a simpler one.
+//! Message reduction: finds messages that can no longer have an effect, or that are equivalent to
+//! simpler ones.
 //!
-//! A message may arrive at any time, so what is said of it has to hold now and in every state that
-//! can follow. It rests on what never goes back: the durable term of the receiver (the term in
-//! memory, if there are no crashes left), what a leader knows of a member while it leads, and what
-//! may still happen at all.
+//! A message may arrive at any later time, so its classification must hold in every future state.
+//! It relies on monotonic facts only: the recipient's durable term (its in-memory term if no
+//! crashes remain), a leader's progress for each follower, and the remaining budget.
 
 use consensus::{
     Append, AppendOutcome, AppendReply, Entry, Index, Message, NodeId, RoleName, Term, Vote,
     VoteReply,
 };
 
-use super::state::{Budget, Letter, Node};
+use super::state::{Budget, InFlight, Node};
 
-/// What may still happen.
+/// The kinds of events that the budget still allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Left {
+pub(super) struct Remaining {
     campaigns: bool,
     crashes: bool,
 }
 
-impl Left {
+impl Remaining {
     pub(super) fn of(budget: &Budget) -> Self {
         Self { campaigns: budget.timeouts > 0, crashes: budget.crashes > 0 }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
-    Alive,
-    /// Whether it arrives or not makes no difference.
-    Dead,
-    /// This one makes the same difference, now and later.
-    Like(Message),
+pub(super) enum Relevance {
+    Relevant,
+    /// Delivering the message has no effect.
+    Irrelevant,
+    /// This simpler message has the same effect, now and later.
+    EquivalentTo(Message),
 }
 
-impl Letter {
-    pub(super) fn fate(&self, receiver: &Node, left: Left) -> Fate {
+impl InFlight {
+    pub(super) fn relevance(&self, receiver: &Node, left: Remaining) -> Relevance {
         let Node { raft, store, .. } = receiver;
-        let promise = if left.crashes { store.disk.hard_state } else { raft.hard_state() };
-        let (term, role) = (promise.term, raft.role());
+        let hard_state = if left.crashes { store.disk.hard_state } else { raft.hard_state() };
+        let (term, role) = (hard_state.term, raft.role());
         let is_candidate = role == RoleName::Candidate;
-        let dead_if = |is_dead| if is_dead { Fate::Dead } else { Fate::Alive };
+        let dead_if = |is_dead| if is_dead { Relevance::Irrelevant } else { Relevance::Relevant };
         match self.message.as_ref() {
-            // A term is campaigned in once.
+            // A node campaigns at most once per term.
             Message::VoteReply(VoteReply { pre: false, term: of, .. }) => {
                 dead_if(*of < term || *of == term && !is_candidate)
             }
-            // It asks for the term after its own.
+            // A pre-vote requests the term after the candidate's own.
             Message::VoteReply(reply) if reply.granted => {
                 dead_if(reply.term <= term || !left.campaigns && !is_candidate)
             }
             Message::VoteReply(reply) => {
                 dead_if(!left.campaigns && !is_candidate && reply.term <= term)
             }
-            // Only who campaigned in a term leads it.
+            // Only a node that campaigned in a term can lead it.
             Message::AppendReply(AppendReply { term: of, .. }) if *of <= term => {
                 match *of == term && (is_candidate || role == RoleName::Leader) {
-                    true => self.reply_fate(receiver),
-                    false => Fate::Dead,
+                    true => self.reply_relevance(receiver),
+                    false => Relevance::Irrelevant,
                 }
             }
             Message::ConfirmReply(confirm) => {
@@ -65,26 +65,28 @@ impl Letter {
                 dead_if(confirm.term < term || confirm.term == term && !may_lead)
             }
             Message::TimeoutNow(_) | Message::StepDown(_) => dead_if(self.message.term() < term),
-            message if message.term() < term => stale_fate(message),
-            Message::Append(append) if !left.crashes => append_fate(append, receiver),
-            _ => Fate::Alive,
+            message if message.term() < term => stale_relevance(message),
+            Message::Append(append) if !left.crashes => append_relevance(append, receiver),
+            _ => Relevance::Relevant,
         }
     }
 
-    /// Of an answer to somebody who leads, or may lead, the term of it. While it leads, what it
-    /// knows of a member only grows; when it ends, the answer is dead.
-    fn reply_fate(&self, receiver: &Node) -> Fate {
-        let Message::AppendReply(reply) = self.message.as_ref() else { return Fate::Alive };
+    /// Classifies an append reply to a current or possible leader of its term. A follower's
+    /// progress only grows while the leader lasts, and afterwards the reply is irrelevant.
+    fn reply_relevance(&self, receiver: &Node) -> Relevance {
+        let Message::AppendReply(reply) = self.message.as_ref() else { return Relevance::Relevant };
         let from = NodeId(self.from as u64 + 1);
-        let Some((matched, commit)) = receiver.raft.known_of(from) else { return Fate::Alive };
-        let says_nothing = match reply.outcome {
-            // It has what is committed; that it is still there may matter.
+        let Some((matched, commit)) = receiver.raft.known_of(from) else {
+            return Relevance::Relevant;
+        };
+        let is_redundant = match reply.outcome {
+            // The entries are already committed, but the reply still marks the follower as active.
             AppendOutcome::Matched(index) => index <= matched && index <= commit,
-            // Neither a probe nor anything on its way lies below what is matched.
+            // No probe or in-flight append lies below the match index.
             AppendOutcome::Rejected { prev_index, .. } => prev_index < matched,
         };
-        if commit < reply.commit || !says_nothing {
-            return Fate::Alive;
+        if commit < reply.commit || !is_redundant {
+            return Relevance::Relevant;
         }
         let outcome = match reply.outcome {
             AppendOutcome::Matched(_) => AppendOutcome::Matched(Index::ZERO),
@@ -95,15 +97,25 @@ impl Letter {
             },
         };
         let commit = Index::ZERO;
-        Fate::Like(Message::AppendReply(AppendReply { term: reply.term, outcome, commit }))
+        Relevance::EquivalentTo(Message::AppendReply(AppendReply {
+            term: reply.term,
+            outcome,
+            commit,
+        }))
     }
 }
 
-/// Of something that is answered with the term of the receiver, whatever it says.
-fn stale_fate(message: &Message) -> Fate {
+/// Classifies a request from an older term, whose rejection depends on few of its fields.
+fn stale_relevance(message: &Message) -> Relevance {
     let append = |prev_index| {
         let (term, prev_term, commit) = (Term(0), Term(0), Index::ZERO);
-        Fate::Like(Message::Append(Append { term, prev_index, prev_term, commit, entries: vec![] }))
+        Relevance::EquivalentTo(Message::Append(Append {
+            term,
+            prev_index,
+            prev_term,
+            commit,
+            entries: vec![],
+        }))
     };
     match message {
         Message::Append(stale) => append(stale.prev_index),
@@ -111,25 +123,31 @@ fn stale_fate(message: &Message) -> Fate {
         Message::Vote(Vote { pre, .. }) => {
             let (term, last_index, last_term) = (Term(0), Index::ZERO, Term(0));
             let (pre, transfer) = (*pre, false);
-            Fate::Like(Message::Vote(Vote { term, last_index, last_term, pre, transfer }))
+            Relevance::EquivalentTo(Message::Vote(Vote {
+                term,
+                last_index,
+                last_term,
+                pre,
+                transfer,
+            }))
         }
-        _ => Fate::Alive,
+        _ => Relevance::Relevant,
     }
 }
 
-/// All of it is committed at the receiver, for good and on its disk: it says that there is a leader,
-/// and whether that waits for an answer at once (it does without entries); and, when it is late one
-/// day, where it began.
-fn append_fate(append: &Append, receiver: &Node) -> Fate {
+/// Classifies an append whose entries are all committed and durable at the recipient. Only three
+/// things matter: it announces a leader, it requires an immediate reply if it has no entries, and
+/// its `prev_index` appears in the rejection once it is stale.
+fn append_relevance(append: &Append, receiver: &Node) -> Relevance {
     let status = receiver.raft.status();
     let last = Index(append.prev_index.0 + append.entries.len() as u64);
     let is_known = last.max(append.commit) <= status.commit.min(status.durable);
     let is_equal =
         |entry: &Entry| receiver.raft.term_at(entry.index).is_none_or(|term| term == entry.term);
     if !is_known || status.term < append.term || !append.entries.iter().all(is_equal) {
-        return Fate::Alive;
+        return Relevance::Relevant;
     }
-    let mut like = Append { commit: Index::ZERO, ..append.clone() };
-    like.entries.truncate(1);
-    Fate::Like(Message::Append(like))
+    let mut simplified = Append { commit: Index::ZERO, ..append.clone() };
+    simplified.entries.truncate(1);
+    Relevance::EquivalentTo(Message::Append(simplified))
 }

@@ -1,4 +1,4 @@
-//! One state of a small cluster, and everything that can happen in it.
+//! The state of a small cluster, and its transitions.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -9,36 +9,36 @@ use consensus::{
     ReadId, Restored, RoleName, Term, Ticket,
 };
 
-use super::hash::{Quick, hash_of};
-use super::relevance::{Fate, Left};
-use crate::cluster::{Command, Oracle, Store, Wish};
+use super::hash::{FastHasher, hash_of};
+use super::relevance::{Relevance, Remaining};
+use crate::cluster::{Command, HostRequest, Oracle, Store};
 
-/// How much of everything may happen. What is 0 does not.
+/// The remaining number of each kind of action.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Budget {
-    /// Followers and candidates whose election timeout passes.
+    /// Election timeouts.
     pub(crate) timeouts: u8,
-    /// Leaders that send again what was not answered.
+    /// Retransmission timeouts of leaders.
     pub(crate) retries: u8,
     pub(crate) proposals: u8,
     pub(crate) reads: u8,
-    /// Nodes that lose what is not durable, and start again.
+    /// Crashes, each followed by a restart.
     pub(crate) crashes: u8,
-    /// Messages that arrive once more.
+    /// Duplicate deliveries.
     pub(crate) repeats: u8,
-    /// Logs that are cut behind a snapshot.
+    /// Snapshots with log compaction.
     pub(crate) compactions: u8,
     pub(crate) transfers: u8,
-    /// Every append carries one entry.
+    /// Limits every append to one entry.
     pub(crate) one_by_one: bool,
     /// Membership changes, in this order.
     pub(crate) changes: Vec<Change>,
 }
 
-/// A message on its way. It arrives at any time, or never.
+/// A message in flight. It may arrive at any time, or never.
 #[derive(Clone, Debug)]
-pub(super) struct Letter {
-    /// Of everything else in it.
+pub(super) struct InFlight {
+    /// Hash of the other fields.
     pub(super) hash: u128,
     pub(super) from: usize,
     pub(super) to: usize,
@@ -49,44 +49,44 @@ pub(super) struct Letter {
 pub(super) struct Node {
     pub(super) raft: Raft,
     pub(super) store: Store,
-    /// A snapshot that it was told to fetch.
+    /// A snapshot download that the core has requested.
     pub(super) fetch: Option<(NodeId, Index)>,
-    /// Of all of that.
+    /// Hash of the other fields.
     pub(super) hash: u128,
 }
 
-/// What the nodes themselves may have forgotten, and what is judged by it.
+/// The global history that the checks depend on.
 #[derive(Clone, Debug)]
 pub(super) struct History {
     pub(super) oracle: Oracle,
-    /// By read: what it has to see.
+    /// For each read: the lowest index from which it may be served.
     pub(super) floors: Vec<Index>,
-    /// Nobody has campaigned yet.
+    /// True until the first campaign.
     pub(super) is_first: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct State {
     pub(super) nodes: Vec<Arc<Node>>,
-    pub(super) letters: Vec<Letter>,
+    pub(super) messages: Vec<InFlight>,
     pub(crate) budget: Budget,
     pub(super) history: History,
-    /// Who served which read as of which index.
+    /// The served reads, with their nodes and read indexes.
     served: Vec<(NodeId, ReadId, Index)>,
     network: Network,
 }
 
-/// What becomes of a message that has arrived.
+/// The delivery model.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Network {
-    /// It is gone, unless an action repeats it.
+    /// Delivery removes a message, unless the action is [`Action::Repeat`].
     #[default]
     Once,
-    /// It arrives again, at any time, as often as it likes.
+    /// A message stays in the network and may be delivered any number of times.
     Again,
 }
 
-/// One thing that happens.
+/// A transition. The numbers are indexes of messages or nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Action {
     Deliver(usize),
@@ -96,7 +96,7 @@ pub(crate) enum Action {
     Retry(usize),
     Propose(usize),
     Read(usize),
-    /// With this many writes that had reached the disk.
+    /// Crashes a node after this many of its pending writes have completed.
     Crash(usize, usize),
     Change(usize),
     Compact(usize),
@@ -105,7 +105,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// The node to which it happens, for those that are not about a message.
+    /// Returns the node that performs a local action.
     pub(super) fn at(self) -> usize {
         match self {
             Self::Deliver(_) | Self::Repeat(_) => unreachable!("a message knows its receiver"),
@@ -124,8 +124,8 @@ impl Action {
 }
 
 impl Budget {
-    /// The same can happen with `other`, and maybe more. What names what is proposed, read or
-    /// changed is to be equal.
+    /// Returns true if `other` allows every action that this budget allows. The counts that
+    /// determine request IDs must be equal.
     pub(super) fn is_within(&self, other: &Self) -> bool {
         let names = |budget: &Self| (budget.proposals, budget.reads, budget.changes.len());
         names(self) == names(other)
@@ -137,7 +137,6 @@ impl Budget {
     }
 }
 
-/// What the future is judged by.
 impl Hash for History {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (&self.oracle, &self.floors, self.is_first).hash(hasher);
@@ -150,22 +149,22 @@ fn config(node: NodeId, budget: &Budget) -> Config {
 }
 
 impl State {
-    /// `voters` founders, and `others` that may join.
+    /// Creates a cluster of `voters` initial members and `others` nodes that may join.
     pub(crate) fn new(voters: u64, others: u64, budget: Budget) -> Self {
-        let founders = crate::cluster::founders(1..=voters);
+        let initial_members = crate::cluster::initial_members(1..=voters);
         let node = |id: u64| {
-            let founders: Option<&Membership> = (id <= voters).then_some(&founders);
-            let mut store = Store::new(NodeId(id), founders);
+            let initial_members: Option<&Membership> = (id <= voters).then_some(&initial_members);
+            let mut store = Store::new(NodeId(id), initial_members);
             let mut raft = store.start(config(NodeId(id), &budget), 0, 0);
             raft.forget_time();
             let hash = hash_of(&(&raft, &store, &None::<(NodeId, Index)>));
             Arc::new(Node { raft, store, fetch: None, hash })
         };
         let nodes = (1..=voters + others).map(node).collect();
-        let oracle = Oracle::new(&Restored::bootstrap_records(&founders).1);
+        let oracle = Oracle::new(&Restored::bootstrap_records(&initial_members).1);
         Self {
             nodes,
-            letters: Vec::new(),
+            messages: Vec::new(),
             budget,
             history: History { oracle, floors: Vec::new(), is_first: true },
             served: Vec::new(),
@@ -173,81 +172,72 @@ impl State {
         }
     }
 
-    /// These nodes, with nothing on its way.
+    /// Creates a state without messages in flight.
     pub(super) fn of(nodes: Vec<Arc<Node>>, budget: Budget, history: History) -> Self {
-        let (letters, served, network) = (Vec::new(), Vec::new(), Network::Once);
-        Self { nodes, letters, budget, history, served, network }
+        let (messages, served, network) = (Vec::new(), Vec::new(), Network::Once);
+        Self { nodes, messages, budget, history, served, network }
     }
 
-    /// The same cluster with another network.
+    /// Changes the delivery model.
     pub(crate) fn over(self, network: Network) -> Self {
         Self { network, ..self }
     }
 
-    /// Equal for states from which the same can happen.
+    /// Returns a hash that is equal for states with the same possible futures.
     pub(crate) fn fingerprint(&self) -> u128 {
-        let mut hasher = Quick::default();
+        let mut hasher = FastHasher::default();
         for node in &self.nodes {
             hasher.write_u128(node.hash);
         }
-        for letter in &self.letters {
-            hasher.write_u128(letter.hash);
+        for in_flight in &self.messages {
+            hasher.write_u128(in_flight.hash);
         }
         self.budget.hash(&mut hasher);
         self.history.hash(&mut hasher);
         hasher.wide()
     }
 
-    /// What the nodes are, and what they are judged by, whatever is on its way.
-    pub(crate) fn shown(&self) -> (Vec<u128>, u128) {
+    /// Returns the hashes of the nodes and the history, ignoring messages in flight.
+    pub(crate) fn observable(&self) -> (Vec<u128>, u128) {
         (self.nodes.iter().map(|node| node.hash).collect(), hash_of(&self.history))
     }
 
-    /// Everything that can happen now.
+    /// Returns all enabled actions.
     pub(crate) fn actions(&self) -> Vec<Action> {
-        let mut actions: Vec<Action> = (0..self.letters.len()).map(Action::Deliver).collect();
+        let mut actions: Vec<Action> = (0..self.messages.len()).map(Action::Deliver).collect();
         for (at, node) in self.nodes.iter().enumerate() {
             let may_campaign = !self.history.is_first || at == 0;
             node.actions(self.nodes.len(), &self.budget, may_campaign, &mut actions);
         }
         if self.budget.repeats > 0 && self.network == Network::Once {
-            actions.extend((0..self.letters.len()).map(Action::Repeat));
+            actions.extend((0..self.messages.len()).map(Action::Repeat));
         }
         actions
     }
 
-    /// The state after an action. `None` if it does nothing.
+    /// Returns the successor state, or `None` if the action has no effect.
     pub(crate) fn after(&self, action: Action) -> Result<Option<Self>, String> {
         let mut next = self.clone();
         if !next.step(action)? {
             return Ok(None);
         }
         if self.network == Network::Once {
-            next.forget_the_dead();
+            next.prune_messages();
         }
         Ok(Some(next))
     }
 
-    /// Does it. False if that is nothing.
+    /// Performs an action in place. Returns false if it has no effect.
     pub(super) fn step(&mut self, action: Action) -> Result<bool, String> {
         let at = match action {
-            Action::Deliver(letter) => {
-                return self.deliver(letter, self.network == Network::Again).map(|()| true);
+            Action::Deliver(in_flight) => {
+                return self.deliver(in_flight, self.network == Network::Again).map(|()| true);
             }
-            Action::Repeat(letter) => {
+            Action::Repeat(in_flight) => {
                 self.budget.repeats -= 1;
-                return self.deliver(letter, true).map(|()| true);
+                return self.deliver(in_flight, true).map(|()| true);
             }
-            Action::Sync(at)
-            | Action::Timeout(at)
-            | Action::Retry(at)
-            | Action::Propose(at)
-            | Action::Read(at)
-            | Action::Crash(at, _)
-            | Action::Change(at)
-            | Action::Compact(at)
-            | Action::Fetched(at)
-            | Action::Transfer(at, _) => at,
+            local => local.at(),
         };
         if !self.act(at, action)? {
             return Ok(false);
@@ -256,7 +246,7 @@ impl State {
         Ok(true)
     }
 
-    /// What happens on one node. False if nothing does.
+    /// Performs a local action. Returns false if it has no effect.
     fn act(&mut self, at: usize, action: Action) -> Result<bool, String> {
         let raft = &mut Arc::make_mut(&mut self.nodes[at]).raft;
         let budget = &mut self.budget;
@@ -310,10 +300,10 @@ impl State {
         })
     }
 
-    fn deliver(&mut self, letter: usize, again: bool) -> Result<(), String> {
-        let Letter { from, to, message, .. } = self.letters[letter].clone();
-        if !again {
-            self.letters.remove(letter);
+    fn deliver(&mut self, in_flight: usize, keep: bool) -> Result<(), String> {
+        let InFlight { from, to, message, .. } = self.messages[in_flight].clone();
+        if !keep {
+            self.messages.remove(in_flight);
         }
         let id = self.nodes[from].store.id;
         let node = Arc::make_mut(&mut self.nodes[to]);
@@ -323,7 +313,7 @@ impl State {
 
     fn sync(&mut self, at: usize) -> Result<(), String> {
         let Node { raft, store, .. } = Arc::make_mut(&mut self.nodes[at]);
-        let ticket = store.disk.sync_one().expect("something waits");
+        let ticket = store.disk.sync_one().expect("a write is pending");
         self.history.oracle.check_durable(store)?;
         raft.handle_persisted(ticket);
         Ok(())
@@ -343,7 +333,7 @@ impl State {
 
     fn fetched(&mut self, at: usize) -> bool {
         let node = Arc::make_mut(&mut self.nodes[at]);
-        let (from, index) = node.fetch.take().expect("it was told to");
+        let (from, index) = node.fetch.take().expect("a download was requested");
         let snapshot = self.nodes[from.0 as usize - 1].store.disk.snapshot.clone();
         let Some(snapshot) = snapshot.filter(|snapshot| snapshot.meta.index == index) else {
             return false;
@@ -353,11 +343,11 @@ impl State {
         true
     }
 
-    /// Carries out what the node wants, and checks it.
+    /// Executes and checks a node's effects.
     fn settle(&mut self, at: usize) -> Result<(), String> {
         let mut shared = self.nodes[at].clone();
         let node = Arc::make_mut(&mut shared);
-        // What was read from the disk is sent by the next flush.
+        // The next flush sends the entries loaded from disk.
         while self.flush(at, node)? {}
         let Node { raft, store, fetch, hash } = node;
         while store.apply_one()? {
@@ -366,7 +356,7 @@ impl State {
             if raft.role() == RoleName::Leader
                 && raft.term_at(applied) == Some(raft.hard_state().term)
             {
-                // Whoever proposed it is told.
+                // The leader responds to the client.
                 self.history.oracle.acknowledge(applied);
             }
         }
@@ -376,19 +366,21 @@ impl State {
         }
         *hash = hash_of(&(&*raft, &*store, &*fetch));
         self.nodes[at] = shared;
-        // The same message twice is the same as once: it arrives at any time.
-        self.letters.sort_unstable_by_key(|letter| letter.hash);
-        self.letters.dedup_by_key(|letter| letter.hash);
+        // Duplicates are redundant, because a message may arrive at any time.
+        self.messages.sort_unstable_by_key(|in_flight| in_flight.hash);
+        self.messages.dedup_by_key(|in_flight| in_flight.hash);
         Ok(())
     }
 
-    /// See [`Letter::fate`].
-    fn forget_the_dead(&mut self) {
-        let (nodes, left) = (&self.nodes, Left::of(&self.budget));
-        self.letters.retain(|letter| letter.fate(&nodes[letter.to], left) != Fate::Dead);
+    /// Drops irrelevant messages. See [`InFlight::relevance`].
+    fn prune_messages(&mut self) {
+        let (nodes, left) = (&self.nodes, Remaining::of(&self.budget));
+        self.messages.retain(|in_flight| {
+            in_flight.relevance(&nodes[in_flight.to], left) != Relevance::Irrelevant
+        });
     }
 
-    /// True if entries were loaded.
+    /// Flushes a node once. Returns true if entries were loaded.
     fn flush(&mut self, at: usize, node: &mut Node) -> Result<bool, String> {
         let Node { raft, store, fetch, .. } = node;
         let mut effects: Vec<Effect> = Vec::new();
@@ -400,19 +392,21 @@ impl State {
             is_changed |= matches!(effect, Effect::Membership { .. } | Effect::Install { .. });
             self.history.oracle.check_effect(store, raft, &effect)?;
             match store.perform(effect) {
-                Some(Wish::Send { to, message }) => {
+                Some(HostRequest::Send { to, message }) => {
                     let to = to.0 as usize - 1;
                     if to < self.nodes.len() {
-                        self.letters.push(Letter::new(at, to, message));
+                        self.messages.push(InFlight::new(at, to, message));
                     }
                 }
-                Some(Wish::Fetch { from, snapshot }) => *fetch = Some((from, snapshot.index)),
-                Some(Wish::Load { from, through, max_bytes }) => {
+                Some(HostRequest::Fetch { from, snapshot }) => {
+                    *fetch = Some((from, snapshot.index))
+                }
+                Some(HostRequest::Load { from, through, max_bytes }) => {
                     raft.handle_loaded(from, store.disk.read(from, through, max_bytes));
                     is_loaded = true;
                 }
-                Some(Wish::Poison(reason)) => return Err(format!("poisoned: {reason}")),
-                Some(Wish::ReadReady { reads, index }) => {
+                Some(HostRequest::Poison(reason)) => return Err(format!("poisoned: {reason}")),
+                Some(HostRequest::ReadReady { reads, index }) => {
                     for read in reads {
                         self.history.oracle.check_read(
                             store.id,
@@ -422,7 +416,7 @@ impl State {
                         self.served.push((store.id, read, index));
                     }
                 }
-                Some(Wish::Sync | Wish::ReadFailed { .. }) | None => {}
+                Some(HostRequest::Sync | HostRequest::ReadFailed { .. }) | None => {}
             }
         }
         if is_changed {
@@ -432,7 +426,7 @@ impl State {
     }
 }
 
-impl Letter {
+impl InFlight {
     pub(super) fn new(from: usize, to: usize, message: Message) -> Self {
         let hash = hash_of(&(from, to, &message));
         Self { hash, from, to, message: Arc::new(message) }
@@ -440,7 +434,7 @@ impl Letter {
 }
 
 impl Node {
-    /// What can happen to it besides the arrival of messages, in a cluster of `count`.
+    /// Appends the node's enabled local actions, in a cluster of `count` nodes.
     pub(super) fn actions(
         &self,
         count: usize,
@@ -451,15 +445,15 @@ impl Node {
         let Self { raft, store, fetch, .. } = self;
         let (at, pending) = (store.id.0 as usize - 1, store.disk.pending.len());
         let is_leader = raft.role() == RoleName::Leader;
-        let mut add = |may: bool, action| {
-            if may {
+        let mut add = |enabled: bool, action| {
+            if enabled {
                 actions.push(action);
             }
         };
         add(pending > 0, Action::Sync(at));
-        // Nodes are equal until somebody campaigns: let it be the first.
-        let may = budget.timeouts > 0 && !is_leader && may_campaign;
-        add(may && raft.role() != RoleName::Learner, Action::Timeout(at));
+        // Symmetry reduction: only the first node may start the first campaign.
+        let enabled = budget.timeouts > 0 && !is_leader && may_campaign;
+        add(enabled && raft.role() != RoleName::Learner, Action::Timeout(at));
         let waits = is_leader && raft.deadline_ms().is_some();
         add(waits && budget.retries > 0, Action::Retry(at));
         add(is_leader && budget.proposals > 0, Action::Propose(at));
@@ -475,10 +469,10 @@ impl Node {
     }
 }
 
-/// For scenarios, which choose what happens.
+/// Helpers for scripted scenarios.
 impl State {
-    /// Founders with these logs, given as the terms of their entries, in order; the first is the
-    /// founders' own. The highest of all terms is everybody's.
+    /// Creates a cluster with these logs, given as the terms of their entries. The first entry is
+    /// the bootstrap entry. All nodes start in the highest term.
     pub(crate) fn with_logs(logs: &[&[u64]], budget: Budget) -> Self {
         let mut state = Self::new(logs.len() as u64, 0, budget);
         let highest = logs.iter().filter_map(|log| log.last()).max();
@@ -510,34 +504,33 @@ impl State {
         &self.nodes[at].store
     }
 
-    /// A node that is no member any more lets its log go, and nothing of it is on its way. To be
-    /// started again.
+    /// Discards a removed node's log and its messages in flight. The caller must restart it.
     pub(crate) fn leave(&mut self, at: usize) {
         self.lose(|from, to, _| from == at || to == at);
         Arc::make_mut(&mut self.nodes[at]).store.leave();
     }
 
-    /// What is on its way: from, to, what.
-    pub(crate) fn letters(&self) -> Vec<(usize, usize, &Message)> {
-        self.letters
+    /// Returns the messages in flight as (sender, recipient, message).
+    pub(crate) fn messages(&self) -> Vec<(usize, usize, &Message)> {
+        self.messages
             .iter()
-            .map(|letter| (letter.from, letter.to, letter.message.as_ref()))
+            .map(|in_flight| (in_flight.from, in_flight.to, in_flight.message.as_ref()))
             .collect()
     }
 
     pub(crate) fn lose(&mut self, lost: impl Fn(usize, usize, &Message) -> bool) {
-        self.letters.retain(|letter| !lost(letter.from, letter.to, &letter.message));
+        self.messages.retain(|in_flight| !lost(in_flight.from, in_flight.to, &in_flight.message));
     }
 
     pub(crate) fn served(&self) -> &[(NodeId, ReadId, Index)] {
         &self.served
     }
 
-    /// An input of the host that no action covers.
+    /// Feeds a node an input that no action covers.
     pub(crate) fn with(&mut self, at: usize, input: impl FnOnce(&mut Raft)) -> Result<(), String> {
         input(&mut Arc::make_mut(&mut self.nodes[at]).raft);
         self.settle(at)?;
-        self.forget_the_dead();
+        self.prune_messages();
         Ok(())
     }
 }

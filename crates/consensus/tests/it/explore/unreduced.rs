@@ -1,11 +1,11 @@
-//! The exploration without any reduction, to compare the reduced one with: every state is held
-//! whole, nothing is forgotten, and a state is only left out if it was there before.
+//! The reference search, without reductions. It stores complete states and skips only exact
+//! duplicates.
 
 use std::collections::BTreeSet;
 
 use super::state::{Action, Network, State};
 
-/// What the nodes are, and what is judged by, in a state that was reached.
+/// The node hashes and the history hash of every reached state.
 pub(super) type Visited = BTreeSet<(Vec<u128>, u128)>;
 
 struct Level {
@@ -13,17 +13,17 @@ struct Level {
     todo: Vec<Action>,
 }
 
-/// Depth first. `None` if there are more states than that.
+/// Searches depth first. Returns `None` if there are more than `max_states` states.
 pub(super) fn explore(
-    first: State,
+    initial: State,
     network: Network,
     max_states: usize,
 ) -> Option<Result<Visited, String>> {
-    let first = first.over(network);
-    let (mut seen, mut visited) = (BTreeSet::from([first.fingerprint()]), Visited::new());
-    visited.insert(first.shown());
-    let todo = first.actions();
-    let mut path = vec![Level { state: first, todo }];
+    let initial = initial.over(network);
+    let (mut seen, mut visited) = (BTreeSet::from([initial.fingerprint()]), Visited::new());
+    visited.insert(initial.observable());
+    let todo = initial.actions();
+    let mut path = vec![Level { state: initial, todo }];
     while let Some(level) = path.last_mut() {
         let Some(action) = level.todo.pop() else {
             path.pop();
@@ -40,7 +40,7 @@ pub(super) fn explore(
         if seen.len() > max_states {
             return None;
         }
-        visited.insert(state.shown());
+        visited.insert(state.observable());
         let todo = state.actions();
         path.push(Level { state, todo });
     }

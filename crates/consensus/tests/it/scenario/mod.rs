@@ -1,5 +1,5 @@
-//! Clusters in which the test decides what happens, step by step. Nodes are 1, 2, 3 …; every step
-//! is checked by the oracle.
+//! Scripted scenarios, in which the test chooses every step. Nodes are numbered from 1, and the
+//! oracle checks each step.
 
 mod paper;
 pub(crate) mod process;
@@ -13,13 +13,13 @@ use crate::explore::state::{Action, Budget, State};
 
 pub(crate) struct Cluster {
     state: State,
-    /// Nobody hears them and they hear nobody.
+    /// Partitioned nodes, which neither send nor receive.
     cut: BTreeSet<usize>,
-    /// Their disks do not finish.
-    stuck: BTreeSet<usize>,
+    /// Nodes whose disks complete no writes.
+    stalled: BTreeSet<usize>,
 }
 
-fn plenty() -> Budget {
+fn large_budget() -> Budget {
     Budget {
         timeouts: 100,
         retries: 100,
@@ -36,25 +36,25 @@ fn plenty() -> Budget {
 
 impl Cluster {
     pub(crate) fn of(voters: u64) -> Self {
-        Self::with(State::new(voters, 0, plenty()))
+        Self::with(State::new(voters, 0, large_budget()))
     }
 
-    /// Some more nodes that are no members yet.
+    /// Creates a cluster with `others` additional nodes that are not members yet.
     pub(crate) fn with_others(voters: u64, others: u64) -> Self {
-        Self::with(State::new(voters, others, plenty()))
+        Self::with(State::new(voters, others, large_budget()))
     }
 
-    /// With appends of one entry each.
+    /// Creates a cluster whose appends carry one entry each.
     pub(crate) fn one_by_one(voters: u64) -> Self {
-        Self::with(State::new(voters, 0, Budget { one_by_one: true, ..plenty() }))
+        Self::with(State::new(voters, 0, Budget { one_by_one: true, ..large_budget() }))
     }
 
     pub(crate) fn with_logs(logs: &[&[u64]]) -> Self {
-        Self::with(State::with_logs(logs, plenty()))
+        Self::with(State::with_logs(logs, large_budget()))
     }
 
     fn with(state: State) -> Self {
-        Self { state, cut: BTreeSet::new(), stuck: BTreeSet::new() }
+        Self { state, cut: BTreeSet::new(), stalled: BTreeSet::new() }
     }
 
     #[track_caller]
@@ -71,39 +71,39 @@ impl Cluster {
         }
     }
 
-    /// Messages arrive and disks finish until nothing is left.
+    /// Delivers messages and completes writes until the cluster is quiescent.
     #[track_caller]
     pub(crate) fn settle(&mut self) {
-        self.settle_but(|_, _, _| false);
+        self.settle_except(|_, _, _| false);
     }
 
-    /// The same, but these messages stay on their way.
+    /// Like [`Self::settle`], but leaves the messages that match `keep` in flight.
     #[track_caller]
-    pub(crate) fn settle_but(&mut self, keep: impl Fn(usize, usize, &Message) -> bool) {
+    pub(crate) fn settle_except(&mut self, keep: impl Fn(usize, usize, &Message) -> bool) {
         for turn in 0..10_000 {
             let due =
                 |(from, to, message): &(usize, usize, &Message)| !keep(from + 1, to + 1, message);
-            // Taking turns: no message waits forever.
-            let letters = self.state.letters();
-            let due: Vec<usize> = (0..letters.len()).filter(|at| due(&letters[*at])).collect();
-            let letter = (!due.is_empty()).then(|| due[turn % due.len()]);
-            let disk = self.disks().find(|node| !self.stuck.contains(&(node + 1)));
-            match (letter, disk) {
-                (Some(letter), _) => self.act(Action::Deliver(letter)),
+            // Round robin, so that no message starves.
+            let messages = self.state.messages();
+            let due: Vec<usize> = (0..messages.len()).filter(|at| due(&messages[*at])).collect();
+            let position = (!due.is_empty()).then(|| due[turn % due.len()]);
+            let disk = self.disks().find(|node| !self.stalled.contains(&(node + 1)));
+            match (position, disk) {
+                (Some(position), _) => self.act(Action::Deliver(position)),
                 (None, Some(node)) => self.act(Action::Sync(node)),
                 (None, None) => return,
             };
         }
-        panic!("it never settles");
+        panic!("the cluster does not become quiescent");
     }
 
-    /// One message arrives.
+    /// Delivers the first matching message.
     #[track_caller]
-    pub(crate) fn deliver(&mut self, wanted: impl Fn(usize, usize, &Message) -> bool) {
-        let is_it =
-            |(from, to, message): &(usize, usize, &Message)| wanted(from + 1, to + 1, message);
-        let letter = self.state.letters().iter().position(is_it);
-        self.act(Action::Deliver(letter.expect("there is such a message")));
+    pub(crate) fn deliver(&mut self, matches: impl Fn(usize, usize, &Message) -> bool) {
+        let is_match =
+            |(from, to, message): &(usize, usize, &Message)| matches(from + 1, to + 1, message);
+        let position = self.state.messages().iter().position(is_match);
+        self.act(Action::Deliver(position.expect("there is such a message")));
     }
 
     fn disks(&self) -> impl Iterator<Item = usize> {
@@ -119,10 +119,10 @@ impl Cluster {
         self.act(Action::Timeout(node - 1));
     }
 
-    /// It campaigns and wins.
+    /// Makes `node` the leader.
     #[track_caller]
     pub(crate) fn elect(&mut self, node: usize) {
-        // Others give their leader up as well: it is gone for them, too.
+        // The other nodes must drop their leader too, or they would reject the votes.
         for other in 1..=self.len() {
             if self.cut.contains(&other) {
                 continue;
@@ -138,14 +138,14 @@ impl Cluster {
         assert!(self.leads(node), "{node} leads");
     }
 
-    /// It campaigns until it leads, for it may have to learn the term first; these messages stay on
-    /// their way.
+    /// Campaigns up to three times, because the node may have to learn the current term first.
+    /// Messages that match `keep` stay in flight.
     #[track_caller]
     pub(crate) fn campaign(&mut self, node: usize, keep: impl Fn(usize, usize, &Message) -> bool) {
         for _ in 0..3 {
             if !self.leads(node) {
                 self.timeout(node);
-                self.settle_but(&keep);
+                self.settle_except(&keep);
             }
         }
     }
@@ -164,7 +164,7 @@ impl Cluster {
 
     #[track_caller]
     pub(crate) fn retry(&mut self, node: usize) {
-        // Who was heard since the last time is left alone once.
+        // The first timeout skips followers that have replied recently.
         self.act(Action::Retry(node - 1));
         self.act(Action::Retry(node - 1));
     }
@@ -174,19 +174,19 @@ impl Cluster {
         self.act(Action::Read(node - 1));
     }
 
-    /// As of which index its last read was served.
+    /// Returns the read index of the node's last served read.
     pub(crate) fn served(&self, node: usize) -> Option<Index> {
         let here = |served: &&(NodeId, _, Index)| served.0 == NodeId(node as u64);
         self.state.served().iter().rev().find(here).map(|(_, _, index)| *index)
     }
 
-    /// The process ends and starts again.
+    /// Crashes and restarts a node.
     #[track_caller]
     pub(crate) fn crash(&mut self, node: usize) {
         self.act(Action::Crash(node - 1, 0));
     }
 
-    /// It is no member any more: it lets its log go and starts again.
+    /// Discards a removed node's log and restarts it.
     #[track_caller]
     pub(crate) fn leave(&mut self, node: usize) {
         self.state.leave(node - 1);
@@ -209,10 +209,10 @@ impl Cluster {
         self.act(Action::Change(node - 1))
     }
 
-    /// Several changes as one.
+    /// Proposes several changes as one.
     #[track_caller]
     pub(crate) fn change_all(&mut self, node: usize, changes: &[Change]) {
-        self.input(node, |raft| assert!(raft.change(changes).is_ok(), "it leads and may"));
+        self.input(node, |raft| assert!(raft.change(changes).is_ok(), "the change is accepted"));
     }
 
     #[track_caller]
@@ -226,16 +226,16 @@ impl Cluster {
         self.state.lose(|from, to, _| cut.contains(&(from + 1)) || cut.contains(&(to + 1)));
     }
 
-    pub(crate) fn stick(&mut self, nodes: &[usize]) {
-        self.stuck = nodes.iter().copied().collect();
+    pub(crate) fn stall_disks(&mut self, nodes: &[usize]) {
+        self.stalled = nodes.iter().copied().collect();
     }
 
     pub(crate) fn lose(&mut self, lost: impl Fn(usize, usize, &Message) -> bool) {
         self.state.lose(|from, to, message| lost(from + 1, to + 1, message));
     }
 
-    pub(crate) fn sent(&self, wanted: impl Fn(usize, usize, &Message) -> bool) -> bool {
-        self.state.letters().iter().any(|(from, to, message)| wanted(from + 1, to + 1, message))
+    pub(crate) fn sent(&self, matches: impl Fn(usize, usize, &Message) -> bool) -> bool {
+        self.state.messages().iter().any(|(from, to, message)| matches(from + 1, to + 1, message))
     }
 
     pub(crate) fn leads(&self, node: usize) -> bool {
@@ -258,7 +258,7 @@ impl Cluster {
         self.state.raft(node - 1).status().last.0
     }
 
-    /// The terms of its entries, from the first that is left.
+    /// Returns the terms of the node's uncompacted entries.
     pub(crate) fn log(&self, node: usize) -> Vec<u64> {
         let raft = self.state.raft(node - 1);
         let first = raft.status().base.0 + 1;

@@ -1,4 +1,4 @@
-//! The rules of the paper, one test each.
+//! One scenario for each rule of the Raft paper.
 
 use consensus::{Message, RoleName, Term};
 
@@ -12,14 +12,14 @@ fn is_append(message: &Message) -> bool {
     matches!(message, Message::Append(_))
 }
 
-/// §5.1: a server's term only rises, and a stale leader learns the new one.
+/// §5.1: terms only increase, and a stale leader learns the new one.
 #[test]
-fn a_leader_that_was_replaced_follows_the_new_term() {
+fn replaced_leader_adopts_new_term() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.cut(&[1]);
     cluster.elect(2);
-    assert!(cluster.leads(1), "it does not know yet");
+    assert!(cluster.leads(1), "node 1 has not seen the new term yet");
     cluster.cut(&[]);
     cluster.propose(1);
     cluster.settle();
@@ -27,27 +27,27 @@ fn a_leader_that_was_replaced_follows_the_new_term() {
     assert_eq!(cluster.term(1), cluster.term(2));
 }
 
-/// §5.2: whoever gets the votes of a majority leads.
+/// §5.2: a candidate wins with the votes of a majority.
 #[test]
-fn a_majority_elects() {
+fn only_majority_elects_leader() {
     let mut cluster = Cluster::of(5);
     cluster.cut(&[4, 5]);
     cluster.elect(1);
     cluster.cut(&[1, 2, 3]);
     cluster.timeout(4);
     cluster.settle();
-    assert_eq!(cluster.role(4), RoleName::Candidate, "two of five elect nobody");
+    assert_eq!(cluster.role(4), RoleName::Candidate, "two of five are no majority");
 }
 
-/// §5.2: a server votes for one candidate per term, also after it has started again.
+/// §5.2: a server votes for one candidate per term, even across a restart.
 #[test]
-fn a_vote_is_not_forgotten() {
+fn vote_survives_restart() {
     let mut cluster = Cluster::of(3);
-    // Both have won their pre-votes before either asks for votes.
+    // Both candidates win their pre-votes before either requests votes.
     cluster.timeout(1);
     cluster.timeout(3);
-    cluster.settle_but(|_, _, message| is_vote(message));
-    cluster.settle_but(|from, to, message| is_vote(message) && (from, to) != (1, 2));
+    cluster.settle_except(|_, _, message| is_vote(message));
+    cluster.settle_except(|from, to, message| is_vote(message) && (from, to) != (1, 2));
     assert!(cluster.leads(1), "2 has voted for 1");
     cluster.crash(2);
     cluster.cut(&[1]);
@@ -55,20 +55,20 @@ fn a_vote_is_not_forgotten() {
     assert!(!cluster.leads(3), "2 has no vote left in this term");
 }
 
-/// §5.2: a candidate that hears of a leader of its term follows it.
+/// §5.2: a candidate that receives an append of its term becomes a follower.
 #[test]
-fn a_candidate_follows_the_leader_of_its_term() {
+fn candidate_follows_leader_of_its_term() {
     let mut cluster = Cluster::of(3);
     cluster.timeout(1);
     cluster.timeout(3);
-    cluster.settle_but(|_, _, message| is_vote(message));
-    cluster.settle_but(|from, to, message| is_vote(message) && (from, to) != (1, 2));
+    cluster.settle_except(|_, _, message| is_vote(message));
+    cluster.settle_except(|from, to, message| is_vote(message) && (from, to) != (1, 2));
     assert_eq!((cluster.role(1), cluster.role(3)), (RoleName::Leader, RoleName::Follower));
 }
 
-/// §5.3: an entry is committed when a majority has it, and followers learn that.
+/// §5.3: an entry is committed once a majority has it, and followers learn the commit index.
 #[test]
-fn an_entry_is_committed_by_a_majority() {
+fn entry_is_committed_by_majority() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.cut(&[3]);
@@ -78,7 +78,11 @@ fn an_entry_is_committed_by_a_majority() {
     cluster.cut(&[2, 3]);
     cluster.propose(1);
     cluster.settle();
-    assert_eq!((cluster.last(1), cluster.commit(1)), (4, 3), "alone it commits nothing");
+    assert_eq!(
+        (cluster.last(1), cluster.commit(1)),
+        (4, 3),
+        "a partitioned leader commits nothing"
+    );
 }
 
 /// §5.3, figure 7: a new leader makes all logs equal its own.
@@ -101,9 +105,9 @@ fn figure_7() {
     }
 }
 
-/// §5.4.1: nobody leads who lacks what is committed.
+/// §5.4.1: a candidate that lacks committed entries cannot win.
 #[test]
-fn a_log_that_lacks_committed_entries_does_not_win() {
+fn candidate_without_committed_entries_loses() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.cut(&[3]);
@@ -117,12 +121,12 @@ fn a_log_that_lacks_committed_entries_does_not_win() {
     cluster.elect(2);
 }
 
-/// §5.4.1: the last term decides before the length.
+/// §5.4.1: the last term takes precedence over the log's length.
 #[test]
-fn a_shorter_log_of_a_newer_term_wins() {
+fn shorter_log_with_newer_term_wins() {
     let mut cluster = Cluster::with_logs(&[&[1, 3], &[1, 2, 2, 2], &[1, 3]]);
     cluster.campaign(2, |_, _, _| false);
-    assert!(!cluster.leads(2), "the others are further");
+    assert!(!cluster.leads(2), "the other logs are more up-to-date");
     cluster.elect(1);
     assert_eq!(cluster.log(2), [1, 3, 4]);
 }
@@ -131,33 +135,33 @@ fn a_shorter_log_of_a_newer_term_wins() {
 #[test]
 fn figure_8() {
     let mut cluster = Cluster::one_by_one(5);
-    // (a) 1 leads and reaches only 2.
+    // (a) Node 1 is the leader and replicates only to node 2.
     cluster.cut(&[3, 4, 5]);
     cluster.state_of_figure_8();
     assert_eq!((cluster.log(1), cluster.log(2)), (vec![1, 2], vec![1, 2]));
-    // (b) 5 leads with the votes of 3 and 4, and writes something else there.
+    // (b) Node 5 wins with the votes of 3 and 4, and appends another entry at that index.
     cluster.cut(&[1, 2]);
     cluster.campaign(5, |_, _, message| is_append(message));
     cluster.lose(|_, _, message| is_append(message));
     assert!(cluster.leads(5) && cluster.log(5) == [1, 3]);
-    // (c) 1 leads again; its old entry reaches 3 and so a majority.
+    // (c) Node 1 is elected again. Its old entry reaches node 3, and thus a majority.
     cluster.cut(&[4, 5]);
     cluster.crash(1);
     cluster.crash(3);
     let is_new = |message: &Message| matches!(message, Message::Append(append) if append.entries.iter().any(|entry| Term(3) < entry.term));
     cluster.campaign(1, |_, _, message| is_new(message));
     assert!(cluster.leads(1));
-    // 3 refuses what does not fit, and gets the old entry first.
+    // Node 3 rejects the new entry and receives the old one first.
     cluster.deliver(|_, to, message| to == 3 && is_new(message));
-    cluster.settle_but(|_, _, message| is_new(message));
+    cluster.settle_except(|_, _, message| is_new(message));
     assert_eq!(cluster.log(3), [1, 2], "a majority has the old entry");
     assert_eq!(cluster.commit(1), 1, "and it is not committed");
-    // (e) With an entry of its own term on a majority, both are.
+    // (e) Once an entry of the leader's term is on a majority, both are committed.
     cluster.settle();
     assert_eq!(cluster.commit(1), cluster.last(1));
 }
 
-/// §5.5: a request that is answered twice, or not at all, changes nothing.
+/// §5.5: lost and duplicated appends are harmless.
 #[test]
 fn appends_are_idempotent() {
     let mut cluster = Cluster::of(3);
@@ -173,9 +177,9 @@ fn appends_are_idempotent() {
     assert_eq!(cluster.commit(3), 3);
 }
 
-/// §7: who lags behind the log gets the snapshot, and goes on from there.
+/// §7: a follower that is behind the compacted log installs the snapshot and continues from there.
 #[test]
-fn a_snapshot_replaces_the_log_that_lags() {
+fn lagging_follower_installs_snapshot() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.cut(&[3]);
@@ -194,23 +198,23 @@ fn a_snapshot_replaces_the_log_that_lags() {
     assert_eq!((cluster.commit(3), cluster.last(3)), (8, 8));
 }
 
-/// §8: a leader begins with an entry of its own, which commits what its predecessors left.
+/// §8: a new leader's no-op commits the entries of its predecessors.
 #[test]
-fn a_blank_entry_commits_the_past() {
+fn no_op_commits_entries_of_earlier_terms() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1);
-    cluster.settle_but(|_, _, message| matches!(message, Message::AppendReply(_)));
+    cluster.settle_except(|_, _, message| matches!(message, Message::AppendReply(_)));
     cluster.lose(|_, _, _| true);
     assert_eq!(cluster.commit(1), 2);
     cluster.cut(&[1]);
     cluster.elect(2);
-    assert_eq!((cluster.commit(2), cluster.last(2)), (4, 4), "the entry and the blank one");
+    assert_eq!((cluster.commit(2), cluster.last(2)), (4, 4), "the old entry and the no-op");
 }
 
-/// §8: a leader that was replaced serves no reads.
+/// §8: a leader must confirm its leadership before it serves a read.
 #[test]
-fn a_deposed_leader_serves_no_reads() {
+fn deposed_leader_serves_no_reads() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.cut(&[1]);
@@ -225,9 +229,9 @@ fn a_deposed_leader_serves_no_reads() {
     assert_eq!(cluster.served(2).map(|index| index.0), Some(4));
 }
 
-/// Dissertation, 3.10: leadership goes to whom it is handed, and only with the whole log.
+/// Dissertation 3.10: the target of a transfer takes over once it has the whole log.
 #[test]
-fn leadership_is_handed_over() {
+fn transfer_elects_caught_up_target() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1);
@@ -238,9 +242,9 @@ fn leadership_is_handed_over() {
     assert_eq!(cluster.commit(2), 4);
 }
 
-/// Dissertation, 9.6: who cannot win does not raise anybody's term.
+/// Dissertation 9.6: with pre-vote, a node that cannot win raises no term.
 #[test]
-fn a_lonely_node_does_not_disturb() {
+fn partitioned_node_does_not_disrupt_leader() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
@@ -258,13 +262,14 @@ fn a_lonely_node_does_not_disturb() {
 }
 
 impl Cluster {
-    /// 1 leads in term 2 and has its first entry on 1 and 2 only, with nothing confirmed.
+    /// Sets up figure 8 (a): node 1 leads term 2, and its unacknowledged no-op is on nodes 1 and 2
+    /// only.
     fn state_of_figure_8(&mut self) {
         self.cut(&[4, 5]);
         self.timeout(1);
-        self.settle_but(|_, _, message| is_append(message));
+        self.settle_except(|_, _, message| is_append(message));
         self.lose(|_, to, message| is_append(message) && to != 2);
-        self.settle_but(|_, _, message| matches!(message, Message::AppendReply(_)));
+        self.settle_except(|_, _, message| matches!(message, Message::AppendReply(_)));
         self.lose(|_, _, _| true);
         assert!(self.leads(1));
     }

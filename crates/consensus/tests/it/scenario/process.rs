@@ -1,4 +1,4 @@
-//! One process with one group, alone with its disk: what its view of other nodes leads to.
+//! Scenarios for the failure detector of a single [`Multi`], whose peers never respond.
 
 use bytes::Bytes;
 use consensus::{
@@ -15,27 +15,27 @@ struct Process {
 }
 
 impl Process {
-    /// Node 1 of a group with these founders.
-    fn of(founders: u64) -> Self {
+    /// Creates node 1 of a group with this many initial members.
+    fn of(initial_members: u64) -> Self {
         let node = NodeId(1);
         let (heartbeat_ms, election_ms) = (20, ELECTION_MS);
         let mut multi = Multi::new(MultiConfig { node, epoch: 7, heartbeat_ms, election_ms }, 0);
         let config = Config { election_ms, ..Config::new(node) };
-        let restored = Restored::bootstrapped(crate::cluster::founders(1..=founders));
+        let restored = Restored::bootstrapped(crate::cluster::initial_members(1..=initial_members));
         multi.add(GROUP, Raft::new(config, restored, 0, 7));
         Self { multi, now_ms: 0 }
     }
 
     fn raft(&self) -> &Raft {
-        self.multi.group(GROUP).expect("it was added")
+        self.multi.group(GROUP).expect("the group is hosted")
     }
 
     fn input(&mut self, input: impl FnOnce(&mut Raft)) {
-        input(self.multi.touch(GROUP).expect("it was added"));
+        input(self.multi.touch(GROUP).expect("the group is hosted"));
         self.settle();
     }
 
-    /// The disk does everything at once; messages go nowhere.
+    /// Completes all writes immediately and drops all messages.
     fn settle(&mut self) {
         loop {
             let mut output = Output::default();
@@ -45,7 +45,7 @@ impl Process {
             }
             for change in output.effects {
                 if let Effect::Persist(persist) = change.effect {
-                    let raft = self.multi.touch(GROUP).expect("it was added");
+                    let raft = self.multi.touch(GROUP).expect("the group is hosted");
                     raft.handle_persisted(persist.ticket);
                 }
             }
@@ -62,7 +62,7 @@ impl Process {
     }
 
     fn change(&mut self, change: Change) {
-        self.input(|raft| assert!(raft.change(&[change]).is_ok(), "it leads"));
+        self.input(|raft| assert!(raft.change(&[change]).is_ok(), "the change is accepted"));
     }
 
     fn reaches(&self, node: u64) -> bool {
@@ -71,12 +71,11 @@ impl Process {
     }
 }
 
-/// B24: a leader whose majority is gone does not go on.
 #[test]
-pub(crate) fn a_leader_that_hears_nobody_ends() {
+pub(crate) fn leader_without_reachable_quorum_steps_down() {
     let mut process = Process::of(3);
     process.wait(3 * ELECTION_MS);
-    // 2 grants the pre-vote, then the vote.
+    // Node 2 grants the pre-vote, then the vote.
     for pre in [true, false] {
         process.input(|raft| {
             let term = raft.hard_state().term;
@@ -93,9 +92,8 @@ pub(crate) fn a_leader_that_hears_nobody_ends() {
     assert_ne!(process.raft().role(), RoleName::Leader);
 }
 
-/// Ours: a node that was silent, left and came back is not taken for silent for ever.
 #[test]
-pub(crate) fn a_member_that_comes_back_is_tried_again() {
+pub(crate) fn readded_member_is_reachable_again() {
     let mut process = Process::of(1);
     process.wait(3 * ELECTION_MS);
     assert_eq!(process.raft().role(), RoleName::Leader);
@@ -103,17 +101,17 @@ pub(crate) fn a_member_that_comes_back_is_tried_again() {
     process.change(add.clone());
     assert!(process.reaches(2));
     process.wait(3 * ELECTION_MS);
-    assert!(!process.reaches(2), "it never answered");
+    assert!(!process.reaches(2), "the learner never responded");
     let remove = Change::Remove { node: NodeId(2) };
     process.change(remove);
     process.change(add);
-    assert!(process.reaches(2), "until proven otherwise");
+    assert!(process.reaches(2), "a new member is assumed reachable");
 }
 
-/// Ours: a late append of a node that is silent already does not make it the leader, for nobody
-/// would say once more that it is silent.
+/// The failure detector reports a node only once, so a late append from it must not make it the
+/// leader again.
 #[test]
-pub(crate) fn a_late_append_of_the_silent_is_not_followed() {
+pub(crate) fn late_append_from_timed_out_leader_is_not_followed() {
     let mut process = Process::of(3);
     process.wait(3 * ELECTION_MS);
     process.input(|raft| {
@@ -128,5 +126,5 @@ pub(crate) fn a_late_append_of_the_silent_is_not_followed() {
     });
     assert_eq!(process.raft().hard_state().term, consensus::Term(9));
     assert_eq!(process.raft().leader(), None);
-    assert!(process.raft().deadline_ms().is_some(), "it campaigns if nobody else does");
+    assert!(process.raft().deadline_ms().is_some(), "the election timer is armed");
 }

@@ -1,5 +1,5 @@
-//! Bugs that others have shipped, and those that our own simulation has found: none of them here.
-//! The numbers are those of the list that the design goes by.
+//! Regression scenarios for bugs known from other Raft implementations, or found by this crate's
+//! simulation.
 
 use bytes::Bytes;
 use consensus::{Change, Index, Message, NodeId};
@@ -18,22 +18,22 @@ fn remove(node: u64) -> Change {
     Change::Remove { node: NodeId(node) }
 }
 
-/// B1: two leaders that each change one voter must not both commit.
+/// Two leaders that each change one voter must not both commit.
 #[test]
-fn b01_rival_changes_do_not_both_commit() {
+fn rival_membership_changes_do_not_both_commit() {
     let mut cluster = Cluster::with_others(4, 1);
     cluster.elect(1);
-    // 1 removes 4, which nobody hears of.
+    // Node 1 removes node 4, but the entry reaches no other node.
     cluster.cut(&[1]);
     assert!(cluster.change(1, remove(4)));
     cluster.settle();
-    // 2 leads in the old membership and adds 5.
+    // Node 2 is elected in the old membership and adds node 5.
     cluster.elect(2);
     cluster.cut(&[1]);
     assert!(cluster.change(2, add(5)));
     cluster.settle();
     let committed = cluster.commit(2);
-    // 1 comes back with 3 only: it cannot commit its change.
+    // Node 1 reconnects to node 3 only, and cannot commit its change.
     cluster.cut(&[2, 4, 5]);
     cluster.retry(1);
     cluster.settle();
@@ -43,9 +43,8 @@ fn b01_rival_changes_do_not_both_commit() {
     assert_eq!(cluster.log(1), cluster.log(2));
 }
 
-/// B1: while a change is not through, there is no second one.
 #[test]
-pub(crate) fn b01_one_change_at_a_time() {
+pub(crate) fn second_membership_change_waits_for_first() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.cut(&[2, 3, 4, 5]);
@@ -54,59 +53,56 @@ pub(crate) fn b01_one_change_at_a_time() {
     cluster.cut(&[]);
     cluster.retry(1);
     cluster.settle();
-    assert!(cluster.change(1, remove(4)), "the first is through");
+    assert!(cluster.change(1, remove(4)), "the first change has completed");
 }
 
-/// B1: a new leader changes nothing before it has committed an entry of its own.
 #[test]
-fn b01_a_new_leader_is_not_ready_for_changes() {
+fn new_leader_rejects_changes_until_first_commit() {
     let mut cluster = Cluster::of(3);
     cluster.timeout(1);
-    cluster.settle_but(|_, _, message| matches!(message, Message::Append(_)));
+    cluster.settle_except(|_, _, message| matches!(message, Message::Append(_)));
     assert!(cluster.leads(1));
     assert!(!cluster.change(1, remove(3)));
     cluster.settle();
     assert!(cluster.change(1, remove(3)));
 }
 
-/// B4: neither a vote nor a request for one leaves before it is durable.
+/// Neither a vote nor a vote request is sent before it is durable.
 #[test]
-fn b04_a_vote_waits_for_the_disk() {
+fn votes_and_vote_requests_wait_for_disk() {
     let mut cluster = Cluster::of(3);
-    cluster.stick(&[1, 2, 3]);
+    cluster.stall_disks(&[1, 2, 3]);
     cluster.timeout(1);
     cluster.settle();
-    assert!(!cluster.sent(|_, _, _| true), "the candidate's own promise is not durable");
-    cluster.stick(&[2, 3]);
+    assert!(!cluster.sent(|_, _, _| true), "the candidate's own vote is not durable");
+    cluster.stall_disks(&[2, 3]);
     cluster.settle();
     assert!(!cluster.leads(1), "the votes are not durable");
-    cluster.stick(&[]);
+    cluster.stall_disks(&[]);
     cluster.settle();
     assert!(cluster.leads(1));
 }
 
-/// B6: an answer to an earlier round confirms no later one.
 #[test]
-fn b06_an_old_confirmation_confirms_nothing() {
+fn stale_confirmation_does_not_confirm_later_read() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let is_reply = |message: &Message| matches!(message, Message::ConfirmReply(_));
     cluster.read(1);
-    cluster.settle_but(|from, _, message| from == 3 && is_reply(message));
-    assert_eq!(cluster.served(1), Some(Index(2)), "confirmed by 2; the answer of 3 is late");
-    // Meanwhile 2 takes over and writes.
+    cluster.settle_except(|from, _, message| from == 3 && is_reply(message));
+    assert_eq!(cluster.served(1), Some(Index(2)), "confirmed by 2; the reply of 3 is late");
+    // Meanwhile node 2 takes over and commits a write.
     let late = |_: usize, to: usize, message: &Message| to == 1 && is_reply(message);
     cluster.input(1, |_| {});
     cluster.elect_without(2, 1, late);
     cluster.read(1);
-    // The late answer arrives at last.
-    cluster.settle_but(|_, _, message| !is_reply(message));
-    assert_eq!(cluster.served(1), Some(Index(2)), "and nothing else was served");
+    // The delayed reply arrives.
+    cluster.settle_except(|_, _, message| !is_reply(message));
+    assert_eq!(cluster.served(1), Some(Index(2)), "the second read is not served");
 }
 
-/// B7: a new leader serves no read before it has committed an entry of its own.
 #[test]
-fn b07_a_new_leader_does_not_know_what_is_committed() {
+fn new_leader_serves_no_read_before_first_commit() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1);
@@ -114,44 +110,42 @@ fn b07_a_new_leader_does_not_know_what_is_committed() {
     cluster.cut(&[1]);
     cluster.input(3, |raft| raft.handle_node_silent(NodeId(1)));
     cluster.timeout(2);
-    cluster.settle_but(|_, _, message| matches!(message, Message::AppendReply(_)));
+    cluster.settle_except(|_, _, message| matches!(message, Message::AppendReply(_)));
     assert!(cluster.leads(2));
     cluster.read(2);
-    cluster.settle_but(|_, _, message| matches!(message, Message::AppendReply(_)));
+    cluster.settle_except(|_, _, message| matches!(message, Message::AppendReply(_)));
     assert_eq!(cluster.served(2), None);
     cluster.settle();
     assert_eq!(cluster.served(2), Some(Index(4)));
 }
 
-/// B10: a write that was overtaken by a truncation confirms nothing, although its ticket is old and
-/// its length fits.
+/// A write that a truncation has superseded must not be acknowledged, even if its last index fits.
 #[test]
-fn b10_an_overtaken_write_confirms_nothing() {
+fn superseded_write_is_not_acknowledged() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    // 3 has an entry of 1 on its way to the disk when 2 takes over and writes another one there.
-    cluster.stick(&[3]);
+    // Node 3 is still writing an entry from node 1 when a new leader overwrites that index.
+    cluster.stall_disks(&[3]);
     cluster.propose(1);
-    cluster.settle_but(|_, to, _| to != 3);
+    cluster.settle_except(|_, to, _| to != 3);
     cluster.lose(|_, _, _| true);
-    cluster.stick(&[]);
+    cluster.stall_disks(&[]);
     cluster.cut(&[1]);
-    cluster.stick(&[3]);
+    cluster.stall_disks(&[3]);
     cluster.input(2, |raft| raft.handle_node_silent(NodeId(1)));
     cluster.input(3, |raft| raft.handle_node_silent(NodeId(1)));
     cluster.timeout(3);
     cluster.settle();
-    cluster.stick(&[]);
+    cluster.stall_disks(&[]);
     cluster.settle();
-    // Whoever leads: no confirmation was released for what is not on the disk (the oracle looks).
+    // The oracle verifies that no acknowledgement was sent for an entry that is not on disk.
     cluster.cut(&[]);
     cluster.elect(3);
     assert_eq!(cluster.log(1), cluster.log(3));
 }
 
-/// B13: an older snapshot than the log is not installed.
 #[test]
-fn b13_an_old_snapshot_does_not_cut_the_log() {
+fn snapshot_older_than_log_is_not_installed() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.cut(&[3]);
@@ -161,7 +155,7 @@ fn b13_an_old_snapshot_does_not_cut_the_log() {
     cluster.cut(&[]);
     cluster.retry(1);
     cluster.settle();
-    // It is told to fetch; before it has, a leader with a longer log sends the entries.
+    // Node 3 is offered a snapshot, but a new leader sends the entries before the download ends.
     cluster.cut(&[1]);
     cluster.elect(2);
     assert_eq!(cluster.last(3), 4);
@@ -171,12 +165,12 @@ fn b13_an_old_snapshot_does_not_cut_the_log() {
     assert_eq!(cluster.last(3), 4, "nothing was lost");
 }
 
-/// B13: a snapshot replaces a log that contradicts it, also one that is longer.
+/// A snapshot replaces a conflicting log, even a longer one.
 #[test]
-pub(crate) fn b13_a_snapshot_drops_what_contradicts_it() {
+pub(crate) fn snapshot_replaces_conflicting_log() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    // 3 leads alone and writes much that nobody else has.
+    // Node 3 becomes the leader, is partitioned, and appends many unreplicated entries.
     cluster.elect(3);
     cluster.cut(&[3]);
     for _ in 0..8 {
@@ -200,9 +194,8 @@ pub(crate) fn b13_a_snapshot_drops_what_contradicts_it() {
     assert_eq!(cluster.log(3).last(), cluster.log(1).last());
 }
 
-/// B14: a late confirmation takes back nothing that a newer one has said.
 #[test]
-pub(crate) fn b14_a_late_confirmation_takes_nothing_back() {
+pub(crate) fn late_append_reply_does_not_lower_match_index() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1);
@@ -210,9 +203,9 @@ pub(crate) fn b14_a_late_confirmation_takes_nothing_back() {
         let Message::AppendReply(reply) = message else { return false };
         from == 2 && reply.outcome == consensus::AppendOutcome::Matched(Index(3))
     };
-    cluster.settle_but(is_late);
+    cluster.settle_except(is_late);
     cluster.propose(1);
-    cluster.settle_but(is_late);
+    cluster.settle_except(is_late);
     let matched = |cluster: &mut Cluster| {
         let mut matched = Index::ZERO;
         cluster.input(1, |raft| {
@@ -228,25 +221,24 @@ pub(crate) fn b14_a_late_confirmation_takes_nothing_back() {
     assert_eq!(matched(&mut cluster), Index(4));
 }
 
-/// B19: one voter commits nothing that its disk does not have.
 #[test]
-fn b19_one_voter_waits_for_its_disk() {
+fn single_voter_commits_only_durable_entries() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
-    cluster.stick(&[1]);
+    cluster.stall_disks(&[1]);
     cluster.propose(1);
     cluster.settle();
     assert_eq!((cluster.last(1), cluster.commit(1)), (3, 2));
     cluster.crash(1);
-    assert_eq!(cluster.last(1), 2, "it is gone, and nobody was told otherwise");
+    assert_eq!(cluster.last(1), 2, "the unacknowledged entry is lost");
 }
 
-/// B23: a higher term behind the refusal of a pre-vote is taken over, or nobody is ever elected.
+/// A candidate must adopt the higher term of a rejected pre-vote, or no election ever succeeds.
 #[test]
-pub(crate) fn b23_a_lower_term_with_the_better_log_wins() {
+pub(crate) fn better_log_with_lower_term_wins() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    // 3 misses an entry, and is in a higher term than the others.
+    // Node 3 misses an entry, and has a higher term than the others.
     cluster.cut(&[3]);
     cluster.propose(1);
     cluster.settle();
@@ -257,7 +249,7 @@ pub(crate) fn b23_a_lower_term_with_the_better_log_wins() {
     });
     cluster.settle();
     assert_eq!(cluster.term(3).0, 9);
-    // 1 is gone for good: 2 has the log, 3 has the term.
+    // Node 1 fails permanently. Node 2 has the better log, and node 3 the higher term.
     cluster.cut(&[1]);
     cluster.input(2, |raft| raft.handle_node_silent(NodeId(1)));
     for _ in 0..3 {
@@ -267,9 +259,9 @@ pub(crate) fn b23_a_lower_term_with_the_better_log_wins() {
     assert!(cluster.leads(2));
 }
 
-/// B25: a member whose entries are all gone gets the snapshot, also from an idle leader.
+/// A follower that needs compacted entries gets the snapshot, even from an idle leader.
 #[test]
-fn b25_a_member_behind_the_log_gets_the_snapshot() {
+fn follower_behind_compacted_log_gets_snapshot() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.cut(&[3]);
@@ -279,27 +271,26 @@ fn b25_a_member_behind_the_log_gets_the_snapshot() {
     }
     assert!(cluster.compact(1));
     assert!(cluster.compact(2));
-    // A new leader knows nothing of what 3 has.
+    // A new leader does not know node 3's progress.
     cluster.elect(2);
     cluster.cut(&[]);
     cluster.retry(2);
     cluster.settle();
-    assert!(cluster.fetch(3), "it is offered");
+    assert!(cluster.fetch(3), "the snapshot is offered");
     cluster.settle();
     assert_eq!(cluster.commit(3), cluster.commit(2));
 }
 
-/// B26: a request to campaign that comes late elects nobody who lacks entries.
 #[test]
-fn b26_a_late_transfer_elects_nobody_who_lags() {
+fn stale_timeout_now_does_not_elect_lagging_node() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     assert!(cluster.transfer(1, 2));
-    let is_now = |message: &Message| matches!(message, Message::TimeoutNow(_));
-    cluster.settle_but(|_, _, message| is_now(message));
-    assert!(cluster.sent(|_, to, message| to == 2 && is_now(message)));
-    // 2 loses what it had not on disk: nothing here. But it is asked for an entry it never had.
-    cluster.lose(|_, _, message| is_now(message));
+    let is_timeout_now = |message: &Message| matches!(message, Message::TimeoutNow(_));
+    cluster.settle_except(|_, _, message| is_timeout_now(message));
+    assert!(cluster.sent(|_, to, message| to == 2 && is_timeout_now(message)));
+    // Replace the message with one that names an entry that node 2 lacks.
+    cluster.lose(|_, _, message| is_timeout_now(message));
     cluster.input(2, |raft| {
         let now = consensus::TimeoutNow {
             term: raft.hard_state().term,
@@ -312,15 +303,14 @@ fn b26_a_late_transfer_elects_nobody_who_lags() {
     assert!(!cluster.leads(2));
 }
 
-/// B27: a learner that does not answer is not made a voter.
 #[test]
-fn b27_a_member_that_never_answered_does_not_vote() {
+fn unresponsive_learner_is_not_promoted() {
     let mut cluster = Cluster::with_others(1, 1);
     cluster.elect(1);
     cluster.cut(&[2]);
     assert!(cluster.change(1, add(2)));
     cluster.settle();
-    assert!(!cluster.change(1, promote(2)), "it has nothing");
+    assert!(!cluster.change(1, promote(2)), "the learner's log is empty");
     cluster.cut(&[]);
     cluster.retry(1);
     cluster.settle();
@@ -329,86 +319,87 @@ fn b27_a_member_that_never_answered_does_not_vote() {
     assert_eq!(cluster.commit(2), cluster.last(1));
 }
 
-/// B27: whoever has what was committed when its promotion was asked for is promoted, also while
-/// writes go on: what is committed now, only the leader is sure to have.
+/// A learner is promoted once it has the entries that were committed at the time of the request.
+/// Under continuous writes, it might never reach the current commit index.
 #[test]
-fn b27_writes_do_not_hold_a_promotion_up() {
+fn ongoing_writes_do_not_block_promotion() {
     let mut cluster = Cluster::with_others(1, 1);
     cluster.elect(1);
     assert!(cluster.change(1, add(2)));
     cluster.settle();
-    let asked = cluster.commit(1);
+    let commit_at_request = cluster.commit(1);
     cluster.cut(&[2]);
     assert!(cluster.propose(1));
     cluster.settle();
-    assert!(asked < cluster.commit(1));
-    assert!(!cluster.change(1, promote(2)), "it lacks what is committed now");
-    cluster.input(1, |raft| assert!(raft.change_since(&[promote(2)], Index(asked)).is_ok()));
+    assert!(commit_at_request < cluster.commit(1));
+    assert!(!cluster.change(1, promote(2)), "the learner is behind the commit index");
+    cluster.input(1, |raft| {
+        assert!(raft.change_since(&[promote(2)], Index(commit_at_request)).is_ok())
+    });
     cluster.cut(&[]);
     cluster.retry(1);
     cluster.settle();
     assert_eq!(cluster.commit(2), cluster.last(1));
 }
 
-/// Ours: a round of reads does not wait for a voter that has left meanwhile.
 #[test]
-pub(crate) fn reads_do_not_wait_for_a_voter_that_left() {
+pub(crate) fn reads_do_not_wait_for_removed_voter() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     assert!(cluster.change(1, remove(2)));
     let is_confirm = |message: &Message| matches!(message, Message::Confirm(_));
     cluster.read(1);
-    cluster.settle_but(|_, _, message| is_confirm(message));
+    cluster.settle_except(|_, _, message| is_confirm(message));
     cluster.cut(&[2]);
     cluster.retry(1);
     cluster.settle();
     assert!(cluster.served(1).is_some());
 }
 
-/// §6: a leader that is removed ends when that is committed, and somebody else begins.
+/// A removed leader steps down once its removal is committed, and triggers an election (§6).
 #[test]
-fn a_removed_leader_ends() {
+fn removed_leader_steps_down_and_picks_successor() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     assert!(cluster.change(1, remove(1)));
     cluster.settle();
     assert!(!cluster.leads(1));
-    assert!(cluster.leads(2) || cluster.leads(3), "it has said who may begin at once");
+    assert!(cluster.leads(2) || cluster.leads(3), "TimeoutNow elected a successor");
 }
 
-/// Dissertation, 4.2.2; found by our simulation: as long as its removal is not committed, a removed
-/// leader may have the only log that can win.
+/// Until its removal is committed, a removed leader may have the only log that can win
+/// (dissertation 4.2.2).
 #[test]
-pub(crate) fn a_removed_leader_with_the_best_log_begins_once_more() {
+pub(crate) fn removed_leader_with_best_log_campaigns_again() {
     let mut cluster = Cluster::of(4);
     cluster.elect(1);
-    // The disk of 2 is lost, so that the old voters need 1 as well.
+    // Node 2 has failed, so the old voters need node 1 for a majority.
     cluster.cut(&[2]);
     assert!(cluster.change(1, remove(1)));
-    let is_end = |message: &Message| matches!(message, Message::Append(append) if append.entries.iter().any(|entry| Index(3) < entry.index));
-    cluster.settle_but(|_, _, message| is_end(message));
+    let leaves_joint = |message: &Message| matches!(message, Message::Append(append) if append.entries.iter().any(|entry| Index(3) < entry.index));
+    cluster.settle_except(|_, _, message| leaves_joint(message));
     assert_eq!(
         (cluster.commit(1), cluster.last(1)),
         (3, 4),
         "the end of the joint phase is only on 1"
     );
-    cluster.lose(|_, _, message| is_end(message));
+    cluster.lose(|_, _, message| leaves_joint(message));
     cluster.crash(1);
     for node in [3, 4] {
         cluster.input(node, |raft| raft.handle_node_silent(NodeId(1)));
     }
     cluster.campaign(3, |_, _, _| false);
-    assert!(!cluster.leads(3), "1 has more and does not vote for it");
+    assert!(!cluster.leads(3), "node 1 has a longer log and rejects the vote");
     cluster.campaign(1, |_, _, _| false);
-    assert!(!cluster.leads(1), "it ends as soon as its removal is committed");
+    assert!(!cluster.leads(1), "node 1 steps down once its removal is committed");
     assert!(cluster.leads(3) || cluster.leads(4));
 }
 
-/// Ours: 3 confirms that it is replaced by 4, leaves, and comes back with an empty log. 2 has not
-/// heard of it and still counts on the vote of 3, while 1, who has, is gone: 3 must not help 2 to
-/// lead what the others have moved on from.
+/// Node 3 acknowledges its replacement by node 4, leaves, and rejoins with an empty log. Node 2 has
+/// missed the change and still counts on node 3's vote. While node 1 is unreachable, node 3 must
+/// not help elect node 2, which lacks committed entries.
 #[test]
-pub(crate) fn who_comes_back_elects_nobody_who_has_less_than_it_had() {
+pub(crate) fn rejoined_node_rejects_candidate_behind_its_discarded_log() {
     let mut cluster = Cluster::with_others(3, 1);
     cluster.elect(1);
     assert!(cluster.change(1, add(4)));
@@ -418,13 +409,13 @@ pub(crate) fn who_comes_back_elects_nobody_who_has_less_than_it_had() {
     cluster.settle();
     cluster.retry(1);
     cluster.settle();
-    assert_eq!(cluster.commit(1), cluster.last(1), "1 and 4 decide now");
+    assert_eq!(cluster.commit(1), cluster.last(1), "nodes 1 and 4 form the quorum");
     cluster.leave(3);
     assert!(cluster.change(1, add(3)));
-    // It has met the leader, and has nothing yet.
-    cluster.settle_but(|from, _, _| from == 3);
+    // Node 3 has learned the leader's term, but has no entries yet.
+    cluster.settle_except(|from, _, _| from == 3);
     assert_eq!((cluster.last(3), cluster.term(3)), (0, cluster.term(1)));
-    // 1 hears nobody from here on, and 2 hears 3 again.
+    // Partition nodes 1 and 4, and reconnect node 2 with node 3.
     cluster.cut(&[1, 4]);
     for node in [2, 3] {
         cluster.input(node, |raft| raft.handle_node_silent(NodeId(1)));
@@ -432,7 +423,7 @@ pub(crate) fn who_comes_back_elects_nobody_who_has_less_than_it_had() {
     cluster.campaign(2, |_, _, _| false);
     cluster.campaign(3, |_, _, _| false);
     assert!(!cluster.leads(2) && !cluster.leads(3));
-    // With the others there is a leader again, and 3 gets everything.
+    // After the partition heals, a leader is elected and node 3 catches up.
     cluster.cut(&[]);
     cluster.elect(1);
     cluster.retry(1);
@@ -441,14 +432,15 @@ pub(crate) fn who_comes_back_elects_nobody_who_has_less_than_it_had() {
 }
 
 impl Cluster {
-    /// `node` leads and writes, while `without` hears nothing; these messages stay on their way.
+    /// Elects `node` and commits a write while `without` is partitioned. Messages that match `keep`
+    /// stay in flight.
     fn elect_without(
         &mut self,
         node: usize,
         without: usize,
         keep: impl Fn(usize, usize, &Message) -> bool,
     ) {
-        let kept = |from: usize, to: usize, message: &Message| {
+        let is_delayed = |from: usize, to: usize, message: &Message| {
             keep(from, to, message) || from == without || to == without
         };
         for other in 1..=3 {
@@ -457,13 +449,13 @@ impl Cluster {
             }
         }
         self.timeout(node);
-        self.settle_but(kept);
+        self.settle_except(is_delayed);
         self.lose(|from, to, message| {
             (from == without || to == without) && !keep(from, to, message)
         });
         assert!(self.leads(node));
         self.propose(node);
-        self.settle_but(kept);
+        self.settle_except(is_delayed);
         self.lose(|from, to, message| {
             (from == without || to == without) && !keep(from, to, message)
         });

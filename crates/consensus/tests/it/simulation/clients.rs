@@ -1,4 +1,4 @@
-//! Clients of the simulated cluster, and what they were told.
+//! The simulated clients, and the history of their operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use sim::linearizability::{self, Model, Verdict};
 
 use crate::cluster::{Machine, Oracle};
 
-/// What is asked of a register.
+/// An operation on a register.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Op {
     Write(u8, u64),
@@ -45,15 +45,15 @@ impl Model for Registers {
     }
 }
 
-/// A proposal that its leader has taken.
-struct Waiting {
+/// A write that a leader has appended.
+struct PendingWrite {
     node: NodeId,
     term: Term,
     call: Call,
 }
 
-/// A read that somebody has taken.
-struct Reading {
+/// A read that a node has accepted.
+struct PendingRead {
     floor: Index,
     register: u8,
     call: Call,
@@ -62,13 +62,13 @@ struct Reading {
 #[derive(Default)]
 pub(crate) struct Clients {
     history: History<Op, u64>,
-    /// By index. Two leaders may have taken proposals for the same one.
-    writes: BTreeMap<Index, Vec<Waiting>>,
-    /// Those that no node has applied yet, whoever waits for them: an entry is what its leader put
-    /// there in its term.
+    /// Pending writes by index. Two leaders may have used the same index.
+    writes: BTreeMap<Index, Vec<PendingWrite>>,
+    /// Writes that no node has applied yet, including those whose client is gone. Index and term
+    /// identify an entry.
     proposed: BTreeMap<(Index, Term), Call>,
-    reads: BTreeMap<ReadId, Reading>,
-    /// Reads that may be served when a node has applied so far.
+    reads: BTreeMap<ReadId, PendingRead>,
+    /// Reads that a node may serve once it has applied the index.
     ready: BTreeMap<(NodeId, Index), Vec<ReadId>>,
     next_read: u64,
     next_value: u64,
@@ -77,32 +77,32 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// A value that nobody wrote before.
+    /// Returns a value that was never written before.
     pub(crate) fn next_value(&mut self) -> u64 {
         self.next_value += 1;
         self.next_value
     }
 
-    /// Writes without an answer.
+    /// Returns the number of pending writes.
     pub(crate) fn open(&self) -> usize {
         self.writes.values().map(Vec::len).sum()
     }
 
-    pub(crate) fn wrote(&mut self, now: u64, node: NodeId, op: Op, (term, index): (Term, Index)) {
+    pub(crate) fn start_write(&mut self, now: u64, node: NodeId, op: Op, term: Term, index: Index) {
         let call = self.history.call(node.0, now, op);
-        self.writes.entry(index).or_default().push(Waiting { node, term, call });
+        self.writes.entry(index).or_default().push(PendingWrite { node, term, call });
         self.proposed.insert((index, term), call);
     }
 
-    pub(crate) fn begin_read(&mut self, now: u64, register: u8, floor: Index) -> ReadId {
+    pub(crate) fn start_read(&mut self, now: u64, register: u8, floor: Index) -> ReadId {
         self.next_read += 1;
         let read = ReadId(self.next_read);
         let call = self.history.call(self.next_read, now, Op::Read(register));
-        self.reads.insert(read, Reading { floor, register, call });
+        self.reads.insert(read, PendingRead { floor, register, call });
         read
     }
 
-    /// The core says from where on the reads may be served.
+    /// Records the read index that the core returned for these reads.
     pub(crate) fn read_ready(
         &mut self,
         oracle: &mut Oracle,
@@ -123,29 +123,30 @@ impl Clients {
     pub(crate) fn read_failed(&mut self, now: u64, reads: Vec<ReadId>) -> Result<(), String> {
         for read in reads {
             let Some(reading) = self.reads.remove(&read) else {
-                return Err("a read failed after it was answered".to_owned());
+                return Err("a read failed after it was served".to_owned());
             };
             self.history.end(reading.call, now, Outcome::Failed);
         }
         Ok(())
     }
 
-    /// A node has applied one more entry, of this term.
+    /// Completes the writes at an entry that `node` has applied.
     pub(crate) fn applied(
         &mut self,
         oracle: &mut Oracle,
         now: u64,
-        (node, term): (NodeId, Term),
+        node: NodeId,
+        term: Term,
         index: Index,
     ) {
         if let Some(call) = self.proposed.remove(&(index, term)) {
-            self.history.place(call, index.0);
+            self.history.set_revision(call, index.0);
         }
         let Some(waiting) = self.writes.get_mut(&index) else { return };
         let (here, elsewhere) =
             std::mem::take(waiting).into_iter().partition(|waiting| waiting.node == node);
         *waiting = elsewhere;
-        for Waiting { term: proposed, call, .. } in here {
+        for PendingWrite { term: proposed, call, .. } in here {
             if proposed == term {
                 oracle.acknowledge(index);
                 self.writes_done += 1;
@@ -159,24 +160,24 @@ impl Clients {
         }
     }
 
-    /// Answers the reads that this machine has caught up with.
+    /// Serves the reads whose index this state machine has applied.
     pub(crate) fn serve(&mut self, now: u64, node: NodeId, machine: &Machine) {
         while let Some((&at, _)) =
             self.ready.range((node, Index(0))..=(node, machine.applied)).next()
         {
             for read in self.ready.remove(&at).unwrap_or_default() {
-                let Some(Reading { register, call, .. }) = self.reads.remove(&read) else {
+                let Some(PendingRead { register, call, .. }) = self.reads.remove(&read) else {
                     continue;
                 };
                 let value = machine.registers[usize::from(register)];
-                self.history.place(call, machine.applied.0);
+                self.history.set_revision(call, machine.applied.0);
                 self.history.end(call, now, Outcome::Done(value));
                 self.reads_done += 1;
             }
         }
     }
 
-    /// A node's memory is gone: its clients never learn.
+    /// Drops the pending operations of a crashed node. Their outcome stays unknown.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.writes.retain(|_, waiting| {
             waiting.retain(|waiting| waiting.node != node);
@@ -185,12 +186,12 @@ impl Clients {
         self.ready.retain(|(at, _), _| *at != node);
     }
 
-    /// What the checker makes of it all, given where in the log each write was found and how far
-    /// each read had come. `None` if it was too much to search.
+    /// Checks the history for linearizability, with log indexes as revisions. Returns `None` if the
+    /// search ran out of budget.
     pub(crate) fn check(&self) -> Result<Option<()>, String> {
         let history = self.observed();
         linearizability::check_numbers(&history)
-            .map_err(|(earlier, later)| format!("{later:?} went back behind {earlier:?}"))?;
+            .map_err(|(earlier, schedule)| format!("{schedule:?} went back behind {earlier:?}"))?;
         match linearizability::check(&Registers, &history, 300_000) {
             Verdict::Linearizable { .. } => Ok(Some(())),
             Verdict::GaveUp { .. } => Ok(None),
@@ -198,9 +199,8 @@ impl Clients {
         }
     }
 
-    /// Without what cannot matter. A write of unknown outcome whose value nobody has read may be
-    /// taken for one that never happened: every value is written once, so wherever it might have
-    /// taken effect, nobody looked before the next write.
+    /// Returns the history without irrelevant operations. Values are unique, so a write with an
+    /// unknown outcome whose value was never read can be treated as if it had not happened.
     fn observed(&self) -> History<Op, u64> {
         let is_read = |op: &Op| matches!(op, Op::Read(_));
         let read: BTreeSet<u64> = self
@@ -208,11 +208,11 @@ impl Clients {
             .operations()
             .iter()
             .filter(|operation| is_read(&operation.op))
-            .filter_map(|operation| operation.answer().copied())
+            .filter_map(|operation| operation.result().copied())
             .collect();
         let matters = |operation: &&Operation<Op, u64>| match operation.op {
-            Op::Write(_, value) => operation.answer().is_some() || read.contains(&value),
-            Op::Read(_) => operation.answer().is_some(),
+            Op::Write(_, value) => operation.result().is_some() || read.contains(&value),
+            Op::Read(_) => operation.result().is_some(),
         };
         self.history.operations().iter().filter(matters).cloned().collect()
     }

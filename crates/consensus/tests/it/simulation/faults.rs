@@ -1,23 +1,22 @@
-//! What goes wrong, and what operators do meanwhile.
+//! The nemesis: injects faults and operator actions.
 
 use bytes::Bytes;
 use consensus::{Change, Index, Membership, NodeId, NodeSet, Raft};
+use sim::Check;
 
 use super::plan::Fault;
-use super::world::{
-    Check, Damage, ELECTION_MS, Event, GROUP, HEARTBEAT_MS, MAX_NODES, Node, World,
-};
+use super::world::{Corruption, ELECTION_MS, Event, GROUP, HEARTBEAT_MS, MAX_NODES, Node, World};
 use crate::cluster::is_quorum;
 
 impl World {
     pub(crate) fn fault(&mut self) -> Check {
-        if self.is_calm {
+        if self.faults_stopped {
             return Ok(());
         }
         let gap = self.rng.range(1..2 * self.plan.fault_gap_ms + 1);
         self.events.add(self.now + gap, Event::Fault);
         let node = self.rng.index(self.nodes.len());
-        match self.plan.clone().fault(&mut self.rng) {
+        match self.rng.weighted(&self.plan.weights) {
             None => Ok(()),
             Some(Fault::Crash) => self.crash(node),
             Some(Fault::CrashAll) => (0..self.nodes.len()).try_for_each(|node| self.crash(node)),
@@ -43,13 +42,13 @@ impl World {
             Some(Fault::Change) => self.change_something(),
             Some(Fault::Transfer) => self.transfer(node),
             Some(Fault::Resign) => self.with_leader(|world, leader| {
-                let multi = world.nodes[leader].multi.as_mut().expect("it leads");
-                multi.touch(GROUP).expect("it is here").resign();
+                let multi = world.nodes[leader].multi.as_mut().expect("the leader is running");
+                multi.touch(GROUP).expect("the group is hosted").resign();
             }),
             Some(Fault::Wipe) => self.wipe(node),
-            Some(Fault::Refuse) => self.refuse(node),
+            Some(Fault::ConnectionRefused) => self.refuse_connections(node),
             Some(Fault::Leave) => self.leave(),
-            Some(Fault::Damage) => self.damage(node),
+            Some(Fault::Corruption) => self.corrupt(node),
         }
     }
 
@@ -58,7 +57,7 @@ impl World {
             return Ok(());
         }
         self.counts.crashes += 1;
-        // Some of what was on its way to the disk may have got there.
+        // Some pending writes may have reached the disk.
         let survive = self.rng.index(3);
         for _ in 0..survive {
             if self.nodes[node].store.disk.sync_one().is_some() {
@@ -76,12 +75,12 @@ impl World {
         Ok(())
     }
 
-    fn cut(&mut self, how: impl FnOnce(&mut Self, &[usize], usize)) -> Check {
+    fn cut(&mut self, partition: impl FnOnce(&mut Self, &[usize], usize)) -> Check {
         let mut side: Vec<usize> = (0..self.nodes.len()).collect();
         self.rng.shuffle(&mut side);
-        let other = side.pop().expect("there are several");
+        let other = side.pop().expect("the cluster has several nodes");
         side.truncate(1 + self.rng.index(side.len()));
-        how(self, &side, other);
+        partition(self, &side, other);
         self.counts.cuts += 1;
         let until = self.now + self.rng.range(1..10 * ELECTION_MS);
         self.events.add(until, Event::Mend);
@@ -112,22 +111,22 @@ impl World {
     fn transfer(&mut self, to: usize) -> Check {
         let to = NodeId(to as u64 + 1);
         self.with_leader(|world, leader| {
-            let multi = world.nodes[leader].multi.as_mut().expect("it leads");
-            if multi.touch(GROUP).expect("it is here").transfer(to).is_ok() {
+            let multi = world.nodes[leader].multi.as_mut().expect("the leader is running");
+            if multi.touch(GROUP).expect("the group is hosted").transfer(to).is_ok() {
                 world.counts.transfers += 1;
             }
         })
     }
 
-    /// Asks the leader for a change. True if it was taken.
+    /// Proposes a membership change on the leader. Returns true if it was accepted.
     pub(crate) fn change(&mut self, changes: &[Change]) -> Result<bool, String> {
-        let mut taken = false;
+        let mut accepted = false;
         self.with_leader(|world, leader| {
-            let multi = world.nodes[leader].multi.as_mut().expect("it leads");
-            taken = multi.touch(GROUP).expect("it is here").change(changes).is_ok();
-            world.counts.changes += u64::from(taken);
+            let multi = world.nodes[leader].multi.as_mut().expect("the leader is running");
+            accepted = multi.touch(GROUP).expect("the group is hosted").change(changes).is_ok();
+            world.counts.changes += u64::from(accepted);
         })?;
-        Ok(taken)
+        Ok(accepted)
     }
 
     fn change_something(&mut self) -> Check {
@@ -137,19 +136,19 @@ impl World {
         for _ in 0..1 + self.rng.index(2) {
             changes.extend(self.draw_change(&membership));
         }
-        // An operator does not hand the majority to disks that are gone.
-        if membership.change(&changes).is_ok_and(|next| is_quorum(&next, &self.kept(None))) {
+        // An operator would not give the majority to nodes that have lost their disks.
+        if membership.change(&changes).is_ok_and(|next| is_quorum(&next, &self.intact(None))) {
             self.change(&changes)?;
         }
         Ok(())
     }
 
-    /// The nodes that still have their disks, without `but`.
-    fn kept(&self, but: Option<usize>) -> NodeSet {
-        let kept = |(at, node): &(usize, &Node)| {
-            !node.is_wiped && node.damage.is_none() && Some(*at) != but
+    /// Returns the nodes whose disks are intact, except `but`.
+    fn intact(&self, but: Option<usize>) -> NodeSet {
+        let intact = |(at, node): &(usize, &Node)| {
+            !node.is_wiped && node.corruption.is_none() && Some(*at) != but
         };
-        self.nodes.iter().enumerate().filter(kept).map(|(_, node)| node.store.id).collect()
+        self.nodes.iter().enumerate().filter(intact).map(|(_, node)| node.store.id).collect()
     }
 
     fn draw_change(&mut self, membership: &Membership) -> Option<Change> {
@@ -167,21 +166,22 @@ impl World {
                 Some(Change::Remove { node })
             }
             _ => {
-                // Somebody who was added in vain, or left.
+                // A node whose addition failed, or that has left.
                 let node = NodeId(self.rng.range(1..self.nodes.len() as u64 + 1));
-                let is_there = !self.nodes[node.0 as usize - 1].is_wiped;
-                is_there.then_some(Change::AddLearner { node, info })
+                let has_disk = !self.nodes[node.0 as usize - 1].is_wiped;
+                has_disk.then_some(Change::AddLearner { node, info })
             }
         }
     }
 
-    /// Whether the others are a majority of every membership that anybody knows of.
+    /// Returns true if the other intact nodes form a quorum of every known membership.
     fn is_dispensable(&self, node: usize) -> bool {
-        let kept = self.kept(Some(node));
+        let intact = self.intact(Some(node));
         self.nodes.iter().all(|node| {
             let on_disk = node.store.disk.memberships();
-            let known = on_disk.iter().map(|(_, known)| known).chain([&node.store.membership]);
-            node.is_wiped || { known }.all(|known| is_quorum(known, &kept))
+            let membership =
+                on_disk.iter().map(|(_, membership)| membership).chain([&node.store.membership]);
+            node.is_wiped || { membership }.all(|membership| is_quorum(membership, &intact))
         })
     }
 
@@ -197,8 +197,8 @@ impl World {
         self.change(&[Change::AddLearner { node: id, info: Bytes::new() }]).map(drop)
     }
 
-    /// Only who is no member of the newest committed membership, with no change under way; and
-    /// nothing of its former life is on its way any more. It is made a member again soon.
+    /// Makes a removed node discard its log, then adds it again. The removal must be committed,
+    /// with no change in progress. The node's messages in flight are dropped.
     fn leave(&mut self) -> Check {
         let Some(status) = self.leader().and_then(|leader| self.raft(leader)).map(Raft::status)
         else {
@@ -211,9 +211,9 @@ impl World {
             let has_log = node.store.disk.last() != Index::ZERO;
             !node.is_wiped && has_log && !status.membership.is_member(id)
         };
-        let gone: Vec<usize> =
+        let removed: Vec<usize> =
             (0..self.nodes.len()).filter(|node| may_leave(&self.nodes[*node])).collect();
-        let Some(&node) = self.rng.pick(&gone).filter(|_| is_settled) else {
+        let Some(&node) = self.rng.pick(&removed).filter(|_| is_settled) else {
             return self.change_something();
         };
         self.crash(node)?;
@@ -221,50 +221,56 @@ impl World {
         self.nodes[node].store.leave();
         self.counts.leaves += 1;
         self.events.add(self.now + 1, Event::Start { node });
-        let again = NodeId(node as u64 + 1);
-        self.change(&[Change::AddLearner { node: again, info: Bytes::new() }]).map(drop)
+        let rejoining = NodeId(node as u64 + 1);
+        self.change(&[Change::AddLearner { node: rejoining, info: Bytes::new() }]).map(drop)
     }
 
-    /// It cannot read what it has, not even its promise, and begins anew when the others let it.
-    fn damage(&mut self, node: usize) -> Check {
-        let Node { is_wiped, damage, multi, .. } = &self.nodes[node];
-        if *is_wiped || damage.is_some() || multi.is_none() || !self.is_dispensable(node) {
+    /// Corrupts a node's disk, including its hard state. The node restarts once the group has
+    /// renewed it.
+    fn corrupt(&mut self, node: usize) -> Check {
+        let Node { is_wiped, corruption, multi, .. } = &self.nodes[node];
+        if *is_wiped || corruption.is_some() || multi.is_none() || !self.is_dispensable(node) {
             return Ok(());
         }
         self.crash(node)?;
-        // What its process had sent has arrived or never will.
+        // Drop the old process's messages in flight.
         self.network.disconnect(node);
-        self.nodes[node].damage = Some(Damage::default());
+        self.nodes[node].corruption = Some(Corruption::default());
         Ok(())
     }
 
-    /// Asks the leader, until that has made a learner of it.
+    /// Requests a corrupt node's renewal from the leader, and retries until the node is a learner.
     pub(crate) fn renew(&mut self, node: usize) -> Check {
-        let (id, asked) =
-            (self.nodes[node].store.id, self.nodes[node].damage.expect("it is").asked);
+        let (id, renewal_entry) = (
+            self.nodes[node].store.id,
+            self.nodes[node].corruption.expect("the disk is corrupt").renewal_entry,
+        );
         self.events.add(self.now + HEARTBEAT_MS, Event::Start { node });
         let status = self.leader().and_then(|leader| self.raft(leader)).map(Raft::status);
         let Some(status) = status else { return Ok(()) };
         let (since, settled) = &status.settled;
-        let is_through = asked.is_some_and(|(term, index)| {
+        let is_committed = renewal_entry.is_some_and(|(term, index)| {
             term == status.term && index <= *since && !settled.is_joint()
         });
-        if is_through && settled.learners.contains(&id) {
-            self.nodes[node].damage = None;
-            self.nodes[node].store.begin_anew((status.term, *since));
+        if is_committed && settled.learners.contains(&id) {
+            self.nodes[node].corruption = None;
+            self.nodes[node].store.rebuild((status.term, *since));
             self.oracle.renewed(id, status.term);
             self.counts.renewals += 1;
-        } else if asked.is_none_or(|(term, _)| term != status.term)
+        } else if renewal_entry.is_none_or(|(term, _)| term != status.term)
             && self.change(&[Change::Renew { node: id }])?
         {
-            let leader = self.leader().and_then(|leader| self.raft(leader)).expect("it took it");
-            let asked = Some((status.term, leader.status().membership_index));
-            self.nodes[node].damage = Some(Damage { asked });
+            let leader = self
+                .leader()
+                .and_then(|leader| self.raft(leader))
+                .expect("the leader accepted the change");
+            let renewal_entry = Some((status.term, leader.status().membership_index));
+            self.nodes[node].corruption = Some(Corruption { renewal_entry });
         }
         Ok(())
     }
 
-    fn refuse(&mut self, node: usize) -> Check {
+    fn refuse_connections(&mut self, node: usize) -> Check {
         if self.nodes[node].multi.is_some() {
             return Ok(());
         }

@@ -1,20 +1,21 @@
-//! When nothing fails any more, everything has to work again, within a bound.
+//! The liveness check: once all faults stop, the cluster must recover within a time limit.
 
 use consensus::{Change, NodeId};
+use sim::Check;
 use sim::network::Faults;
 
-use super::world::{Check, ELECTION_MS, Event, World};
+use super::world::{ELECTION_MS, Event, World};
 
-/// How many election timeouts each part of the healing may take.
-const PATIENCE: u64 = 40;
+/// Time limit of each recovery step, in election timeouts.
+const RECOVERY_TIMEOUTS: u64 = 40;
 
 impl World {
-    /// Mends everything and demands that the group comes back.
+    /// Stops all faults and checks that the group recovers.
     pub(crate) fn heal(&mut self) -> Check {
-        self.is_calm = true;
+        self.faults_stopped = true;
         self.network.heal();
         self.network.set_faults(Faults { max_delay: 5, ..Faults::default() });
-        // Clients go on, slowly.
+        // Clients continue at a low rate.
         self.plan.client_gap_ms = 50;
         for node in 0..self.nodes.len() {
             self.network.disconnect(node);
@@ -27,22 +28,22 @@ impl World {
             let term = raft.hard_state().term;
             (raft.term_at(raft.hard_state().commit) == Some(term)).then_some(())
         })?;
-        self.replace_the_lost()?;
+        self.remove_wiped_members()?;
         self.converge()?;
         self.read_everywhere()
     }
 
-    fn wait<T>(&mut self, what: &str, done: impl Fn(&Self) -> Option<T>) -> Result<T, String> {
-        self.wait_longer(0, what, done)
+    fn wait<T>(&mut self, condition: &str, done: impl Fn(&Self) -> Option<T>) -> Result<T, String> {
+        self.wait_longer(0, condition, done)
     }
 
     fn wait_longer<T>(
         &mut self,
         ms: u64,
-        what: &str,
+        condition: &str,
         done: impl Fn(&Self) -> Option<T>,
     ) -> Result<T, String> {
-        let end = self.now + PATIENCE * ELECTION_MS + ms;
+        let end = self.now + RECOVERY_TIMEOUTS * ELECTION_MS + ms;
         while self.now < end {
             if let Some(result) = done(self) {
                 return Ok(result);
@@ -50,16 +51,16 @@ impl World {
             self.run_until(self.now + ELECTION_MS / 4)?;
         }
         Err(format!(
-            "after {PATIENCE} calm election timeouts there is not {what}: {}",
-            self.picture()
+            "waited {RECOVERY_TIMEOUTS} fault-free election timeouts for {condition}: {}",
+            self.describe()
         ))
     }
 
-    /// Members whose disk is gone leave.
-    fn replace_the_lost(&mut self) -> Check {
-        let end = self.now + PATIENCE * ELECTION_MS;
+    /// Removes the members that have lost their disks.
+    fn remove_wiped_members(&mut self) -> Check {
+        let end = self.now + RECOVERY_TIMEOUTS * ELECTION_MS;
         loop {
-            // A leader that was removed may just have ended.
+            // A removed leader may just have stepped down.
             let leader = self.wait("a leader", Self::leader)?;
             let membership = self.nodes[leader].store.membership.clone();
             let lost = |node: &NodeId| self.nodes[node.0 as usize - 1].is_wiped;
@@ -68,7 +69,7 @@ impl World {
                 return Ok(());
             }
             if end < self.now {
-                return Err(format!("a lost member cannot be removed: {}", self.picture()));
+                return Err(format!("a lost member cannot be removed: {}", self.describe()));
             }
             if let Some(node) = lost {
                 self.change(&[Change::Remove { node }])?;
@@ -77,10 +78,10 @@ impl World {
         }
     }
 
-    /// Every member applies what the leader has committed by now.
+    /// Waits until every member has applied the entries committed so far.
     fn converge(&mut self) -> Check {
         let goal = self.oracle.committed();
-        // In some runs every entry takes a round trip, and every member asks for all of them.
+        // In some runs each entry takes one round trip, and a member may need all of them.
         let ms = 100 * goal.0;
         self.wait_longer(ms, "the same state everywhere", |world| {
             let leader = world.leader()?;
@@ -93,9 +94,9 @@ impl World {
         })
     }
 
-    /// Every member serves a linearizable read, the leader takes a write.
+    /// Checks that every member serves a linearizable read.
     fn read_everywhere(&mut self) -> Check {
-        let end = self.now + PATIENCE * ELECTION_MS;
+        let end = self.now + RECOVERY_TIMEOUTS * ELECTION_MS;
         let mut left: Vec<usize> = Vec::new();
         let leader = self.wait("a leader", Self::leader)?;
         let members = self.nodes[leader].store.membership.members();
@@ -109,15 +110,15 @@ impl World {
                     break;
                 }
                 if end < self.now {
-                    return Err(format!("{} serves no reads: {}", node + 1, self.picture()));
+                    return Err(format!("{} serves no reads: {}", node + 1, self.describe()));
                 }
             }
         }
         Ok(())
     }
 
-    /// Where everybody stands.
-    pub(crate) fn picture(&self) -> String {
+    /// Describes the state of every node, for error messages.
+    pub(crate) fn describe(&self) -> String {
         let one = |node: usize| {
             let id = self.nodes[node].store.id;
             let Some(raft) = self.raft(node) else { return format!("{id}: down") };

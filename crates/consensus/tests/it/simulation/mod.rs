@@ -1,8 +1,9 @@
-//! Whole clusters under loss, delay, repetition, partitions, crashes, lost disks, slow disks, slow
-//! machines, wrong clocks, compaction, membership changes and transfers.
+//! Seeded simulation of whole clusters under message loss, delay and duplication, partitions,
+//! crashes, lost and slow disks, pauses, clock skew, compaction, membership changes and leadership
+//! transfers.
 //!
-//! Every run is a function of its seed. `QUARTET_SIM_SEED=17 cargo test -p consensus --test it
-//! simulation` replays one; `QUARTET_SIM_SEEDS=100000` runs that many.
+//! The seed determines a run. `QUARTET_SIM_SEED=17 cargo test -p consensus --test it
+//! simulation` replays one, and `QUARTET_SIM_SEEDS=100000` runs that many.
 
 mod clients;
 mod faults;
@@ -14,10 +15,10 @@ use plan::Plan;
 use sim::Rng;
 use world::{Counts, ELECTION_MS, World};
 
-/// How long things fail, in election timeouts.
-const FAULTY: u64 = 100;
+/// Duration of the fault phase, in election timeouts.
+const FAULT_PHASE_TIMEOUTS: u64 = 100;
 
-/// One run. Returns the first violation.
+/// Runs one seed. Returns its counters and trace hash, or the first violation.
 pub(crate) fn run(seed: u64) -> Result<(Counts, u64), String> {
     run_in(World::new(seed), seed)
 }
@@ -26,7 +27,7 @@ fn run_in(mut world: World, seed: u64) -> Result<(Counts, u64), String> {
     let described = |world: &World, violation: String| {
         format!("seed {seed}, {} ms: {violation}\n{:?}", world.now, world.plan)
     };
-    let end = FAULTY * ELECTION_MS;
+    let end = FAULT_PHASE_TIMEOUTS * ELECTION_MS;
     world.run_until(end).map_err(|violation| described(&world, violation))?;
     world.heal().map_err(|violation| described(&world, violation))?;
     let mut counts = world.counts;
@@ -37,8 +38,8 @@ fn run_in(mut world: World, seed: u64) -> Result<(Counts, u64), String> {
     Ok((counts, world.trace))
 }
 
-/// Runs seeds and adds up what they saw.
-fn band(seeds: std::ops::Range<u64>) -> Result<Counts, String> {
+/// Runs a range of seeds and sums their counters.
+fn run_seeds(seeds: std::ops::Range<u64>) -> Result<Counts, String> {
     let mut sum = Counts::default();
     for seed in seeds {
         let (counts, _) = run(seed)?;
@@ -48,24 +49,24 @@ fn band(seeds: std::ops::Range<u64>) -> Result<Counts, String> {
 }
 
 #[test]
-fn the_invariants_hold_and_the_cluster_heals() {
+fn invariants_hold_under_faults_and_cluster_recovers() {
     let seeds = sim::seeds(60);
-    let is_band = seeds.start == 0 && seeds.end >= 60;
-    let sum = band(seeds).unwrap_or_else(|violation| panic!("{violation}"));
+    let is_full_run = seeds.start == 0 && seeds.end >= 60;
+    let sum = run_seeds(seeds).unwrap_or_else(|violation| panic!("{violation}"));
     println!("{sum:?}");
-    if is_band {
-        sum.demand_that_it_happened();
+    if is_full_run {
+        sum.assert_coverage();
     }
 }
 
-/// Whoever cannot read its disk any more, its vote and what it had confirmed included, begins anew
-/// among the others, and nothing is lost by that.
+/// A member whose disk is corrupt, including its vote and acknowledged entries, is rebuilt as a
+/// learner without data loss.
 #[test]
-fn members_with_damaged_disks_begin_anew() {
+fn members_with_corrupt_disks_are_rebuilt_safely() {
     let mut sum = Counts::default();
     for seed in sim::seeds(60) {
         let mut rng = Rng::new(seed);
-        let plan = Plan::draw(&mut rng).damaging();
+        let plan = Plan::draw(&mut rng).with_corruption();
         let (counts, _) = run_in(World::with_plan(plan, rng), seed)
             .unwrap_or_else(|violation| panic!("{violation}"));
         sum.add(&counts);
@@ -75,7 +76,7 @@ fn members_with_damaged_disks_begin_anew() {
 }
 
 #[test]
-fn a_seed_replays_to_the_same_end() {
+fn same_seed_yields_same_trace() {
     for seed in 0..5 {
         let (counts, trace) = run(seed).unwrap_or_else(|violation| panic!("{violation}"));
         let (again, same) = run(seed).unwrap_or_else(|violation| panic!("{violation}"));
@@ -84,28 +85,9 @@ fn a_seed_replays_to_the_same_end() {
 }
 
 impl Counts {
-    fn add(&mut self, other: &Self) {
-        self.steps += other.steps;
-        self.messages += other.messages;
-        self.crashes += other.crashes;
-        self.cuts += other.cuts;
-        self.changes += other.changes;
-        self.transfers += other.transfers;
-        self.snapshots += other.snapshots;
-        self.installs += other.installs;
-        self.wipes += other.wipes;
-        self.leaves += other.leaves;
-        self.renewals += other.renewals;
-        self.loads += other.loads;
-        self.elections += other.elections;
-        self.writes += other.writes;
-        self.reads += other.reads;
-        self.gave_up += other.gave_up;
-    }
-
-    /// A band in which nothing happened proves nothing.
-    fn demand_that_it_happened(&self) {
-        for (what, count) in [
+    /// Asserts that the runs exercised every kind of event. Otherwise they would prove nothing.
+    fn assert_coverage(&self) {
+        for (event, count) in [
             ("crash", self.crashes),
             ("cut", self.cuts),
             ("membership change", self.changes),
@@ -113,13 +95,13 @@ impl Counts {
             ("snapshot", self.snapshots),
             ("install", self.installs),
             ("lost disk", self.wipes),
-            ("log let go", self.leaves),
+            ("discarded log", self.leaves),
             ("load from disk", self.loads),
             ("election", self.elections),
             ("write", self.writes),
             ("read", self.reads),
         ] {
-            assert!(count > 10, "only {count} times a {what}: {self:?}");
+            assert!(count > 10, "only {count} events of kind `{event}`: {self:?}");
         }
         assert_eq!(self.gave_up, 0, "histories whose search gave up prove nothing: {self:?}");
     }

@@ -1,23 +1,23 @@
-//! Nodes, disks, network and clients under virtual time.
+//! The simulated world: nodes, disks, network and clients on virtual time.
 
 use consensus::{
     Config, GroupId, Heartbeat, Index, Message, Multi, MultiConfig, NodeId, Output, Raft, Restored,
     RoleName, SnapshotMeta, Term, Ticket,
 };
+use sim::clock::SkewedClock;
 use sim::network::Delivery;
-use sim::{Events, Network, Rng};
+use sim::scheduler::{self, Next};
+use sim::{Check, Events, Network, Rng};
 
 use super::clients::{Clients, Op};
 use super::plan::Plan;
-use crate::cluster::{Command, Oracle, REGISTERS, Store, Wish, founders, mix};
+use crate::cluster::{Command, HostRequest, Oracle, REGISTERS, Store, initial_members, mix};
 
 pub(crate) const GROUP: GroupId = GroupId(1);
 pub(crate) const ELECTION_MS: u64 = 200;
 pub(crate) const HEARTBEAT_MS: u64 = 40;
-/// Founders and those who come later.
+/// Maximum number of nodes, including those that join later.
 pub(crate) const MAX_NODES: usize = 16;
-
-pub(crate) type Check = Result<(), String>;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Wire {
@@ -25,9 +25,9 @@ pub(crate) enum Wire {
     Beat(Heartbeat),
 }
 
-/// What happens to one life of a node.
+/// An event for one incarnation of a node.
 #[derive(Clone, Debug)]
-pub(crate) enum Happening {
+pub(crate) enum NodeEvent {
     Tick,
     Sync,
     Acked(Ticket),
@@ -38,7 +38,7 @@ pub(crate) enum Happening {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    Node { node: usize, life: u64, what: Happening },
+    Node { node: usize, incarnation: u64, event: NodeEvent },
     Start { node: usize },
     Client,
     Fault,
@@ -48,45 +48,31 @@ pub(crate) enum Event {
 pub(crate) struct Node {
     pub(crate) store: Store,
     pub(crate) multi: Option<Multi>,
-    pub(crate) life: u64,
-    /// Its disk is gone.
+    pub(crate) incarnation: u64,
+    /// The node's disk is permanently lost.
     pub(crate) is_wiped: bool,
-    /// It cannot read what it has, and waits to be renewed.
-    pub(crate) damage: Option<Damage>,
+    /// Set while the node's disk is corrupt and it waits for its renewal.
+    pub(crate) corruption: Option<Corruption>,
     pub(crate) paused_until: u64,
-    /// How many of 1,000 its clock is fast.
-    skew: i64,
-    /// When it will be ticked.
+    clock: SkewedClock,
+    /// The time of its next scheduled tick.
     tick_at: u64,
     is_applying: bool,
 }
 
-/// A node that is to begin anew.
+/// The renewal state of a node with a corrupt disk.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Damage {
-    /// The leader's term and the entry with which it renews the node, if it was asked.
-    pub(crate) asked: Option<(Term, Index)>,
+pub(crate) struct Corruption {
+    /// Term and index of the renewal entry, once a leader has accepted the request.
+    pub(crate) renewal_entry: Option<(Term, Index)>,
 }
 
-/// What a run has seen, to know that it was one.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counts {
-    pub(crate) steps: u64,
-    pub(crate) messages: u64,
-    pub(crate) crashes: u64,
-    pub(crate) cuts: u64,
-    pub(crate) changes: u64,
-    pub(crate) transfers: u64,
-    pub(crate) snapshots: u64,
-    pub(crate) installs: u64,
-    pub(crate) wipes: u64,
-    pub(crate) leaves: u64,
-    pub(crate) renewals: u64,
-    pub(crate) loads: u64,
-    pub(crate) elections: u64,
-    pub(crate) writes: u64,
-    pub(crate) reads: u64,
-    pub(crate) gave_up: u64,
+sim::counters! {
+    /// Event counters, which show that a run exercised the protocol.
+    pub(crate) struct Counts {
+        steps, messages, crashes, cuts, changes, transfers, snapshots, installs, wipes, leaves,
+        renewals, loads, elections, writes, reads, gave_up,
+    }
 }
 
 pub(crate) struct World {
@@ -99,9 +85,9 @@ pub(crate) struct World {
     pub(crate) oracle: Oracle,
     pub(crate) clients: Clients,
     pub(crate) counts: Counts,
-    /// No faults any more.
-    pub(crate) is_calm: bool,
-    /// A number for everything that happened.
+    /// True once fault injection has stopped.
+    pub(crate) faults_stopped: bool,
+    /// A hash of all events, to check determinism.
     pub(crate) trace: u64,
     output: Output,
 }
@@ -114,8 +100,8 @@ impl World {
     }
 
     pub(crate) fn with_plan(plan: Plan, mut rng: Rng) -> Self {
-        let founders = founders(1..=plan.founders);
-        let first = Restored::bootstrap_records(&founders).1;
+        let initial_members = initial_members(1..=plan.initial_members);
+        let first = Restored::bootstrap_records(&initial_members).1;
         let network = Network::new(MAX_NODES, plan.faults.clone(), rng.fork());
         let mut world = Self {
             plan,
@@ -127,31 +113,30 @@ impl World {
             oracle: Oracle::new(&first),
             clients: Clients::default(),
             counts: Counts::default(),
-            is_calm: false,
+            faults_stopped: false,
             trace: 0,
             output: Output::default(),
         };
-        for _ in 0..world.plan.founders {
-            world.add_node(Some(&founders));
+        for _ in 0..world.plan.initial_members {
+            world.add_node(Some(&initial_members));
         }
         world.events.add(1, Event::Client);
         world.events.add(ELECTION_MS, Event::Fault);
         world
     }
 
-    /// A node with an empty disk, or with the founders' entry on it.
-    pub(crate) fn add_node(&mut self, founders: Option<&consensus::Membership>) -> NodeId {
+    /// Adds a node with an empty disk, or with the bootstrap entry.
+    pub(crate) fn add_node(&mut self, initial_members: Option<&consensus::Membership>) -> NodeId {
         let id = NodeId(self.nodes.len() as u64 + 1);
-        let bound = self.plan.skew;
-        let skew = self.rng.range(0..2 * bound as u64 + 1) as i64 - bound;
+        let clock = SkewedClock::random(&mut self.rng, self.plan.skew);
         self.nodes.push(Node {
-            store: Store::new(id, founders),
+            store: Store::new(id, initial_members),
             multi: None,
-            life: 0,
+            incarnation: 0,
             is_wiped: false,
-            damage: None,
+            corruption: None,
             paused_until: 0,
-            skew,
+            clock,
             tick_at: u64::MAX,
             is_applying: false,
         });
@@ -163,7 +148,7 @@ impl World {
         self.nodes[node].multi.as_ref()?.group(GROUP)
     }
 
-    /// The leader of the highest term, if it is up.
+    /// Returns the running leader with the highest term.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leads =
             |node: &usize| self.raft(*node).is_some_and(|raft| raft.role() == RoleName::Leader);
@@ -171,45 +156,35 @@ impl World {
         (0..self.nodes.len()).filter(leads).max_by_key(term)
     }
 
-    /// The next thing happens.
+    /// Runs the next event or message delivery.
     pub(crate) fn step(&mut self) -> Check {
-        let message = self.network.next_at().unwrap_or(u64::MAX);
-        let event = self.events.next_at().unwrap_or(u64::MAX);
-        if message < event {
-            let (at, delivery) = self.network.pop().expect("there is a next one");
-            self.now = self.now.max(at);
-            return delivery.map_or(Ok(()), |delivery| self.deliver(delivery));
+        match scheduler::pop(&mut self.now, &mut self.network, &mut self.events) {
+            Next::Message(delivery) => delivery.map_or(Ok(()), |delivery| self.deliver(delivery)),
+            Next::Event(event) => self.handle_event(event),
         }
-        let (at, event) = self.events.pop().expect("clients never end");
-        self.now = self.now.max(at);
-        self.happen(event)
     }
 
-    /// Lets time pass.
+    /// Runs the simulation until time `end`.
     pub(crate) fn run_until(&mut self, end: u64) -> Check {
-        let next = |world: &Self| {
-            let next = [world.network.next_at(), world.events.next_at()];
-            next.into_iter().flatten().min().unwrap_or(u64::MAX)
-        };
-        while next(self) <= end {
+        while scheduler::next_at(&self.network, &self.events) <= end {
             self.step()?;
         }
         self.now = self.now.max(end);
         Ok(())
     }
 
-    fn happen(&mut self, event: Event) -> Check {
+    fn handle_event(&mut self, event: Event) -> Check {
         match event {
-            Event::Node { node, life, what } => {
-                let Node { life: current, paused_until, multi, .. } = &self.nodes[node];
-                if *current != life || multi.is_none() {
+            Event::Node { node, incarnation, event } => {
+                let Node { incarnation: current, paused_until, multi, .. } = &self.nodes[node];
+                if *current != incarnation || multi.is_none() {
                     return Ok(());
                 }
                 if self.now < *paused_until {
-                    self.events.add(*paused_until, Event::Node { node, life, what });
+                    self.events.add(*paused_until, Event::Node { node, incarnation, event });
                     return Ok(());
                 }
-                self.happen_to(node, what)
+                self.handle_node_event(node, event)
             }
             Event::Start { node } => self.start(node),
             Event::Client => self.client(),
@@ -232,7 +207,7 @@ impl World {
             return Ok(());
         }
         let from = NodeId(from as u64 + 1);
-        let local = node.local(self.now);
+        let local = node.clock.local(self.now);
         let Some(multi) = &mut node.multi else { return Ok(()) };
         multi.tick(local);
         match message {
@@ -245,60 +220,60 @@ impl World {
         self.settle(to)
     }
 
-    fn happen_to(&mut self, node: usize, what: Happening) -> Check {
+    fn handle_node_event(&mut self, node: usize, event: NodeEvent) -> Check {
         let now = self.now;
         self.trace = mix(self.trace, now ^ (node as u64) << 48);
         let Node { store, multi, tick_at, .. } = &mut self.nodes[node];
-        let multi = multi.as_mut().expect("it is up");
-        match what {
-            Happening::Tick => {
+        let multi = multi.as_mut().expect("the node is running");
+        match event {
+            NodeEvent::Tick => {
                 *tick_at = u64::MAX;
-                let local = self.nodes[node].local(now);
-                self.nodes[node].multi.as_mut().expect("it is up").tick(local);
+                let local = self.nodes[node].clock.local(now);
+                self.nodes[node].multi.as_mut().expect("the node is running").tick(local);
             }
-            Happening::Sync => return self.sync(node),
-            Happening::Acked(ticket) => {
-                multi.touch(GROUP).expect("it is here").handle_persisted(ticket);
+            NodeEvent::Sync => return self.sync(node),
+            NodeEvent::Acked(ticket) => {
+                multi.touch(GROUP).expect("the group is hosted").handle_persisted(ticket);
             }
-            Happening::Apply => return self.apply(node),
-            Happening::Loaded { from, through, max_bytes } => {
+            NodeEvent::Apply => return self.apply(node),
+            NodeEvent::Loaded { from, through, max_bytes } => {
                 let entries = store.disk.read(from, through, max_bytes);
-                multi.touch(GROUP).expect("it is here").handle_loaded(from, entries);
+                multi.touch(GROUP).expect("the group is hosted").handle_loaded(from, entries);
                 self.counts.loads += 1;
             }
-            Happening::Fetched { from, snapshot } => self.fetched(node, from, &snapshot),
+            NodeEvent::Fetched { from, snapshot } => self.fetched(node, from, &snapshot),
         }
         self.settle(node)
     }
 
     fn sync(&mut self, node: usize) -> Check {
-        let most = 1 + self.rng.index(3);
-        for _ in 0..most {
+        let max = 1 + self.rng.index(3);
+        for _ in 0..max {
             let Some(ticket) = self.nodes[node].store.disk.sync_one() else { break };
             self.oracle.check_durable(&self.nodes[node].store)?;
-            // Completions may come late, out of order, or not at all if a later one comes.
+            // Completions may be late or reordered, and a later one may replace an earlier one.
             let is_last = self.nodes[node].store.disk.pending.is_empty();
             if is_last || self.rng.chance(3, 4) {
                 let late = if self.rng.chance(1, 8) { self.rng.range(0..20) } else { 0 };
-                self.later(node, late, Happening::Acked(ticket));
+                self.schedule(node, late, NodeEvent::Acked(ticket));
             }
         }
         if !self.nodes[node].store.disk.pending.is_empty() {
             let delay = self.disk_delay();
-            self.later(node, delay, Happening::Sync);
+            self.schedule(node, delay, NodeEvent::Sync);
         }
         Ok(())
     }
 
     fn disk_delay(&mut self) -> u64 {
-        if self.is_calm { 1 } else { self.rng.range(0..self.plan.disk_ms + 1) }
+        if self.faults_stopped { 1 } else { self.rng.range(0..self.plan.disk_ms + 1) }
     }
 
     fn apply(&mut self, node: usize) -> Check {
         self.nodes[node].is_applying = false;
-        let most = 1 + self.rng.index(20);
+        let max = 1 + self.rng.index(20);
         let id = self.nodes[node].store.id;
-        for _ in 0..most {
+        for _ in 0..max {
             let store = &mut self.nodes[node].store;
             if !store.apply_one()? {
                 break;
@@ -306,7 +281,7 @@ impl World {
             self.oracle.check_applied(store)?;
             let applied = store.machine.applied;
             let term = store.disk.term(applied).unwrap_or_default();
-            self.clients.applied(&mut self.oracle, self.now, (id, term), applied);
+            self.clients.applied(&mut self.oracle, self.now, id, term, applied);
         }
         self.clients.serve(self.now, id, &self.nodes[node].store.machine);
         self.apply_later(node);
@@ -317,13 +292,13 @@ impl World {
         let Node { store, is_applying, .. } = &mut self.nodes[node];
         if !*is_applying && store.machine.applied < store.commit {
             *is_applying = true;
-            let most = if self.is_calm { 1 } else { self.plan.apply_ms };
-            let delay = self.rng.range(0..most + 1);
-            self.later(node, delay, Happening::Apply);
+            let max = if self.faults_stopped { 1 } else { self.plan.apply_ms };
+            let delay = self.rng.range(0..max + 1);
+            self.schedule(node, delay, NodeEvent::Apply);
         }
     }
 
-    /// A snapshot was read to its end, if whoever offered it still has it and is reached.
+    /// Completes a snapshot download, if the source is reachable and still has that snapshot.
     fn fetched(&mut self, node: usize, from: NodeId, meta: &SnapshotMeta) {
         let source = from.0 as usize - 1;
         let is_reached = self.nodes[source].multi.is_some()
@@ -335,14 +310,15 @@ impl World {
             return;
         };
         let Node { store, multi, .. } = &mut self.nodes[node];
-        let raft = multi.as_mut().and_then(|multi| multi.touch(GROUP)).expect("it is up");
+        let raft =
+            multi.as_mut().and_then(|multi| multi.touch(GROUP)).expect("the node is running");
         self.counts.installs += 1;
         store.handle_fetched(raft, snapshot);
     }
 
-    pub(crate) fn later(&mut self, node: usize, delay: u64, what: Happening) {
-        let life = self.nodes[node].life;
-        self.events.add(self.now + delay, Event::Node { node, life, what });
+    pub(crate) fn schedule(&mut self, node: usize, delay: u64, event: NodeEvent) {
+        let incarnation = self.nodes[node].incarnation;
+        self.events.add(self.now + delay, Event::Node { node, incarnation, event });
     }
 
     fn start(&mut self, node: usize) -> Check {
@@ -350,14 +326,14 @@ impl World {
         if *is_wiped || multi.is_some() {
             return Ok(());
         }
-        if self.nodes[node].damage.is_some() {
+        if self.nodes[node].corruption.is_some() {
             return self.renew(node);
         }
         let (epoch, seed) = (self.rng.next_u64() | 1, self.rng.next_u64());
         let Plan { max_append_bytes, max_in_flight_appends, recent_bytes, .. } = self.plan;
         let now = self.now;
         let state = &mut self.nodes[node];
-        let local = state.local(now);
+        let local = state.clock.local(now);
         let id = state.store.id;
         let config = Config {
             election_ms: ELECTION_MS,
@@ -375,22 +351,23 @@ impl World {
             Multi::new(MultiConfig { node: id, epoch, heartbeat_ms, election_ms }, local);
         multi.add(GROUP, raft);
         state.multi = Some(multi);
-        state.life += 1;
+        state.incarnation += 1;
         state.tick_at = u64::MAX;
         state.is_applying = false;
         state.paused_until = 0;
         self.settle(node)
     }
 
-    /// What the last input leads to.
+    /// Flushes a node, then checks and executes its effects.
     pub(crate) fn settle(&mut self, node: usize) -> Check {
         self.counts.steps += 1;
         let mut output = std::mem::take(&mut self.output);
-        let multi = self.nodes[node].multi.as_mut().expect("it is up");
+        let multi = self.nodes[node].multi.as_mut().expect("the node is running");
         multi.flush(&mut output);
         let raft = self.nodes[node].multi.as_ref().and_then(|multi| multi.group(GROUP));
-        let raft = raft.expect("it is here");
-        // A lost disk still counts for what it confirmed: its node never votes for less.
+        let raft = raft.expect("the group is hosted");
+        // A lost disk's acknowledgements still count, because its node never votes for a shorter
+        // log.
         let stores = self.nodes.iter().map(|node| &node.store);
         self.oracle.check_node(&self.nodes[node].store, raft, stores)?;
         let beats: Vec<_> = output.heartbeats.drain(..).collect();
@@ -400,10 +377,10 @@ impl World {
         for change in output.effects.drain(..) {
             let state = &mut self.nodes[node];
             let raft = state.multi.as_ref().and_then(|multi| multi.group(GROUP));
-            let raft = raft.expect("it is here");
+            let raft = raft.expect("the group is hosted");
             self.oracle.check_effect(&state.store, raft, &change.effect)?;
-            if let Some(wish) = state.store.perform(change.effect) {
-                self.grant(node, wish)?;
+            if let Some(request) = state.store.perform(change.effect) {
+                self.execute(node, request)?;
             }
         }
         self.output = output;
@@ -419,46 +396,47 @@ impl World {
         let now = self.now;
         let state = &mut self.nodes[node];
         let Some(local) = state.multi.as_ref().and_then(Multi::deadline_ms) else { return };
-        let at = state.global(local).max(now + 1);
+        let at = state.clock.global(local).max(now + 1);
         if at < state.tick_at {
             state.tick_at = at;
-            self.later(node, at - now, Happening::Tick);
+            self.schedule(node, at - now, NodeEvent::Tick);
         }
     }
 
-    fn grant(&mut self, node: usize, wish: Wish) -> Check {
+    fn execute(&mut self, node: usize, request: HostRequest) -> Check {
         let id = self.nodes[node].store.id;
-        match wish {
-            Wish::Send { to, message } => {
+        match request {
+            HostRequest::Send { to, message } => {
                 self.counts.messages += 1;
                 self.trace = mix(self.trace, message.term().0 ^ to.0 << 32);
                 self.network.send(self.now, node, to.0 as usize - 1, Wire::Raft(message));
             }
-            Wish::Sync => {
+            HostRequest::Sync => {
                 if self.nodes[node].store.disk.pending.len() == 1 {
                     let delay = self.disk_delay();
-                    self.later(node, delay, Happening::Sync);
+                    self.schedule(node, delay, NodeEvent::Sync);
                 }
             }
-            Wish::ReadReady { reads, index } => {
+            HostRequest::ReadReady { reads, index } => {
                 self.clients.read_ready(&mut self.oracle, id, reads, index)?;
                 self.clients.serve(self.now, id, &self.nodes[node].store.machine);
             }
-            Wish::ReadFailed { reads } => self.clients.read_failed(self.now, reads)?,
-            Wish::Load { from, through, max_bytes } => {
+            HostRequest::ReadFailed { reads } => self.clients.read_failed(self.now, reads)?,
+            HostRequest::Load { from, through, max_bytes } => {
                 let delay = self.rng.range(0..5);
-                self.later(node, delay, Happening::Loaded { from, through, max_bytes });
+                self.schedule(node, delay, NodeEvent::Loaded { from, through, max_bytes });
             }
-            Wish::Fetch { from, snapshot } => {
-                let delay = self.rng.range(1..if self.is_calm { 20 } else { 3 * ELECTION_MS });
-                self.later(node, delay, Happening::Fetched { from, snapshot });
+            HostRequest::Fetch { from, snapshot } => {
+                let delay =
+                    self.rng.range(1..if self.faults_stopped { 20 } else { 3 * ELECTION_MS });
+                self.schedule(node, delay, NodeEvent::Fetched { from, snapshot });
             }
-            Wish::Poison(reason) => return Err(format!("{id} is poisoned: {reason}")),
+            HostRequest::Poison(reason) => return Err(format!("{id} is poisoned: {reason}")),
         }
         Ok(())
     }
 
-    /// Some client asks something of some node.
+    /// Sends a random client request to a node.
     fn client(&mut self) -> Check {
         let gap = self.rng.range(1..2 * self.plan.client_gap_ms + 1);
         self.events.add(self.now + gap, Event::Client);
@@ -475,35 +453,27 @@ impl World {
             return Ok(());
         }
         let register = self.rng.index(REGISTERS) as u8;
-        let local = self.nodes[node].local(self.now);
-        let multi = self.nodes[node].multi.as_mut().expect("it is up");
+        let local = self.nodes[node].clock.local(self.now);
+        let multi = self.nodes[node].multi.as_mut().expect("the node is running");
         multi.tick(local);
-        let raft = multi.touch(GROUP).expect("it is here");
+        let raft = multi.touch(GROUP).expect("the group is hosted");
         let id = NodeId(node as u64 + 1);
         if write {
             let value = self.clients.next_value();
             let payload = Command { register, value }.encode();
             if let Ok(proposed) = raft.propose(vec![payload]) {
-                let at = (proposed.term, proposed.first);
-                self.clients.wrote(self.now, id, Op::Write(register, value), at);
+                self.clients.start_write(
+                    self.now,
+                    id,
+                    Op::Write(register, value),
+                    proposed.term,
+                    proposed.first,
+                );
             }
         } else {
-            let read = self.clients.begin_read(self.now, register, self.oracle.read_floor());
+            let read = self.clients.start_read(self.now, register, self.oracle.read_floor());
             raft.read(read);
         }
         self.settle(node)
-    }
-}
-
-impl Node {
-    /// This node's clock.
-    fn local(&self, now: u64) -> u64 {
-        (now as i64 + now as i64 * self.skew / 1_000) as u64
-    }
-
-    /// When this node's clock will show `local`.
-    fn global(&self, local: u64) -> u64 {
-        let at = (local as i64 * 1_000 / (1_000 + self.skew)) as u64;
-        if self.local(at) < local { at + 1 } else { at }
     }
 }

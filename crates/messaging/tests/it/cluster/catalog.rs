@@ -1,4 +1,4 @@
-//! What brokers do about the catalog: start and remove copies, plan, and carry moves out.
+//! The brokers' catalog tasks: reconciling local replicas, planning placement, and executing moves.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,12 @@ use consensus::{Change, GroupId, NodeId, RoleName, Term};
 use messaging::catalog::{Announced, CATALOG, CatalogCommand, Duty, Kind, Placement};
 use messaging::frame::{self, Records};
 use messaging::placement::{GroupView, PlanLimits, Seen, Step, plan, step};
+use sim::Check;
+use sim::raft_log::membership_of;
 
 use super::disk::Disk;
-use super::host::{Tag, Then};
-use super::world::{Check, What, World, machine_for, members};
+use super::host::{AfterRead, Waiter};
+use super::world::{NodeEvent, World, machine_for};
 
 const LIMITS: PlanLimits = PlanLimits {
     moves: 8,
@@ -20,26 +22,26 @@ const LIMITS: PlanLimits = PlanLimits {
     cancel_after_ms: 3_000,
     settle_ms: 1_000,
 };
-/// Who was not heard for so long is down.
-const SILENCE_MS: u64 = 1_000;
+/// A broker that is unreachable for this long is marked as down.
+const DOWN_TIMEOUT_MS: u64 = 1_000;
 
-/// What the catalog's leader remembers in one term.
+/// The catalog leader's state for one term.
 pub(super) struct Planner {
     term: Term,
     since_ms: u64,
-    heard: BTreeMap<NodeId, u64>,
+    last_contact: BTreeMap<NodeId, u64>,
 }
 
 impl World {
-    fn tell(&mut self, node: usize, command: &CatalogCommand) -> Check {
+    fn propose_to_catalog(&mut self, node: usize, command: &CatalogCommand) -> Check {
         let payload = frame::encode(self.wall(node), command, &Records::default());
-        self.propose(node, CATALOG, payload, Tag::Nobody)
+        self.propose(node, CATALOG, payload, Waiter::Ignore)
     }
 
-    /// Copies are started and removed as the catalog says.
+    /// Starts and removes local replicas to match the catalog.
     pub(super) fn reconcile(&mut self, node: usize) -> Check {
         let delay = self.rng.range(50..300);
-        self.later(node, delay, What::Reconcile);
+        self.schedule(node, delay, NodeEvent::Reconcile);
         let id = self.nodes[node].id;
         let Some(catalog) = self.catalog(node).cloned() else { return Ok(()) };
         if !catalog.brokers().contains_key(&id) {
@@ -50,7 +52,8 @@ impl World {
                 zone: String::new(),
                 version: 1,
             };
-            return self.tell(node, &CatalogCommand::Announce { node: id, announced });
+            return self
+                .propose_to_catalog(node, &CatalogCommand::Announce { node: id, announced });
         }
         for (group, placement) in catalog.groups() {
             if let Kind::Queue { name } = &placement.kind {
@@ -61,19 +64,20 @@ impl World {
                 }
             }
             let leaving = catalog.leaving().get(group).is_some_and(|all| all.contains_key(&id));
-            let runs = self.nodes[node].up.as_ref().is_some_and(|up| up.copies.contains_key(group));
+            let runs =
+                self.nodes[node].up.as_ref().is_some_and(|up| up.replicas.contains_key(group));
             if let Some(duty) = placement.duty(id).filter(|_| !leaving && !runs) {
-                self.begin(node, *group, (placement, duty));
+                self.start_replica(node, *group, placement, duty);
             }
         }
         let leaving = catalog.leaving().iter();
-        let mine = leaving.filter_map(|(group, all)| Some((*group, *all.get(&id)?)));
-        let copies: Vec<(GroupId, u64)> = mine.collect();
-        let running = self.nodes[node].up.iter().flat_map(|up| up.copies.keys().copied());
+        let own = leaving.filter_map(|(group, all)| Some((*group, *all.get(&id)?)));
+        let copies: Vec<(GroupId, u64)> = own.collect();
+        let running = self.nodes[node].up.iter().flat_map(|up| up.replicas.keys().copied());
         let stray = running.filter(|group| *group != CATALOG && catalog.has_no_copy(*group, id));
-        let gone: Vec<GroupId> = stray.chain(copies.iter().map(|(group, _)| *group)).collect();
-        for group in &gone {
-            self.end(node, *group);
+        let removed: Vec<GroupId> = stray.chain(copies.iter().map(|(group, _)| *group)).collect();
+        for group in &removed {
+            self.stop_replica(node, *group);
             let at = &mut self.nodes[node];
             if let Some(disk) = at.disks.remove(group) {
                 at.left.insert(*group, disk.left());
@@ -81,18 +85,20 @@ impl World {
         }
         match copies.is_empty() {
             true => Ok(()),
-            false => self.tell(node, &CatalogCommand::Left { node: id, copies }),
+            false => self.propose_to_catalog(node, &CatalogCommand::Left { node: id, copies }),
         }
     }
 
-    fn begin(&mut self, node: usize, group: GroupId, (placement, duty): (&Placement, Duty)) {
+    fn start_replica(&mut self, node: usize, group: GroupId, placement: &Placement, duty: Duty) {
         let at = &mut self.nodes[node];
         let is_new = !at.disks.contains_key(&group);
         if is_new {
-            // A catalog that is read anew may be older than what was done by it.
+            // After a restart, the replayed catalog may be older than the local state.
             let disk = match (duty, at.left.get(&group).copied()) {
                 (_, Some(hard_state)) => Disk { hard_state, ..Disk::default() },
-                (Duty::Found, None) => Disk::founding(&members(placement.founders.iter().copied())),
+                (Duty::Found, None) => {
+                    Disk::bootstrapped(&membership_of(placement.founders.iter().copied()))
+                }
                 (Duty::Join, None) => Disk::default(),
             };
             at.disks.insert(group, disk);
@@ -101,28 +107,28 @@ impl World {
         self.load(node, group, machine_for(&placement.kind), first);
     }
 
-    /// The catalog's leader says who is up, and what is to move.
+    /// On the catalog's leader, updates broker liveness and plans moves.
     pub(super) fn plan(&mut self, node: usize) -> Check {
-        self.later(node, 300, What::Plan);
+        self.schedule(node, 300, NodeEvent::Plan);
         let (now, wall) = (self.now, self.wall(node));
         let Some(term) = self.led(node, CATALOG) else { return Ok(()) };
         let Some(catalog) = self.catalog(node).cloned() else { return Ok(()) };
-        let status = self.raft(node, CATALOG).expect("it leads").status();
+        let status = self.raft(node, CATALOG).expect("the node leads the group").status();
         let at = &mut self.nodes[node];
-        let (me, up) = (at.id, at.up.as_mut().expect("it is up"));
+        let (me, up) = (at.id, at.up.as_mut().expect("the node is running"));
         let planner = up.planner.take().filter(|planner| planner.term == term);
-        let new = || Planner { term, since_ms: wall, heard: BTreeMap::new() };
+        let new = || Planner { term, since_ms: wall, last_contact: BTreeMap::new() };
         let mut planner = planner.unwrap_or_else(new);
         let mut commands = Vec::new();
         for (id, broker) in catalog.brokers() {
             let peer = status.peers.iter().find(|peer| peer.node == *id);
-            let hears = *id == me || peer.is_some_and(|peer| peer.reachable);
-            let heard = planner.heard.entry(*id).or_insert(now);
-            if hears {
-                *heard = now;
+            let is_reachable = *id == me || peer.is_some_and(|peer| peer.reachable);
+            let last_contact = planner.last_contact.entry(*id).or_insert(now);
+            if is_reachable {
+                *last_contact = now;
             }
-            let up = now - *heard < SILENCE_MS;
-            if up != broker.up && (hears || !up) {
+            let up = now - *last_contact < DOWN_TIMEOUT_MS;
+            if up != broker.up && (is_reachable || !up) {
                 commands.push(CatalogCommand::SetUp { node: *id, up });
             }
         }
@@ -131,39 +137,42 @@ impl World {
         up.planner = Some(planner);
         for command in commands {
             let payload = frame::encode(wall, &command, &Records::default());
-            self.place(node, (CATALOG, term), payload, Tag::Nobody)?;
+            self.propose_in_term(node, CATALOG, term, payload, Waiter::Ignore)?;
         }
         Ok(())
     }
 
-    /// The groups that this node leads are looked at; what is to be done about them the catalog
-    /// says behind a barrier.
-    pub(super) fn go_on(&mut self, node: usize) -> Check {
+    /// Observes the groups that this node leads. The next step of each is decided after a
+    /// linearizable read of the catalog.
+    pub(super) fn observe_groups(&mut self, node: usize) -> Check {
         let delay = self.rng.range(50..150);
-        self.later(node, delay, What::Move);
+        self.schedule(node, delay, NodeEvent::Move);
         let Some(catalog) = self.catalog(node).cloned() else { return Ok(()) };
         let me = self.nodes[node].id;
         for (group, placement) in catalog.groups() {
             let Some(term) = self.led(node, *group) else { continue };
-            let rests = placement.move_.is_none() && placement.preferred == me;
-            if rests && !self.rng.chance(1, 10) {
+            let is_idle = placement.move_.is_none() && placement.preferred == me;
+            if is_idle && !self.rng.chance(1, 10) {
                 continue;
             }
-            let status = self.raft(node, *group).expect("it leads").status();
+            let status = self.raft(node, *group).expect("the node leads the group").status();
             if status.role != RoleName::Leader || status.term != term {
                 continue;
             }
             let draining = catalog.brokers().get(&me).is_some_and(|broker| broker.draining);
             let now = self.now;
-            let up = self.nodes[node].up.as_mut().expect("it leads");
-            let since = up.copies[group].led.map_or(now, |led| led.since);
+            let up = self.nodes[node].up.as_mut().expect("the node leads the group");
+            let since = up.replicas[group].led.map_or(now, |led| led.since);
             let membership = &status.membership;
             let asked = match membership.learners.iter().next() {
                 None => status.commit,
                 Some(learner) => {
-                    let known = up.asked.get(group).filter(|at| (at.0, at.1) == (*learner, term));
-                    let asked = known.map_or(status.commit, |(.., commit)| *commit);
-                    up.asked.insert(*group, (*learner, term, asked));
+                    let recorded = up
+                        .promotion_targets
+                        .get(group)
+                        .filter(|at| (at.0, at.1) == (*learner, term));
+                    let asked = recorded.map_or(status.commit, |(.., commit)| *commit);
+                    up.promotion_targets.insert(*group, (*learner, term, asked));
                     asked
                 }
             };
@@ -177,16 +186,17 @@ impl World {
                 matched: peers.map(|peer| (peer.node, (peer.matched, peer.reachable))).collect(),
                 term_age_ms: if draining { u64::MAX } else { (now - since) * 20 },
             };
-            let judge = Then::Judge { group: *group, term, view: Box::new(view) };
-            self.read(node, CATALOG, judge);
+            let decide_move = AfterRead::DecideMove { group: *group, term, view: Box::new(view) };
+            self.read(node, CATALOG, decide_move);
         }
         Ok(())
     }
 
-    pub(super) fn judge(
+    pub(super) fn decide_move(
         &mut self,
         node: usize,
-        (group, term): (GroupId, Term),
+        group: GroupId,
+        term: Term,
         view: &GroupView,
     ) -> Check {
         let me = self.nodes[node].id;
@@ -201,7 +211,7 @@ impl World {
                 promote.into_iter().chain(remove.map(|node| Change::Remove { node })).collect()
             }
             Step::Transfer(to) => {
-                let up = self.nodes[node].up.as_mut().expect("it reads");
+                let up = self.nodes[node].up.as_mut().expect("the node is running");
                 if let Some(raft) = up.multi.touch(group) {
                     let _ = raft.transfer(to);
                 }
@@ -210,15 +220,15 @@ impl World {
             Step::End { done } => {
                 let generation = placement.generation;
                 let command = CatalogCommand::EndMove { group, generation, done };
-                self.read(node, group, Then::End { term, command: Box::new(command) });
+                self.read(node, group, AfterRead::End { term, command: Box::new(command) });
                 return Ok(());
             }
         };
         if self.leads(node, group) != Some(term) {
             return Ok(());
         }
-        let up = self.nodes[node].up.as_mut().expect("it leads");
-        let raft = up.multi.touch(group).expect("it leads");
+        let up = self.nodes[node].up.as_mut().expect("the node leads the group");
+        let raft = up.multi.touch(group).expect("the node leads the group");
         self.counts.moves += u64::from(raft.change(&changes).is_ok());
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Who sends, publishes, receives, pulls and settles, and what each of them was told.
+//! The simulated clients: producers and consumers of queues and topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,50 +11,52 @@ use messaging::ids::{Epoch, MessageId, SubscriptionId};
 use messaging::partition::{PartitionCommand, Producer};
 use messaging::queue::{Outgoing, QueueCommand, Source, Why};
 use messaging::subscription::{self, Fed, Settle};
+use sim::Check;
 
-use super::desired_state::wanted;
-use super::host::{Outcome, Tag, Then};
+use super::desired_state::setup_commands;
+use super::host::{AfterRead, Outcome, Waiter};
 use super::state_machine::{Machine, body_of, published, stored};
-use super::world::{Check, Event, World};
+use super::world::{Event, World};
 
 pub(super) const CAPACITY: u64 = 30;
 pub(super) const MAX_DELIVERIES: u32 = 3;
-pub(super) const HOLD_MS: u64 = 400;
+pub(super) const ACK_TIMEOUT_MS: u64 = 400;
 const KEYS: u64 = 3;
 const MAX_BODIES: u64 = 900;
-/// After this long a client knows nothing of its request.
-const PATIENCE_MS: u64 = 3_000;
+/// A request without a response after this long has an unknown outcome.
+const REQUEST_TIMEOUT_MS: u64 = 3_000;
 
-/// A queue, or a subscription in one partition from one seek to the next, as sources name it.
-pub(super) type Line = (GroupId, u64);
+/// A queue, or one generation of a subscription in one partition, identified as in a dead letter's
+/// source.
+pub(super) type Backlog = (GroupId, u64);
 
-pub(super) const fn line(group: GroupId, id: SubscriptionId, generation: u32) -> Line {
+pub(super) const fn backlog(group: GroupId, id: SubscriptionId, generation: u32) -> Backlog {
     (group, Source::of_subscription(group.0, (id, generation), 0).subscription)
 }
 
-/// A delivery, as its consumer has it.
+/// A delivered message, as held by its consumer.
 #[derive(Clone, Debug)]
-pub(super) struct Handed {
-    pub(super) line: Line,
+pub(super) struct ReceivedMessage {
+    pub(super) backlog: Backlog,
     pub(super) generation: u32,
     pub(super) taken: Taken,
     pub(super) epoch: Epoch,
     pub(super) body: u64,
-    /// Messages of one go in order.
+    /// The ordering key.
     pub(super) order: Option<u64>,
-    /// The leader's clock then, and how far its machine was.
+    /// The leader's wall clock and applied index at the time of the delivery.
     pub(super) wall: u64,
     pub(super) applied: u64,
 }
 
-impl Handed {
+impl ReceivedMessage {
     const fn subscription(&self) -> SubscriptionId {
-        SubscriptionId(self.line.1 & u32::MAX as u64)
+        SubscriptionId(self.backlog.1 & u32::MAX as u64)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Act {
+pub(super) enum Settlement {
     Ack,
     Fail,
     Free,
@@ -62,9 +64,9 @@ pub(super) enum Act {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Ask {
+pub(super) enum Request {
     Put,
-    /// To a queue; repeated until it is known if it has a dedup id.
+    /// A send to a queue. With a dedup ID, it is retried until its outcome is known.
     Send {
         group: GroupId,
         body: u64,
@@ -81,24 +83,24 @@ pub(super) enum Ask {
         lost: bool,
     },
     Settle {
-        handed: Handed,
-        act: Act,
+        message: ReceivedMessage,
+        act: Settlement,
     },
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Op {
-    begun: u64,
-    pub(super) ask: Ask,
+    started: u64,
+    pub(super) request: Request,
 }
 
-/// One that numbers its publishes, one after the other.
+/// The state of an idempotent producer, which has one publish in flight at a time.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Numbered {
+pub(super) struct ProducerState {
     pub(super) epoch: u64,
     pub(super) seq: u64,
-    /// Not known yet whether it was taken.
-    pub(super) open: Option<Ask>,
+    /// The publish whose outcome is not known yet.
+    pub(super) open: Option<Request>,
 }
 
 #[derive(Default)]
@@ -106,49 +108,48 @@ pub(super) struct Clients {
     next_op: u64,
     next_body: u64,
     pub(super) ops: BTreeMap<u64, Op>,
-    held: Vec<Handed>,
-    pub(super) repeats: Vec<Ask>,
-    pub(super) numbered: BTreeMap<GroupId, Numbered>,
-    /// Bodies that somebody tried to send, and where.
+    in_flight: Vec<ReceivedMessage>,
+    pub(super) retries: Vec<Request>,
+    pub(super) producers: BTreeMap<GroupId, ProducerState>,
+    /// The target group of every body that a client has tried to send.
     pub(super) tried: BTreeMap<u64, GroupId>,
-    /// Deliveries whose ack somebody tried.
-    pub(super) acked: BTreeSet<(Line, u64)>,
+    /// Messages that a client has tried to ack.
+    pub(super) acked: BTreeSet<(Backlog, u64)>,
     pub(super) is_draining: bool,
-    pub(super) done: Done,
+    pub(super) done: ClientStats,
 }
 
-/// What clients were told.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Done {
-    pub(super) sends: u64,
-    pub(super) publishes: u64,
-    pub(super) deliveries: u64,
-    pub(super) again: u64,
-    pub(super) acks: u64,
-    pub(super) refused: u64,
-    pub(super) unknown: u64,
+sim::counters! {
+    /// Counters of client responses.
+    pub(super) struct ClientStats {
+        sends, publishes, deliveries, again, acks, refused, unknown,
+    }
 }
 
 impl Clients {
-    fn begin(&mut self, now: u64, ask: Ask) -> u64 {
+    fn start(&mut self, now: u64, request: Request) -> u64 {
         self.next_op += 1;
-        self.ops.insert(self.next_op, Op { begun: now, ask });
+        self.ops.insert(self.next_op, Op { started: now, request });
         self.next_op
     }
 
-    /// Nothing is under way, and nothing has to be repeated.
+    /// Returns true if no write is in flight or waiting for a retry.
     pub(super) fn is_quiet(&self) -> bool {
-        let sends = |op: &Op| matches!(op.ask, Ask::Send { .. } | Ask::Publish { .. });
-        self.repeats.is_empty()
-            && self.numbered.values().all(|one| one.open.is_none())
+        let sends = |op: &Op| matches!(op.request, Request::Send { .. } | Request::Publish { .. });
+        self.retries.is_empty()
+            && self.producers.values().all(|item| item.open.is_none())
             && !self.ops.values().any(sends)
     }
 }
 
 impl World {
-    /// Somebody does something.
+    /// Runs one random client action.
     pub(super) fn client(&mut self) -> Check {
-        let gap = if self.is_calm { 5 } else { self.rng.range(1..2 * self.plan.client_gap_ms + 1) };
+        let gap = if self.faults_stopped {
+            5
+        } else {
+            self.rng.range(1..2 * self.plan.client_gap_ms + 1)
+        };
         self.events.add(self.now + gap, Event::Client);
         let up: Vec<usize> = (0..self.nodes.len())
             .filter(|node| self.nodes[*node].up.is_some() && self.is_awake(*node))
@@ -160,19 +161,20 @@ impl World {
         let subscriptions: Vec<_> = catalog
             .topics()
             .values()
-            .flat_map(|topic| topic.subscriptions.values().map(|one| one.id.0))
+            .flat_map(|topic| topic.subscriptions.values().map(|item| item.id.0))
             .collect();
         if groups.len() < 5 || subscriptions.len() < 2 {
-            let (enough, wanted) = (catalog.brokers().len() == self.nodes.len(), wanted());
-            let command = &wanted[self.rng.index(wanted.len())];
+            let (enough, commands) =
+                (catalog.brokers().len() == self.nodes.len(), setup_commands());
+            let command = &commands[self.rng.index(commands.len())];
             if !enough {
                 return Ok(());
             }
             let payload = frame::encode(self.wall(node), command, &Records::default());
-            let op = self.clients.begin(self.now, Ask::Put);
+            let op = self.clients.start(self.now, Request::Put);
             self.clients.ops.remove(&op);
             return self
-                .propose(node, CATALOG, payload, Tag::Client(op))
+                .propose(node, CATALOG, payload, Waiter::Client(op))
                 .and_then(|()| self.settle(node));
         }
         let (group, kind) = self.rng.pick(&groups).cloned().expect("there are groups");
@@ -181,7 +183,7 @@ impl World {
             0..4 if !draining && self.clients.next_body < MAX_BODIES => {
                 self.produce(node, group, &kind)?;
             }
-            0 | 1 => self.repeat(node)?,
+            0 | 1 => self.retry(node)?,
             2..7 => self.consume(group, &kind, &subscriptions)?,
             _ => self.settle_one()?,
         }
@@ -194,7 +196,7 @@ impl World {
 
     fn produce(&mut self, node: usize, group: GroupId, kind: &Kind) -> Check {
         if self.rng.chance(1, 4) {
-            return self.repeat(node);
+            return self.retry(node);
         }
         self.clients.next_body += 1;
         let body = self.clients.next_body;
@@ -204,51 +206,51 @@ impl World {
             Kind::Queue { name } => {
                 let order = (name.as_str() == "fifo").then(|| self.rng.range(0..KEYS));
                 let dedup = self.rng.chance(1, 2);
-                self.request(node, Ask::Send { group, body, dedup, order })
+                self.request(node, Request::Send { group, body, dedup, order })
             }
             Kind::Partition { .. } => {
                 let key = self.rng.chance(2, 3).then(|| format!("k{}", self.rng.range(0..KEYS)));
                 if self.rng.chance(1, 2) {
                     let producer = None;
-                    return self.request(node, Ask::Publish { group, body, producer, key });
+                    return self.request(node, Request::Publish { group, body, producer, key });
                 }
                 let renew = self.rng.chance(1, 20);
-                let one = self.clients.numbered.entry(group).or_default();
+                let item = self.clients.producers.entry(group).or_default();
                 if renew {
-                    *one = Numbered { epoch: one.epoch + 1, ..Numbered::default() };
+                    *item = ProducerState { epoch: item.epoch + 1, ..ProducerState::default() };
                 }
-                if one.open.is_some() {
+                if item.open.is_some() {
                     return Ok(());
                 }
                 let id = format!("p{group}");
-                let producer = Some(Producer { id, epoch: one.epoch, seq: one.seq });
-                let ask = Ask::Publish { group, body, producer, key };
-                one.open = Some(ask.clone());
-                self.request(node, ask)
+                let producer = Some(Producer { id, epoch: item.epoch, seq: item.seq });
+                let request = Request::Publish { group, body, producer, key };
+                item.open = Some(request.clone());
+                self.request(node, request)
             }
         }
     }
 
-    /// What is not known to be done is done again.
-    fn repeat(&mut self, node: usize) -> Check {
-        if !self.clients.repeats.is_empty() {
-            let at = self.rng.index(self.clients.repeats.len());
-            let ask = self.clients.repeats.swap_remove(at);
-            return self.request(node, ask);
+    /// Retries a write whose outcome is unknown.
+    fn retry(&mut self, node: usize) -> Check {
+        if !self.clients.retries.is_empty() {
+            let at = self.rng.index(self.clients.retries.len());
+            let request = self.clients.retries.swap_remove(at);
+            return self.request(node, request);
         }
         let open: Vec<_> =
-            self.clients.numbered.values().filter_map(|one| one.open.clone()).collect();
+            self.clients.producers.values().filter_map(|item| item.open.clone()).collect();
         match self.rng.pick(&open).cloned() {
-            Some(ask) => self.request(node, ask),
+            Some(request) => self.request(node, request),
             None => Ok(()),
         }
     }
 
-    fn request(&mut self, node: usize, ask: Ask) -> Check {
+    fn request(&mut self, node: usize, request: Request) -> Check {
         let wall = self.wall(node);
         let mut records = Records::default();
-        let (group, payload) = match &ask {
-            Ask::Send { group, body, dedup, order } => {
+        let (group, payload) = match &request {
+            Request::Send { group, body, dedup, order } => {
                 self.clients.tried.insert(*body, *group);
                 records.push(&Envelope::default(), body.to_string().as_bytes());
                 let message = Outgoing {
@@ -262,7 +264,7 @@ impl World {
                 let command = QueueCommand::Send { idempotency_key: None, messages };
                 (*group, frame::encode(wall, &command, &records))
             }
-            Ask::Publish { group, body, producer, key } => {
+            Request::Publish { group, body, producer, key } => {
                 self.clients.tried.insert(*body, *group);
                 let envelope = Envelope { key: key.clone(), ..Envelope::default() };
                 records.push(&envelope, body.to_string().as_bytes());
@@ -273,18 +275,18 @@ impl World {
                 };
                 (*group, frame::encode(wall, &command, &records))
             }
-            Ask::Put | Ask::Receive { .. } | Ask::Settle { .. } => return Ok(()),
+            Request::Put | Request::Receive { .. } | Request::Settle { .. } => return Ok(()),
         };
-        let op = self.clients.begin(self.now, ask);
-        self.events.add(self.now + PATIENCE_MS, Event::Timeout(op));
-        self.propose(node, group, payload, Tag::Client(op))
+        let op = self.clients.start(self.now, request);
+        self.events.add(self.now + REQUEST_TIMEOUT_MS, Event::Timeout(op));
+        self.propose(node, group, payload, Waiter::Client(op))
     }
 
     pub(super) fn timeout(&mut self, op: u64) -> Check {
-        self.answer(op, Outcome::Unknown)
+        self.respond(op, Outcome::Unknown)
     }
 
-    /// Somebody who believes that it leads is asked.
+    /// Picks a node that believes that it leads the group.
     fn leader_for(&mut self, group: GroupId) -> Option<(usize, Term)> {
         let led = (0..self.nodes.len()).filter(|node| self.is_awake(*node));
         let led: Vec<_> = led.filter_map(|node| Some((node, self.led(node, group)?))).collect();
@@ -293,74 +295,92 @@ impl World {
 
     fn consume(&mut self, group: GroupId, kind: &Kind, subscriptions: &[u64]) -> Check {
         let Some((node, term)) = self.leader_for(group) else { return Ok(()) };
-        let lost = !self.is_calm && self.rng.chance(1, 15);
-        let op = self.clients.begin(self.now, Ask::Receive { lost });
-        self.events.add(self.now + PATIENCE_MS, Event::Timeout(op));
-        let handed = match kind {
+        let lost = !self.faults_stopped && self.rng.chance(1, 15);
+        let op = self.clients.start(self.now, Request::Receive { lost });
+        self.events.add(self.now + REQUEST_TIMEOUT_MS, Event::Timeout(op));
+        let deliveries = match kind {
             Kind::Streams { .. } => return Ok(()),
-            Kind::Queue { .. } => self.take_jobs(node, group),
+            Kind::Queue { .. } => self.receive_from_queue(node, group),
             Kind::Partition { .. } => {
                 let id = subscriptions[self.rng.index(subscriptions.len())];
-                self.take_messages(node, group, SubscriptionId(id))
+                self.pull_from_subscription(node, group, SubscriptionId(id))
             }
         };
-        let handed = match handed {
-            // It is being filled, and its host has not seen yet that another leads.
+        let deliveries = match deliveries {
+            // The replica is being backfilled, and its host has not noticed the leader change yet.
             Err(_) if self.leads(node, group) != Some(term) => {
-                return self.answer(op, Outcome::NotDone);
+                return self.respond(op, Outcome::NotDone);
             }
-            handed => handed?,
+            deliveries => deliveries?,
         };
-        for one in &handed {
-            self.log.took(one);
+        for item in &deliveries {
+            self.log.attempted(item);
         }
-        let then = Then::Deliver { op, term, handed };
+        let action = AfterRead::Deliver { op, term, deliveries };
         match self.bug == super::Bug::NoBarrier {
-            true => match then {
-                Then::Deliver { handed, .. } => self.hand_over(node, (group, op), handed)?,
-                _ => unreachable!("it was just made"),
+            true => match action {
+                AfterRead::Deliver { deliveries, .. } => {
+                    self.deliver_to_consumer(node, group, op, deliveries)?
+                }
+                _ => unreachable!("the variant was just constructed"),
             },
-            false => self.read(node, group, then),
+            false => self.read(node, group, action),
         }
         self.settle(node)
     }
 
-    fn take_jobs(&mut self, node: usize, group: GroupId) -> Result<Vec<Handed>, String> {
+    fn receive_from_queue(
+        &mut self,
+        node: usize,
+        group: GroupId,
+    ) -> Result<Vec<ReceivedMessage>, String> {
         let (wall, max) = (self.wall(node), 1 + self.rng.index(3));
         let at = &mut self.nodes[node];
-        let copy = at.up.as_mut().expect("it leads").copies.get_mut(&group).expect("it leads");
-        let Machine::Queue(queue) = &mut copy.machine else { return Ok(Vec::new()) };
+        let replica = at
+            .up
+            .as_mut()
+            .expect("the node leads the group")
+            .replicas
+            .get_mut(&group)
+            .expect("the node leads the group");
+        let Machine::Queue(queue) = &mut replica.machine else { return Ok(Vec::new()) };
         let Ok(received) = queue.receive(wall, max, None) else { return Ok(Vec::new()) };
         let epoch = received.epoch;
-        let handed = received.receipts.into_iter().map(|receipt| {
+        let deliveries = received.receipts.into_iter().map(|receipt| {
             let record = stored(&at.disks[&group], &receipt.stored).ok_or_else(|| {
                 format!("{} lacks message {} of {group}", at.id, receipt.taken.id)
             })?;
-            Ok(Handed {
-                line: (group, 0),
+            Ok(ReceivedMessage {
+                backlog: (group, 0),
                 generation: 0,
                 taken: receipt.taken,
                 epoch,
                 body: body_of(&record),
                 order: receipt.stored.group,
                 wall,
-                applied: copy.applied.0,
+                applied: replica.applied.0,
             })
         });
-        handed.collect()
+        deliveries.collect()
     }
 
-    fn take_messages(
+    fn pull_from_subscription(
         &mut self,
         node: usize,
         group: GroupId,
         id: SubscriptionId,
-    ) -> Result<Vec<Handed>, String> {
+    ) -> Result<Vec<ReceivedMessage>, String> {
         let (wall, max) = (self.wall(node), 1 + self.rng.index(3));
         let at = &mut self.nodes[node];
         let (disk, name) = (&at.disks[&group], at.id);
-        let copy = at.up.as_mut().expect("it leads").copies.get_mut(&group).expect("it leads");
-        let Machine::Partition(partition) = &mut copy.machine else { return Ok(Vec::new()) };
+        let replica = at
+            .up
+            .as_mut()
+            .expect("the node leads the group")
+            .replicas
+            .get_mut(&group)
+            .expect("the node leads the group");
+        let Machine::Partition(partition) = &mut replica.machine else { return Ok(Vec::new()) };
         let read = |partition: &_, offset| {
             published(disk, partition, offset)
                 .ok_or_else(|| format!("{name} lacks offset {offset} of {group}"))
@@ -376,141 +396,154 @@ impl World {
                 let group = read(partition, offset)?.envelope.key.as_ref().map(hash);
                 found.push(Fed { offset, wanted: true, group });
             }
-            let mut leading = partition.subscription_mut(id).expect("it was just there");
+            let mut leading = partition.subscription_mut(id).expect("the subscription exists");
             leading.feed(range, &found);
             let left = max - pulled.taken.len();
-            let more = leading.pull(wall, left, PerGroup::Many, None).expect("it leads");
+            let more =
+                leading.pull(wall, left, PerGroup::Many, None).expect("the node leads the group");
             pulled.taken.extend(more.taken);
         }
-        let subscription = partition.subscription(id).expect("it was just there");
+        let subscription = partition.subscription(id).expect("the subscription exists");
         let (generation, ordered) =
             (subscription.generation(), subscription.config().ordered_by_key);
-        let handed = pulled.taken.into_iter().map(|taken| {
+        let deliveries = pulled.taken.into_iter().map(|taken| {
             let record = read(partition, taken.id)?;
-            Ok(Handed {
-                line: line(group, id, generation),
+            Ok(ReceivedMessage {
+                backlog: backlog(group, id, generation),
                 generation,
                 taken,
                 epoch: pulled.epoch,
                 body: body_of(&record),
                 order: record.envelope.key.as_ref().filter(|_| ordered).map(hash),
                 wall,
-                applied: copy.applied.0,
+                applied: replica.applied.0,
             })
         });
-        handed.collect()
+        deliveries.collect()
     }
 
-    /// The consumer gets them, unless it has left meanwhile.
-    pub(super) fn hand_over(
+    /// Delivers messages to their consumer, unless it has disconnected.
+    pub(super) fn deliver_to_consumer(
         &mut self,
         node: usize,
-        (group, op): (GroupId, u64),
-        handed: Vec<Handed>,
+        group: GroupId,
+        op: u64,
+        deliveries: Vec<ReceivedMessage>,
     ) -> Check {
-        let ask = self.clients.ops.remove(&op);
-        let Some(Op { begun, ask: Ask::Receive { lost: false } }) = ask else {
-            self.take_back(node, group, &handed);
+        let request = self.clients.ops.remove(&op);
+        let Some(Op { started, request: Request::Receive { lost: false } }) = request else {
+            self.undo_deliveries(node, group, &deliveries);
             return Ok(());
         };
-        for (at, one) in handed.iter().enumerate() {
+        for (at, item) in deliveries.iter().enumerate() {
             self.clients.done.deliveries += 1;
-            self.clients.done.again += u64::from(one.taken.delivery > 1);
-            self.log.delivered(begun, one, &handed[..at], &self.clients)?;
+            self.clients.done.again += u64::from(item.taken.delivery > 1);
+            self.log.delivered(started, item, &deliveries[..at], &self.clients)?;
         }
-        self.clients.held.extend(handed);
+        self.clients.in_flight.extend(deliveries);
         Ok(())
     }
 
-    /// What did not reach its consumer goes back, where it is still known.
-    pub(super) fn take_back(&mut self, node: usize, group: GroupId, handed: &[Handed]) {
+    /// Releases messages that did not reach their consumer, if the leader's term is unchanged.
+    pub(super) fn undo_deliveries(
+        &mut self,
+        node: usize,
+        group: GroupId,
+        deliveries: &[ReceivedMessage],
+    ) {
         let term = self.led(node, group);
-        for one in handed {
-            if term != Some(Term(one.epoch.0)) {
+        for item in deliveries {
+            if term != Some(Term(item.epoch.0)) {
                 continue;
             }
-            let Some(copy) = self.copy(node, group) else { return };
-            // What was held too long meanwhile has failed.
+            let Some(replica) = self.replica(node, group) else { return };
+            // A delivery that has timed out meanwhile stays counted as a failure.
             let holds = |dispatcher: &Dispatcher| {
-                let held = dispatcher.held(one.taken.id);
-                held.is_some_and(|held| held.delivery == one.taken.delivery)
+                let held = dispatcher.held(item.taken.id);
+                held.is_some_and(|held| held.delivery == item.taken.delivery)
             };
-            let is_held = match &mut copy.machine {
+            let is_held = match &mut replica.machine {
                 Machine::Queue(queue) => {
                     let is_held = holds(queue.dispatcher());
-                    queue.untake(&[one.taken]);
+                    queue.untake(&[item.taken]);
                     is_held
                 }
                 Machine::Partition(partition) => {
-                    let leading = partition.subscription_mut(one.subscription());
+                    let leading = partition.subscription_mut(item.subscription());
                     let Some(mut leading) = leading else { return };
                     let is_held = holds(leading.get().dispatcher());
-                    leading.untake(&[one.taken]);
+                    leading.untake(&[item.taken]);
                     is_held
                 }
                 Machine::Catalog(_) => false,
             };
             if is_held {
-                self.log.took_back(one);
+                self.log.attempt_undone(item);
             }
         }
     }
 
     fn settle_one(&mut self) -> Check {
-        if self.clients.held.is_empty() {
+        if self.clients.in_flight.is_empty() {
             return Ok(());
         }
-        let at = self.rng.index(self.clients.held.len());
-        // Some do so twice, and some late.
-        let handed = match self.rng.chance(1, 6) && !self.is_calm {
-            true => self.clients.held[at].clone(),
-            false => self.clients.held.swap_remove(at),
+        let at = self.rng.index(self.clients.in_flight.len());
+        // Some consumers settle twice, and some late.
+        let message = match self.rng.chance(1, 6) && !self.faults_stopped {
+            true => self.clients.in_flight[at].clone(),
+            false => self.clients.in_flight.swap_remove(at),
         };
         let act = match self.rng.range(0..12) {
-            _ if self.clients.is_draining => Act::Ack,
-            0..7 => Act::Ack,
-            7..9 => Act::Fail,
-            9 => Act::Free,
-            10 => Act::Extend,
+            _ if self.clients.is_draining => Settlement::Ack,
+            0..7 => Settlement::Ack,
+            7..9 => Settlement::Fail,
+            9 => Settlement::Free,
+            10 => Settlement::Extend,
             _ => return Ok(()),
         };
-        let (group, _) = handed.line;
+        let (group, _) = message.backlog;
         let Some((node, term)) = self.leader_for(group) else { return Ok(()) };
-        let op =
-            self.clients.begin(self.now, Ask::Settle { handed: handed.clone(), act: act.clone() });
-        self.events.add(self.now + PATIENCE_MS, Event::Timeout(op));
-        self.log.gives(&handed, &act);
+        let op = self
+            .clients
+            .start(self.now, Request::Settle { message: message.clone(), act: act.clone() });
+        self.events.add(self.now + REQUEST_TIMEOUT_MS, Event::Timeout(op));
+        self.log.released(&message, &act);
         let wall = self.wall(node);
-        let copy = self.copy(node, group).expect("it leads");
-        let verdict = judge(&mut copy.machine, &handed, &act, wall);
+        let replica = self.replica(node, group).expect("the node leads the group");
+        let verdict = validate_settlement(&mut replica.machine, &message, &act, wall);
         if verdict != Some(Verdict::Held) {
-            return self.answer(op, Outcome::NotDone).and_then(|()| self.settle(node));
+            return self.respond(op, Outcome::NotDone).and_then(|()| self.settle(node));
         }
         match act {
-            Act::Ack => {
-                self.clients.acked.insert((handed.line, handed.taken.id));
-                let payload = acked(wall, &handed);
-                self.place_later(node, (group, term), payload, Tag::Client(op));
+            Settlement::Ack => {
+                self.clients.acked.insert((message.backlog, message.taken.id));
+                let payload = acked(wall, &message);
+                self.propose_later(node, group, term, payload, Waiter::Client(op));
             }
-            Act::Extend => {
-                self.log.extended(&handed, wall + HOLD_MS);
-                self.clients.held.push(handed);
+            Settlement::Extend => {
+                self.log.extended(&message, wall + ACK_TIMEOUT_MS);
+                self.clients.in_flight.push(message);
                 self.clients.ops.remove(&op);
             }
-            Act::Free => {
-                self.log.took_back(&handed);
+            Settlement::Free => {
+                self.log.attempt_undone(&message);
                 self.clients.ops.remove(&op);
             }
-            Act::Fail => drop(self.clients.ops.remove(&op)),
+            Settlement::Fail => drop(self.clients.ops.remove(&op)),
         }
         self.settle(node)
     }
 }
 
-fn judge(machine: &mut Machine, handed: &Handed, act: &Act, wall: u64) -> Option<Verdict> {
-    let Handed { generation, taken, epoch, .. } = handed;
-    let how = match act {
-        Act::Free => Release::Free { delay_ms: 20 },
+fn validate_settlement(
+    machine: &mut Machine,
+    message: &ReceivedMessage,
+    act: &Settlement,
+    wall: u64,
+) -> Option<Verdict> {
+    let ReceivedMessage { generation, taken, epoch, .. } = message;
+    let release = match act {
+        Settlement::Free => Release::Free { delay_ms: 20 },
         _ => Release::Failed { delay_ms: None, reason: None },
     };
     match machine {
@@ -520,21 +553,21 @@ fn judge(machine: &mut Machine, handed: &Handed, act: &Act, wall: u64) -> Option
             let verdict = queue.verdict(id, taken.delivery, *epoch).ok()?;
             match act {
                 _ if verdict != Verdict::Held => (),
-                Act::Ack => queue.hold_for_ack(id, wall + 30_000),
-                Act::Fail | Act::Free => queue.release(id, how),
-                Act::Extend => queue.extend(id, wall + HOLD_MS),
+                Settlement::Ack => queue.hold_for_ack(id, wall + 30_000),
+                Settlement::Fail | Settlement::Free => queue.release(id, release),
+                Settlement::Extend => queue.extend(id, wall + ACK_TIMEOUT_MS),
             }
             Some(verdict)
         }
         Machine::Partition(partition) => {
-            let mut leading = partition.subscription_mut(handed.subscription())?;
+            let mut leading = partition.subscription_mut(message.subscription())?;
             leading.advance(wall);
             let verdict = leading.verdict(*generation, taken.id, taken.delivery, *epoch).ok()?;
             match act {
                 _ if verdict != Verdict::Held => (),
-                Act::Ack => leading.hold_for_ack(taken.id, wall + 30_000),
-                Act::Fail | Act::Free => leading.release(taken.id, how),
-                Act::Extend => leading.extend(taken.id, wall + HOLD_MS),
+                Settlement::Ack => leading.hold_for_ack(taken.id, wall + 30_000),
+                Settlement::Fail | Settlement::Free => leading.release(taken.id, release),
+                Settlement::Extend => leading.extend(taken.id, wall + ACK_TIMEOUT_MS),
             }
             Some(verdict)
         }
@@ -542,17 +575,17 @@ fn judge(machine: &mut Machine, handed: &Handed, act: &Act, wall: u64) -> Option
     }
 }
 
-fn acked(wall: u64, handed: &Handed) -> Bytes {
-    let items = vec![(handed.taken.id, handed.taken.delivery)];
-    match handed.line.1 {
+fn acked(wall: u64, message: &ReceivedMessage) -> Bytes {
+    let items = vec![(message.taken.id, message.taken.delivery)];
+    match message.backlog.1 {
         0 => {
             let command = QueueCommand::Settle { why: Why::Acked, items };
             frame::encode(wall, &command, &Records::default())
         }
         _ => {
             let why = subscription::Why::Acked;
-            let settle = Settle { generation: handed.generation, why, items };
-            let command = PartitionCommand::Settle { id: handed.subscription(), settle };
+            let settle = Settle { generation: message.generation, why, items };
+            let command = PartitionCommand::Settle { id: message.subscription(), settle };
             frame::encode(wall, &command, &Records::default())
         }
     }

@@ -1,13 +1,13 @@
-//! The queues, the topic and its subscriptions that there should be.
+//! The queues, topic and subscriptions that every run creates.
 
 use messaging::catalog::{CatalogCommand, Copies};
 use messaging::config::{Backoff, Policy, QueueConfig, Retention, Start, SubscriptionConfig};
 
-use super::clients::{CAPACITY, HOLD_MS, MAX_DELIVERIES};
+use super::clients::{ACK_TIMEOUT_MS, CAPACITY, MAX_DELIVERIES};
 
 fn policy() -> Policy {
     let backoff = Backoff::Doubling { initial_ms: 50, max_ms: 200 };
-    Policy { ack_timeout_ms: HOLD_MS, max_deliveries: Some(MAX_DELIVERIES), backoff }
+    Policy { ack_timeout_ms: ACK_TIMEOUT_MS, max_deliveries: Some(MAX_DELIVERIES), backoff }
 }
 
 fn put_queue(name: &str, config: QueueConfig) -> CatalogCommand {
@@ -15,8 +15,8 @@ fn put_queue(name: &str, config: QueueConfig) -> CatalogCommand {
     CatalogCommand::PutQueue { name, config, copies: Copies { asked: Some(3), default: 3 } }
 }
 
-/// The commands that make them.
-pub(super) fn wanted() -> Vec<CatalogCommand> {
+/// Returns the catalog commands that create them.
+pub(super) fn setup_commands() -> Vec<CatalogCommand> {
     let dead_letter = Some("dead".parse().unwrap());
     let queue = QueueConfig { policy: policy(), ..QueueConfig::default() };
     let dead_policy = Policy { max_deliveries: None, ..policy() };

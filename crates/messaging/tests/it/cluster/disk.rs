@@ -1,32 +1,31 @@
-//! What a node has on disk of one group, and what one write does to it.
+//! The durable state of one replica, and the writes that change it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use consensus::{
-    Entry, EntryKind, HardState, Index, Membership, Persist, Restored, SnapshotMeta, Term, TermRun,
-};
+use consensus::{Entry, HardState, Index, Membership, Persist, Restored, SnapshotMeta, Term};
+use sim::raft_log;
 
 use super::Bug;
 
 pub(super) type Ranges = Vec<RangeInclusive<Index>>;
 
-/// A state with what goes with it.
+/// A snapshot of the state machine, with its metadata.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
     pub(super) meta: SnapshotMeta,
     pub(super) machine: Vec<u8>,
 }
 
-/// Each is there whole after a crash, or not at all.
+/// One write, which is atomic across a crash.
 #[derive(Clone, Debug)]
 pub(super) enum Write {
     Persist(Persist),
-    /// A snapshot in a file of its own.
+    /// Saves a snapshot file.
     Save(Snapshot),
-    /// The log goes on behind that snapshot, whose machine reads the `wanted` entries below it.
-    /// Those up to `trusted` are what is meant, if they are here.
+    /// Restarts the log after the saved snapshot, whose state machine retains the `wanted` entries.
+    /// Local entries up to `trusted` are known to be committed, and are kept.
     Reset {
         wanted: Ranges,
         trusted: Index,
@@ -42,19 +41,19 @@ pub(super) enum Write {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     pub(super) hard_state: HardState,
-    /// The last entry that the log does not need any more.
+    /// The last compacted entry.
     pub(super) base: (Index, Term),
     pub(super) base_membership: Option<(Index, Arc<Membership>)>,
-    /// Entries behind the base, and those below it that a machine still reads.
+    /// The entries after the base, and the earlier ones that the state machine retains.
     pub(super) log: BTreeMap<Index, Entry>,
     pub(super) snapshot: Option<Snapshot>,
-    /// Entries are missing that the snapshot's machine reads.
+    /// True while retained entries are missing and must be backfilled.
     pub(super) filling: bool,
 }
 
 impl Disk {
-    pub(super) fn founding(founders: &Membership) -> Self {
-        let (hard_state, first) = Restored::founding(founders);
+    pub(super) fn bootstrapped(members: &Membership) -> Self {
+        let (hard_state, first) = Restored::bootstrap_records(members);
         Self { hard_state, log: BTreeMap::from([(first.index, first)]), ..Self::default() }
     }
 
@@ -98,7 +97,7 @@ impl Disk {
 
     fn reset(&mut self, wanted: &Ranges, trusted: Index, bug: Bug) {
         let SnapshotMeta { index, term, membership } =
-            self.snapshot.as_ref().expect("it was saved before").meta.clone();
+            self.snapshot.as_ref().expect("the snapshot is saved before the reset").meta.clone();
         let keeps = bug != Bug::ResetDropsKept;
         self.log.retain(|at, _| keeps && *at <= trusted && is_in(wanted, *at));
         (self.base, self.base_membership) = ((index, term), Some((index, membership)));
@@ -109,19 +108,16 @@ impl Disk {
         if through <= self.base.0 {
             return;
         }
-        let term = self.term(through).expect("only what is durable is cut");
-        for (index, entry) in self.log.range(..=through) {
-            if entry.kind == EntryKind::Membership && self.base.0 < *index {
-                let membership = Membership::decode(&entry.payload).expect("it was encoded");
-                self.base_membership = Some((*index, Arc::new(membership)));
-            }
-        }
+        let term = self.term(through).expect("only durable entries are compacted");
+        let compacted = self.log.range(self.base.0.next()..=through).map(|(_, entry)| entry);
+        self.base_membership =
+            raft_log::memberships(compacted).pop().or(self.base_membership.take());
         self.log.retain(|index, _| through < *index || is_in(keep, *index));
         self.base = (through, term);
     }
 
-    /// What the core starts from; and, if the snapshot is still to be installed, up to where the
-    /// log can be trusted.
+    /// Returns the state from which the core restarts. If a snapshot installation is incomplete,
+    /// also returns the last index that is known to be committed.
     pub(super) fn restored(&self) -> (Restored, Option<Index>) {
         let hard_state = self.hard_state;
         if let Some(Snapshot { meta, .. }) = &self.snapshot {
@@ -139,37 +135,21 @@ impl Disk {
                 return (restored, Some(trusted));
             }
         }
-        let mut runs: VecDeque<TermRun> = VecDeque::new();
-        let mut memberships: Vec<_> = self.base_membership.iter().cloned().collect();
-        for (index, entry) in self.log.range(self.base.0.next()..) {
-            if runs.back().is_none_or(|run| run.term != entry.term) {
-                runs.push_back(TermRun { first: *index, term: entry.term });
-            }
-            if entry.kind == EntryKind::Membership {
-                let membership = Membership::decode(&entry.payload).expect("it was encoded");
-                memberships.push((*index, Arc::new(membership)));
-            }
-        }
+        let entries = self.log.range(self.base.0.next()..).map(|(_, entry)| entry);
+        let runs = raft_log::term_runs(entries.clone());
+        let memberships =
+            self.base_membership.iter().cloned().chain(raft_log::memberships(entries)).collect();
         let snapshot = self.snapshot.as_ref().map(|snapshot| snapshot.meta.clone());
         let (base, last) = (self.base, self.last());
         (Restored { hard_state, snapshot, base, runs, last, memberships }, None)
     }
 
-    /// At least one entry, at most `max_bytes` of them.
+    /// Reads up to `max_bytes` of entries. The first entry may exceed the limit.
     pub(super) fn read(&self, from: Index, through: Index, max_bytes: usize) -> Vec<Entry> {
-        let (mut bytes, mut entries) = (0, Vec::new());
-        for index in from.0..=through.0 {
-            let Some(entry) = self.log.get(&Index(index)) else { break };
-            bytes += entry.cost();
-            if bytes > max_bytes && !entries.is_empty() {
-                break;
-            }
-            entries.push(entry.clone());
-        }
-        entries
+        raft_log::read(from, through, max_bytes, |index| self.log.get(&index))
     }
 
-    /// The node lets its copy go: what was promised stays.
+    /// Returns the hard state to keep when the replica is removed.
     pub(super) fn left(&self) -> HardState {
         let last = self.last();
         self.hard_state.left(self.term(last).unwrap_or_default(), last)

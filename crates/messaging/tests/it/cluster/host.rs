@@ -1,5 +1,5 @@
-//! What a broker does around a group: it leads, proposes, passes on and answers, as the service
-//! does, step by step, so that anything may come between two steps.
+//! The broker's request path for one group: leadership, proposals, forwarding and responses. It
+//! follows the service in small steps, so that any event can interleave.
 
 use bytes::Bytes;
 use consensus::{Entry, GroupId, Index, ReadId, Term};
@@ -9,52 +9,53 @@ use messaging::frame;
 use messaging::ids::{Epoch, SubscriptionId};
 use messaging::placement::GroupView;
 use messaging::subscription::Delivered;
+use sim::Check;
 
 use super::Bug;
-use super::clients::Handed;
+use super::clients::ReceivedMessage;
 use super::state_machine::Reply;
-use super::world::{Check, What, Wire, World};
+use super::world::{NodeEvent, Wire, World};
 
-/// A term in which a node leads a group.
+/// The host's state for a term in which it leads a group.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Led {
+pub(super) struct Leadership {
     pub(super) term: Term,
-    /// A majority has confirmed it, and everything before it is applied.
+    /// True once a quorum has confirmed the leadership and all earlier entries are applied.
     pub(super) is_ready: bool,
-    /// Something is being given up until then.
+    /// A dead-letter batch is in progress until this time.
     pub(super) busy_until: u64,
     pub(super) since: u64,
 }
 
-/// Who wants to know what came of a command.
+/// The recipient of a command's outcome.
 #[derive(Clone, Debug)]
-pub(super) enum Tag {
+pub(super) enum Waiter {
     Client(u64),
     Remote {
         node: usize,
         token: u64,
     },
-    /// These are stored in the dead-letter queue; then they are settled.
+    /// A send to the dead-letter queue. `settle` is proposed after it succeeds.
     DeadLetter {
         group: GroupId,
         term: Term,
         settle: Bytes,
     },
-    /// They are settled.
-    GivenUp(GroupId),
-    /// Reported; else it is reported once more.
+    /// The settlement of dead-lettered messages.
+    DeadLettersSettled(GroupId),
+    /// A delivery report, which is retried if it fails.
     Progress(GroupId, Term, Report),
-    Nobody,
+    Ignore,
 }
 
-/// What a leader says of deliveries.
+/// A leader's report of delivery progress.
 #[derive(Clone, Debug)]
 pub(super) enum Report {
     Queue(Vec<(u64, Progress)>),
     Subscription(SubscriptionId, Delivered),
 }
 
-/// What came of a command.
+/// The outcome of a command.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Reply(Reply),
@@ -62,22 +63,22 @@ pub(super) enum Outcome {
     Unknown,
 }
 
-/// What is done when a read may be served.
+/// The action to run once a linearizable read may be served.
 #[derive(Clone, Debug)]
-pub(super) enum Then {
+pub(super) enum AfterRead {
     Lead(Term),
     Deliver {
         op: u64,
         term: Term,
-        handed: Vec<Handed>,
+        deliveries: Vec<ReceivedMessage>,
     },
-    /// The catalog says what is to be done about a group that was looked at.
-    Judge {
+    /// Decides the next step of an observed group's move from the catalog.
+    DecideMove {
         group: GroupId,
         term: Term,
         view: Box<GroupView>,
     },
-    /// A move is over, if this node still leads.
+    /// Ends a move, if this node is still the leader.
     End {
         term: Term,
         command: Box<CatalogCommand>,
@@ -86,11 +87,11 @@ pub(super) enum Then {
 
 impl World {
     pub(super) fn notice_later(&mut self, node: usize, group: GroupId) {
-        let most = if self.is_calm { 1 } else { self.plan.notice_ms };
-        let delay = self.rng.range(0..most + 1);
-        let Some(copy) = self.copy(node, group) else { return };
-        if !std::mem::replace(&mut copy.is_noticed, true) {
-            self.later(node, delay, What::Notice(group));
+        let max = if self.faults_stopped { 1 } else { self.plan.notice_ms };
+        let delay = self.rng.range(0..max + 1);
+        let Some(replica) = self.replica(node, group) else { return };
+        if !std::mem::replace(&mut replica.is_noticed, true) {
+            self.schedule(node, delay, NodeEvent::Notice(group));
         }
     }
 
@@ -99,38 +100,38 @@ impl World {
         raft.is_leader().then(|| raft.term())
     }
 
-    /// The term in which the host leads.
+    /// Returns the term in which the host is a ready leader of the group.
     pub(super) fn led(&self, node: usize, group: GroupId) -> Option<Term> {
-        let led = self.nodes[node].up.as_ref()?.copies.get(&group)?.led?;
+        let led = self.nodes[node].up.as_ref()?.replicas.get(&group)?.led?;
         led.is_ready.then_some(led.term)
     }
 
     pub(super) fn notice(&mut self, node: usize, group: GroupId) -> Check {
         let leads = self.leads(node, group);
         let (bug, now) = (self.bug, self.now);
-        let Some(copy) = self.copy(node, group) else { return Ok(()) };
-        copy.is_noticed = false;
-        if let Some(led) = copy.led
+        let Some(replica) = self.replica(node, group) else { return Ok(()) };
+        replica.is_noticed = false;
+        if let Some(led) = replica.led
             && leads != Some(led.term)
         {
-            copy.led = None;
+            replica.led = None;
             if bug != Bug::NoFollow {
-                copy.machine.follow();
+                replica.machine.follow();
             }
         }
-        if let (Some(term), None) = (leads, copy.led) {
-            copy.led = Some(Led { term, is_ready: false, busy_until: 0, since: now });
-            if bug == Bug::LeadsAtOnce {
-                return self.run(node, group, Then::Lead(term));
+        if let (Some(term), None) = (leads, replica.led) {
+            replica.led = Some(Leadership { term, is_ready: false, busy_until: 0, since: now });
+            if bug == Bug::LeadsBeforeApplied {
+                return self.run(node, group, AfterRead::Lead(term));
             }
-            self.read(node, group, Then::Lead(term));
+            self.read(node, group, AfterRead::Lead(term));
         }
         Ok(())
     }
 
-    pub(super) fn read(&mut self, node: usize, group: GroupId, then: Then) {
+    pub(super) fn read(&mut self, node: usize, group: GroupId, action: AfterRead) {
         let Some(up) = &mut self.nodes[node].up else { return };
-        let id = up.next_read(group, then);
+        let id = up.next_read(group, action);
         match up.multi.touch(group) {
             Some(raft) => raft.read(id),
             None => drop(up.reads.remove(&id)),
@@ -140,10 +141,10 @@ impl World {
     pub(super) fn reads_ready(&mut self, node: usize, reads: &[ReadId], index: Index) -> Check {
         for id in reads {
             let Some(up) = &mut self.nodes[node].up else { return Ok(()) };
-            let Some((group, then)) = up.reads.remove(id) else { continue };
-            match up.copies.get(&group) {
-                Some(copy) if index <= copy.applied => self.run(node, group, then)?,
-                Some(_) => up.parked.push((group, index, then)),
+            let Some((group, action)) = up.reads.remove(id) else { continue };
+            match up.replicas.get(&group) {
+                Some(replica) if index <= replica.applied => self.run(node, group, action)?,
+                Some(_) => up.parked.push((group, index, action)),
                 None => (),
             }
         }
@@ -152,13 +153,15 @@ impl World {
 
     pub(super) fn unpark(&mut self, node: usize, group: GroupId) -> Check {
         let Some(up) = &mut self.nodes[node].up else { return Ok(()) };
-        let Some(applied) = up.copies.get(&group).map(|copy| copy.applied) else { return Ok(()) };
+        let Some(applied) = up.replicas.get(&group).map(|replica| replica.applied) else {
+            return Ok(());
+        };
         let parked = std::mem::take(&mut up.parked);
         let (ready, rest): (Vec<_>, Vec<_>) =
             parked.into_iter().partition(|(of, index, _)| *of == group && *index <= applied);
         up.parked = rest;
-        for (group, _, then) in ready {
-            self.run(node, group, then)?;
+        for (group, _, action) in ready {
+            self.run(node, group, action)?;
         }
         Ok(())
     }
@@ -167,67 +170,70 @@ impl World {
         for id in reads {
             let Some(up) = &mut self.nodes[node].up else { return Ok(()) };
             match up.reads.remove(id) {
-                Some((group, Then::Lead(_))) => {
-                    if let Some(copy) = up.copies.get_mut(&group) {
-                        copy.led = None;
-                        self.later(node, 50, What::Notice(group));
+                Some((group, AfterRead::Lead(_))) => {
+                    if let Some(replica) = up.replicas.get_mut(&group) {
+                        replica.led = None;
+                        self.schedule(node, 50, NodeEvent::Notice(group));
                     }
                 }
-                Some((group, Then::Deliver { op, handed, .. })) => {
-                    self.take_back(node, group, &handed);
-                    self.answer(op, Outcome::NotDone)?;
+                Some((group, AfterRead::Deliver { op, deliveries, .. })) => {
+                    self.undo_deliveries(node, group, &deliveries);
+                    self.respond(op, Outcome::NotDone)?;
                 }
-                Some((_, Then::Judge { .. } | Then::End { .. })) | None => (),
+                Some((_, AfterRead::DecideMove { .. } | AfterRead::End { .. })) | None => (),
             }
         }
         Ok(())
     }
 
-    fn run(&mut self, node: usize, group: GroupId, then: Then) -> Check {
+    fn run(&mut self, node: usize, group: GroupId, action: AfterRead) -> Check {
         let leads = self.leads(node, group);
-        match then {
-            Then::Lead(term) if leads == Some(term) => self.lead(node, group, term),
-            Then::Deliver { op, term, handed } => {
+        match action {
+            AfterRead::Lead(term) if leads == Some(term) => self.lead(node, group, term),
+            AfterRead::Deliver { op, term, deliveries } => {
                 let confirmed = leads == Some(term) && self.led(node, group) == Some(term);
                 if confirmed || self.bug == Bug::NoBarrier {
-                    return self.hand_over(node, (group, op), handed);
+                    return self.deliver_to_consumer(node, group, op, deliveries);
                 }
-                self.counts.deposed_answers += 1;
-                self.take_back(node, group, &handed);
-                self.answer(op, Outcome::NotDone)
+                self.counts.deposed_responses += 1;
+                self.undo_deliveries(node, group, &deliveries);
+                self.respond(op, Outcome::NotDone)
             }
-            Then::Judge { group, term, view } => self.judge(node, (group, term), &view),
-            Then::End { term, command } if leads == Some(term) => {
+            AfterRead::DecideMove { group, term, view } => {
+                self.decide_move(node, group, term, &view)
+            }
+            AfterRead::End { term, command } if leads == Some(term) => {
                 let payload = frame::encode(self.wall(node), &*command, &Default::default());
-                self.propose(node, CATALOG, payload, Tag::Nobody)
+                self.propose(node, CATALOG, payload, Waiter::Ignore)
             }
-            Then::Lead(_) | Then::End { .. } => Ok(()),
+            AfterRead::Lead(_) | AfterRead::End { .. } => Ok(()),
         }
     }
 
     fn lead(&mut self, node: usize, group: GroupId, term: Term) -> Check {
         let at = &mut self.nodes[node];
-        let up = at.up.as_mut().expect("it reads");
-        let Some(copy) = up.copies.get_mut(&group) else { return Ok(()) };
-        let Some(led) = copy.led.as_mut().filter(|led| led.term == term) else { return Ok(()) };
-        let missing = at.disks[&group].missing(&copy.machine.retained(copy.applied));
+        let up = at.up.as_mut().expect("the node is running");
+        let Some(replica) = up.replicas.get_mut(&group) else { return Ok(()) };
+        let Some(led) = replica.led.as_mut().filter(|led| led.term == term) else { return Ok(()) };
+        let missing = at.disks[&group].missing(&replica.machine.retained(replica.applied));
         if !missing.is_empty() {
             return Err(format!("{} leads {group} without {missing:?}", at.id));
         }
         led.is_ready = true;
-        copy.machine.lead(if self.bug == Bug::OneEpoch { Epoch(1) } else { Epoch(term.0) });
+        replica.machine.lead(if self.bug == Bug::OneEpoch { Epoch(1) } else { Epoch(term.0) });
         self.counts.leads += 1;
-        self.later(node, 0, What::Tend(group));
+        self.schedule(node, 0, NodeEvent::Maintain(group));
         Ok(())
     }
 
-    /// By the leader of this term, or by nobody.
-    pub(super) fn place(
+    /// Proposes a command only if this node is still the leader of `term`.
+    pub(super) fn propose_in_term(
         &mut self,
         node: usize,
-        (group, term): (GroupId, Term),
+        group: GroupId,
+        term: Term,
         payload: Bytes,
-        tag: Tag,
+        tag: Waiter,
     ) -> Check {
         if self.bug == Bug::Forwards {
             return self.propose(node, group, payload, tag);
@@ -238,17 +244,19 @@ impl World {
         }
     }
 
-    /// Soon: anything may come between a look at the machine and the command that follows from it.
-    pub(super) fn place_later(
+    /// Proposes after a random delay, so that other events can come between reading state and the
+    /// resulting command.
+    pub(super) fn propose_later(
         &mut self,
         node: usize,
-        (group, term): (GroupId, Term),
+        group: GroupId,
+        term: Term,
         payload: Bytes,
-        tag: Tag,
+        tag: Waiter,
     ) {
-        let most = if self.is_calm { 1 } else { self.plan.notice_ms };
-        let delay = self.rng.range(0..most + 1);
-        self.later(node, delay, What::Place { group, term, payload, tag });
+        let max = if self.faults_stopped { 1 } else { self.plan.notice_ms };
+        let delay = self.rng.range(0..max + 1);
+        self.schedule(node, delay, NodeEvent::Propose { group, term, payload, tag });
     }
 
     pub(super) fn propose(
@@ -256,18 +264,19 @@ impl World {
         node: usize,
         group: GroupId,
         payload: Bytes,
-        tag: Tag,
+        tag: Waiter,
     ) -> Check {
-        let placed = self.nodes[node].up.as_ref().and_then(|up| up.copies.get(&CATALOG)).is_some();
+        let appended =
+            self.nodes[node].up.as_ref().and_then(|up| up.replicas.get(&CATALOG)).is_some();
         let placement =
             self.catalog(node).and_then(|catalog| catalog.groups().get(&group).cloned());
-        let up = self.nodes[node].up.as_mut().filter(|_| placed).expect("it proposes");
+        let up = self.nodes[node].up.as_mut().filter(|_| appended).expect("the node is running");
         let Some(raft) = up.multi.touch(group) else {
             let nodes: Vec<_> = placement.iter().flat_map(|placement| placement.nodes()).collect();
             let Some(to) = self.rng.pick(&nodes).filter(|to| **to != self.nodes[node].id) else {
                 return self.finish(node, tag, Outcome::NotDone);
             };
-            return self.send(node, (to.0 as usize - 1, group), tag, |token| Wire::Call {
+            return self.send(node, to.0 as usize - 1, group, tag, |token| Wire::Call {
                 group,
                 token,
                 payload,
@@ -275,13 +284,13 @@ impl World {
         };
         if raft.is_leader() {
             return match raft.propose(vec![payload]) {
-                Ok(placed) => {
-                    if self.bug == Bug::EarlyAnswer
-                        && let Tag::Client(op) = tag
+                Ok(appended) => {
+                    if self.bug == Bug::EarlyResponse
+                        && let Waiter::Client(op) = tag
                     {
-                        return self.believe(op);
+                        return self.acknowledge_early(op);
                     }
-                    up.waiters.push((group, placed.term, placed.first, tag));
+                    up.waiters.push((group, appended.term, appended.first, tag));
                     Ok(())
                 }
                 Err(_) => self.finish(node, tag, Outcome::NotDone),
@@ -290,8 +299,11 @@ impl World {
         match raft.leader() {
             Some(leader) => {
                 self.counts.forwards += 1;
-                let to = (leader.0 as usize - 1, group);
-                self.send(node, to, tag, |token| Wire::Forward { group, token, payload })
+                self.send(node, leader.0 as usize - 1, group, tag, |token| Wire::Forward {
+                    group,
+                    token,
+                    payload,
+                })
             }
             None => self.finish(node, tag, Outcome::NotDone),
         }
@@ -300,26 +312,27 @@ impl World {
     fn send(
         &mut self,
         node: usize,
-        (to, group): (usize, GroupId),
-        tag: Tag,
+        to: usize,
+        group: GroupId,
+        tag: Waiter,
         wire: impl FnOnce(u64) -> Wire,
     ) -> Check {
         self.next_token += 1;
-        let up = self.nodes[node].up.as_mut().expect("it sends");
+        let up = self.nodes[node].up.as_mut().expect("the node is running");
         up.forwards.insert(self.next_token, (group, tag));
         self.network.send(self.now, node, to, wire(self.next_token));
         Ok(())
     }
 
-    pub(super) fn hear(&mut self, from: usize, to: usize, wire: Wire) -> Check {
+    pub(super) fn handle_wire(&mut self, from: usize, to: usize, wire: Wire) -> Check {
         let wall = self.wall(to);
-        let up = self.nodes[to].up.as_mut().expect("it hears");
+        let up = self.nodes[to].up.as_mut().expect("the node is running");
         match wire {
             Wire::Forward { group, token, payload } if up.seen_tokens.insert(token) => {
                 let raft = up.multi.touch(group).filter(|raft| raft.is_leader());
                 let payload = frame::restamp(payload, wall);
-                let placed = raft.and_then(|raft| raft.propose(vec![payload]).ok());
-                let at = placed.map(|placed| (placed.term, placed.first));
+                let appended = raft.and_then(|raft| raft.propose(vec![payload]).ok());
+                let at = appended.map(|appended| (appended.term, appended.first));
                 self.network.send(self.now, to, from, Wire::Placed { token, at });
             }
             Wire::Placed { token, at } => {
@@ -327,7 +340,7 @@ impl World {
                 let Some((term, index)) = at else {
                     return self.finish(to, tag, Outcome::NotDone);
                 };
-                let applied = up.copies.get(&group).map(|copy| copy.applied);
+                let applied = up.replicas.get(&group).map(|replica| replica.applied);
                 let outcome = match up.recent.get(&(group, index)) {
                     Some((by, reply)) if *by == term => Outcome::Reply(reply.clone()),
                     Some(_) => Outcome::NotDone,
@@ -341,13 +354,13 @@ impl World {
             }
             Wire::Call { group, token, payload } if up.seen_tokens.insert(token) => {
                 let payload = frame::restamp(payload, wall);
-                let tag = Tag::Remote { node: from, token };
-                return match up.copies.contains_key(&group) {
+                let tag = Waiter::Remote { node: from, token };
+                return match up.replicas.contains_key(&group) {
                     true => self.propose(to, group, payload, tag),
                     false => self.finish(to, tag, Outcome::NotDone),
                 };
             }
-            Wire::Answer { token, reply } => {
+            Wire::CallReply { token, reply } => {
                 let Some((_, tag)) = up.forwards.remove(&token) else { return Ok(()) };
                 return self.finish(to, tag, reply.map_or(Outcome::Unknown, Outcome::Reply));
             }
@@ -356,7 +369,7 @@ impl World {
         Ok(())
     }
 
-    /// An entry is applied.
+    /// Completes the waiters of an applied entry.
     pub(super) fn replied(
         &mut self,
         node: usize,
@@ -364,7 +377,7 @@ impl World {
         entry: &Entry,
         reply: Reply,
     ) -> Check {
-        let up = self.nodes[node].up.as_mut().expect("it applies");
+        let up = self.nodes[node].up.as_mut().expect("the node is running");
         let (here, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut up.waiters)
             .into_iter()
             .partition(|(of, _, index, _)| (*of, *index) == (group, entry.index));
@@ -380,53 +393,60 @@ impl World {
         Ok(())
     }
 
-    /// A snapshot has taken the place of entries: nobody will see their replies here.
+    /// Drops the waiters of entries that a snapshot has replaced. Their replies are never produced
+    /// here.
     pub(super) fn skipped(&mut self, node: usize, group: GroupId) {
-        let up = self.nodes[node].up.as_mut().expect("it installs");
-        let applied = up.copies[&group].applied;
+        let up = self.nodes[node].up.as_mut().expect("the node is running");
+        let applied = up.replicas[&group].applied;
         up.waiters.retain(|(of, _, index, _)| *of != group || applied < *index);
     }
 
-    pub(super) fn finish(&mut self, node: usize, tag: Tag, outcome: Outcome) -> Check {
+    pub(super) fn finish(&mut self, node: usize, tag: Waiter, outcome: Outcome) -> Check {
         match tag {
-            Tag::Client(op) => return self.answer(op, outcome),
-            Tag::Remote { node: to, token } => {
+            Waiter::Client(op) => return self.respond(op, outcome),
+            Waiter::Remote { node: to, token } => {
                 let reply = match outcome {
                     Outcome::Reply(reply) => Some(reply),
                     _ => None,
                 };
-                self.network.send(self.now, node, to, Wire::Answer { token, reply });
+                self.network.send(self.now, node, to, Wire::CallReply { token, reply });
             }
-            Tag::DeadLetter { group, term, settle } => {
+            Waiter::DeadLetter { group, term, settle } => {
                 use messaging::queue::QueueReply;
                 match outcome {
                     Outcome::Reply(Reply::Queue(QueueReply::Sent(_))) => {
-                        self.place_later(node, (group, term), settle, Tag::GivenUp(group));
+                        self.propose_later(
+                            node,
+                            group,
+                            term,
+                            settle,
+                            Waiter::DeadLettersSettled(group),
+                        );
                     }
-                    _ => self.is_free(node, group),
+                    _ => self.end_dead_lettering(node, group),
                 }
             }
-            Tag::GivenUp(group) => self.is_free(node, group),
-            Tag::Progress(group, term, report) => {
+            Waiter::DeadLettersSettled(group) => self.end_dead_lettering(node, group),
+            Waiter::Progress(group, term, report) => {
                 if matches!(outcome, Outcome::Reply(_)) {
                     return Ok(());
                 }
                 if self.led(node, group) == Some(term) {
-                    self.counts.deposed_answers += 1;
+                    self.counts.deposed_responses += 1;
                 }
                 if self.bug != Bug::ReportsOnce
-                    && let Some(copy) = self.copy(node, group)
+                    && let Some(replica) = self.replica(node, group)
                 {
-                    copy.machine.report_again(&report);
+                    replica.machine.report_again(&report);
                 }
             }
-            Tag::Nobody => (),
+            Waiter::Ignore => (),
         }
         Ok(())
     }
 
-    fn is_free(&mut self, node: usize, group: GroupId) {
-        if let Some(led) = self.copy(node, group).and_then(|copy| copy.led.as_mut()) {
+    fn end_dead_lettering(&mut self, node: usize, group: GroupId) {
+        if let Some(led) = self.replica(node, group).and_then(|replica| replica.led.as_mut()) {
             led.busy_until = 0;
         }
     }

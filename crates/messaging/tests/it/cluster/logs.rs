@@ -1,42 +1,44 @@
-//! What happens to the logs of a node: writes on their way to its disk, snapshots made, fetched and
-//! installed, bodies filled in, copies begun, ended and cut off by a crash.
+//! A node's storage: WAL writes, snapshots, backfill of retained entries, replica startup and
+//! removal, and crashes.
 
 use consensus::{Config, Entry, GroupId, Index, NodeId, Raft, SnapshotMeta, Ticket};
+use sim::Check;
 
 use super::Bug;
 use super::disk::{Ranges, Snapshot, Write};
 use super::state_machine::Machine;
-use super::world::{Check, Copy, ELECTION_MS, HEARTBEAT_MS, Job, Node, What, Wire, World};
+use super::world::{ELECTION_MS, HEARTBEAT_MS, Job, Node, NodeEvent, Replica, Wire, World};
 
 impl World {
     pub(super) fn submit(
         &mut self,
         node: usize,
         group: GroupId,
-        (ticket, write): (Option<Ticket>, Write),
+        ticket: Option<Ticket>,
+        write: Write,
     ) {
         let at = &mut self.nodes[node];
         at.wal.push_back(Job { group, ticket, write });
         if at.wal.len() == 1 {
             let delay = self.disk_delay();
-            self.later(node, delay, What::Sync);
+            self.schedule(node, delay, NodeEvent::Sync);
         }
         if self.bug == Bug::AckBeforeSync
             && let Some(ticket) = ticket
         {
-            self.later(node, 0, What::Acked(group, ticket));
+            self.schedule(node, 0, NodeEvent::Acked(group, ticket));
         }
     }
 
     pub(super) fn disk_delay(&mut self) -> u64 {
-        if self.is_calm { 1 } else { self.rng.range(0..self.plan.disk_ms + 1) }
+        if self.faults_stopped { 1 } else { self.rng.range(0..self.plan.disk_ms + 1) }
     }
 
-    /// One sync makes the oldest writes durable, of whichever groups.
+    /// Group commit: makes a few of the oldest writes durable, across groups.
     pub(super) fn sync(&mut self, node: usize) {
-        let most = 1 + self.rng.index(8);
+        let max = 1 + self.rng.index(8);
         let bug = self.bug;
-        for _ in 0..most {
+        for _ in 0..max {
             let Node { wal, disks, .. } = &mut self.nodes[node];
             let Some(Job { group, ticket, write }) = wal.pop_front() else { break };
             let Some(disk) = disks.get_mut(&group) else { continue };
@@ -45,7 +47,7 @@ impl World {
             let fills = is_reset && disk.filling;
             let Some(ticket) = ticket else { continue };
             if fills {
-                self.later(node, 1, What::Fill { group, ticket });
+                self.schedule(node, 1, NodeEvent::Fill { group, ticket });
             }
             if !fills || bug == Bug::TicketBeforeFilled {
                 self.persisted(node, group, ticket);
@@ -53,7 +55,7 @@ impl World {
         }
         if !self.nodes[node].wal.is_empty() {
             let delay = self.disk_delay();
-            self.later(node, delay, What::Sync);
+            self.schedule(node, delay, NodeEvent::Sync);
         }
     }
 
@@ -61,19 +63,24 @@ impl World {
         let Some(up) = &mut self.nodes[node].up else { return };
         let Some(raft) = up.multi.touch(group) else { return };
         raft.handle_persisted(ticket);
-        let Some(copy) = up.copies.get_mut(&group) else { return };
-        let Some((_, waiting)) = copy.held.take_if(|(held, _)| *held <= ticket) else { return };
+        let Some(replica) = up.replicas.get_mut(&group) else { return };
+        let Some((_, waiting)) =
+            replica.delayed_writes.take_if(|(delayed_writes, _)| *delayed_writes <= ticket)
+        else {
+            return;
+        };
         for persist in waiting {
-            self.submit(node, group, (Some(persist.ticket), Write::Persist(persist)));
+            self.submit(node, group, Some(persist.ticket), Write::Persist(persist));
         }
     }
 
-    /// A snapshot was read to its end, if whoever offered it still has it and is reached.
+    /// Completes a snapshot download, if the source is reachable and still has that snapshot.
     pub(super) fn fetched(
         &mut self,
         node: usize,
         group: GroupId,
-        (from, meta): (NodeId, &SnapshotMeta),
+        from: NodeId,
+        meta: &SnapshotMeta,
     ) {
         let source = from.0 as usize - 1;
         let is_cut = self.network.is_cut(source, node) || self.network.is_cut(node, source);
@@ -82,52 +89,58 @@ impl World {
         let snapshot = snapshot.filter(|snapshot| snapshot.meta == *meta && !is_cut);
         let Some(snapshot) = snapshot.filter(|_| self.nodes[source].up.is_some()) else { return };
         let Some(up) = &mut self.nodes[node].up else { return };
-        if let (Some(copy), Some(raft)) = (up.copies.get_mut(&group), up.multi.touch(group)) {
-            copy.fetched = Some(snapshot);
+        if let (Some(replica), Some(raft)) = (up.replicas.get_mut(&group), up.multi.touch(group)) {
+            replica.fetched = Some(snapshot);
             raft.handle_fetched(meta.clone());
         }
     }
 
     pub(super) fn install(&mut self, node: usize, group: GroupId, ticket: Ticket) {
         self.counts.installs += 1;
-        let copy = self.copy(node, group).expect("it wants to install something");
-        let snapshot = copy.fetched.take().expect("only what was fetched is installed");
-        copy.machine.restore(&snapshot.machine);
-        let trusted = copy.commit.min(snapshot.meta.index);
-        copy.applied = snapshot.meta.index;
-        copy.commit = copy.commit.max(copy.applied);
-        copy.held = Some((ticket, Vec::new()));
-        let wanted = copy.machine.retained(copy.applied);
-        self.submit(node, group, (None, Write::Save(snapshot)));
-        self.submit(node, group, (Some(ticket), Write::Reset { wanted, trusted }));
+        let replica = self.replica(node, group).expect("the replica is running");
+        let snapshot = replica.fetched.take().expect("the snapshot was fetched");
+        replica.machine.restore(&snapshot.machine);
+        let trusted = replica.commit.min(snapshot.meta.index);
+        replica.applied = snapshot.meta.index;
+        replica.commit = replica.commit.max(replica.applied);
+        replica.delayed_writes = Some((ticket, Vec::new()));
+        let wanted = replica.machine.retained(replica.applied);
+        self.submit(node, group, None, Write::Save(snapshot));
+        self.submit(node, group, Some(ticket), Write::Reset { wanted, trusted });
         self.skipped(node, group);
     }
 
-    /// Entries that a machine reads come from any member that has applied what the snapshot covers.
-    /// What that one has not is settled.
+    /// Backfills retained entries from a random member that has applied the snapshot's index.
+    /// Entries that this member lacks are already settled.
     pub(super) fn fill(&mut self, node: usize, group: GroupId, ticket: Ticket) {
         let Node { disks, wal, up: Some(up), .. } = &self.nodes[node] else { return };
-        let (Some(disk), Some(copy)) = (disks.get(&group), up.copies.get(&group)) else { return };
-        // Another snapshot may have come since.
-        let is_held = copy.held.as_ref().is_some_and(|(held, _)| *held == ticket);
-        let Some(snapshot) = disk.snapshot.as_ref().filter(|_| disk.filling && is_held) else {
+        let (Some(disk), Some(replica)) = (disks.get(&group), up.replicas.get(&group)) else {
+            return;
+        };
+        // A newer snapshot may have replaced this one.
+        let is_current = replica
+            .delayed_writes
+            .as_ref()
+            .is_some_and(|(delayed_writes, _)| *delayed_writes == ticket);
+        let Some(snapshot) = disk.snapshot.as_ref().filter(|_| disk.filling && is_current) else {
             return;
         };
         if wal.iter().any(|job| job.group == group) {
-            return self.later(node, 5, What::Fill { group, ticket });
+            return self.schedule(node, 5, NodeEvent::Fill { group, ticket });
         }
-        let mut machine = copy.machine.fresh();
+        let mut machine = replica.machine.fresh();
         machine.restore(&snapshot.machine);
         let through = snapshot.meta.index;
         let wanted: Vec<Index> = disk.missing(&machine.retained(through));
         let source = self.rng.index(self.nodes.len());
-        let again = 1 + self.rng.range(0..20);
-        self.later(node, again, What::Fill { group, ticket });
+        let retry_delay = 1 + self.rng.range(0..20);
+        self.schedule(node, retry_delay, NodeEvent::Fill { group, ticket });
         let is_cut = self.network.is_cut(source, node) || self.network.is_cut(node, source);
         let other = &self.nodes[source];
-        let has_applied = other.up.as_ref().and_then(|up| up.copies.get(&group));
-        let is_whole = |copy: &Copy| copy.held.is_none() && through <= copy.applied;
-        let has_applied = has_applied.is_some_and(is_whole);
+        let has_applied = other.up.as_ref().and_then(|up| up.replicas.get(&group));
+        let is_complete =
+            |replica: &Replica| replica.delayed_writes.is_none() && through <= replica.applied;
+        let has_applied = has_applied.is_some_and(is_complete);
         let Some(from) = other
             .disks
             .get(&group)
@@ -135,41 +148,42 @@ impl World {
         else {
             return;
         };
-        let most = 1 + self.rng.index(4);
+        let max = 1 + self.rng.index(4);
         let entries: Vec<Entry> =
-            wanted.iter().filter_map(|index| from.log.get(index)).take(most).cloned().collect();
+            wanted.iter().filter_map(|index| from.log.get(index)).take(max).cloned().collect();
         self.counts.refills += entries.len() as u64;
         match entries.is_empty() {
-            false => self.submit(node, group, (None, Write::Refill(entries))),
-            true => self.submit(node, group, (Some(ticket), Write::Filled)),
+            false => self.submit(node, group, None, Write::Refill(entries)),
+            true => self.submit(node, group, Some(ticket), Write::Filled),
         }
     }
 
-    /// Makes a snapshot of what is applied, and lets go what it covers.
+    /// Takes a snapshot and compacts the log, except for the last `leave` entries.
     pub(super) fn compact(&mut self, node: usize, group: GroupId, leave: u64) {
         let Node { up: Some(up), disks, .. } = &mut self.nodes[node] else { return };
-        let (Some(copy), Some(disk)) = (up.copies.get(&group), disks.get_mut(&group)) else {
+        let (Some(replica), Some(disk)) = (up.replicas.get(&group), disks.get_mut(&group)) else {
             return;
         };
         let newest = disk.snapshot.as_ref().map_or(Index::ZERO, |newest| newest.meta.index);
-        if copy.applied <= newest || copy.held.is_some() || disk.filling {
+        if replica.applied <= newest || replica.delayed_writes.is_some() || disk.filling {
             return;
         }
         let Some(raft) = up.multi.touch(group) else { return };
-        let Some(meta) = raft.snapshot_meta(copy.applied) else { return };
+        let Some(meta) = raft.snapshot_meta(replica.applied) else { return };
         if disk.term(meta.index) != Some(meta.term) {
             return;
         }
-        let machine = copy.machine.snapshot();
+        let machine = replica.machine.snapshot();
         disk.snapshot = Some(Snapshot { meta: meta.clone(), machine });
-        raft.handle_snapshotted(meta, Index(copy.applied.0.saturating_sub(leave)));
+        raft.handle_snapshotted(meta, Index(replica.applied.0.saturating_sub(leave)));
         let through = raft.status().base;
-        let keep: Ranges = copy.machine.retained(copy.applied);
+        let keep: Ranges = replica.machine.retained(replica.applied);
         self.counts.snapshots += 1;
-        self.submit(node, group, (None, Write::Compact { through, keep }));
+        self.submit(node, group, None, Write::Compact { through, keep });
     }
 
-    /// Starts a copy from what is on disk of it. A new one is hurried along: by who is `first`.
+    /// Starts a replica from its disk. For a newly bootstrapped group, `first` tells whether this
+    /// node is the preferred leader.
     pub(super) fn load(
         &mut self,
         node: usize,
@@ -178,7 +192,7 @@ impl World {
         first: Option<bool>,
     ) {
         let seed = self.rng.next_u64();
-        let local = self.nodes[node].local(self.now);
+        let local = self.nodes[node].clock.local(self.now);
         let id = self.nodes[node].id;
         let recent_bytes = self.plan.recent_bytes;
         let config = Config {
@@ -200,40 +214,40 @@ impl World {
         let wanted = machine.retained(applied);
         let resumed = install.map(|trusted| (raft.resume_install(), trusted));
         if let Some(first) = first {
-            raft.hurry(first);
+            raft.expedite_election(first);
         }
-        let held = resumed.map(|(ticket, _)| (ticket, Vec::new()));
-        let up = at.up.as_mut().expect("it is up");
-        let copy = Copy {
+        let delayed_writes = resumed.map(|(ticket, _)| (ticket, Vec::new()));
+        let up = at.up.as_mut().expect("the node is running");
+        let replica = Replica {
             machine,
             applied,
             commit: applied,
             is_applying: false,
-            held,
+            delayed_writes,
             fetched: None,
             led: None,
             is_noticed: false,
         };
-        up.copies.insert(group, copy);
+        up.replicas.insert(group, replica);
         up.multi.add(group, raft);
         if let Some((ticket, trusted)) = resumed {
-            self.submit(node, group, (Some(ticket), Write::Reset { wanted, trusted }));
+            self.submit(node, group, Some(ticket), Write::Reset { wanted, trusted });
         }
     }
 
-    /// The power goes: of what is on its way to the disk some is there, the oldest first.
+    /// Simulates a power failure. A random prefix of the pending writes survives.
     pub(super) fn crash(&mut self, node: usize) -> Check {
         let at = &mut self.nodes[node];
         if at.up.take().is_none() {
             return Ok(());
         }
-        at.life += 1;
-        let kept = self.rng.index(at.wal.len() + 1);
-        let kept = if self.rng.chance(1, 2) { 0 } else { kept };
+        at.incarnation += 1;
+        let surviving = self.rng.index(at.wal.len() + 1);
+        let surviving = if self.rng.chance(1, 2) { 0 } else { surviving };
         self.counts.crashes += 1;
-        self.counts.lost_writes += (at.wal.len() - kept) as u64;
+        self.counts.lost_writes += (at.wal.len() - surviving) as u64;
         let bug = self.bug;
-        for Job { group, write, .. } in std::mem::take(&mut at.wal).into_iter().take(kept) {
+        for Job { group, write, .. } in std::mem::take(&mut at.wal).into_iter().take(surviving) {
             if let Some(disk) = at.disks.get_mut(&group) {
                 disk.write(write, bug);
             }
@@ -242,12 +256,12 @@ impl World {
         Ok(())
     }
 
-    /// This copy is here no more.
-    pub(super) fn end(&mut self, node: usize, group: GroupId) {
+    /// Stops and removes a replica.
+    pub(super) fn stop_replica(&mut self, node: usize, group: GroupId) {
         let at = &mut self.nodes[node];
         at.wal.retain(|job| job.group != group);
-        let up = at.up.as_mut().expect("it is up");
-        up.copies.remove(&group);
+        let up = at.up.as_mut().expect("the node is running");
+        up.replicas.remove(&group);
         let Some(raft) = up.multi.remove(group) else { return };
         for (to, message) in raft.end() {
             self.network.send(self.now, node, to.0 as usize - 1, Wire::Raft(group, message));

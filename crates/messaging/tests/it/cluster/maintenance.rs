@@ -1,102 +1,120 @@
-//! What the leader of a group does now and then: settings, reports, and what is given up.
+//! The leader's periodic maintenance: configuration updates, delivery reports and dead-lettering.
 
 use consensus::{GroupId, Term};
 use messaging::catalog::Kind;
 use messaging::frame;
 use messaging::partition::PartitionCommand;
 use messaging::queue::QueueCommand;
+use sim::Check;
 
 use super::Bug;
-use super::host::{Report, Tag};
+use super::host::{Report, Waiter};
 use super::state_machine::Machine;
-use super::world::{Check, What, World};
+use super::world::{NodeEvent, World};
 
 impl World {
-    /// What the leader of a group does now and then.
-    pub(super) fn tend(&mut self, node: usize, group: GroupId) -> Check {
+    /// Runs one maintenance pass and schedules the next.
+    pub(super) fn maintain(&mut self, node: usize, group: GroupId) -> Check {
         let Some(term) = self.led(node, group) else { return Ok(()) };
-        self.later(node, 50, What::Tend(group));
+        self.schedule(node, 50, NodeEvent::Maintain(group));
         let wall = self.wall(node);
         let Some(catalog) = self.catalog(node) else { return Ok(()) };
         let entry = catalog.groups().get(&group).map(|placement| placement.kind.clone());
-        let tended = match entry {
+        let result = match entry {
             Some(Kind::Queue { name }) => {
                 let Some(entry) = catalog.queues().get(&name).cloned() else { return Ok(()) };
-                self.tend_queue(node, (group, term, wall), &entry)
+                self.maintain_queue(node, group, term, wall, &entry)
             }
             Some(Kind::Partition { topic, number }) => {
                 let Some(entry) = catalog.topics().get(&topic).cloned() else { return Ok(()) };
-                self.tend_partition(node, (group, term, wall), (&entry, number))
+                self.maintain_partition(node, group, term, wall, &entry, number)
             }
             Some(Kind::Streams { .. }) | None => Ok(()),
         };
-        // What it would give up it may not have: see `World::consume`.
-        tended.or_else(|violation| match self.leads(node, group) == Some(term) {
+        // A deposed leader may lack the messages to dead-letter: see `World::consume`.
+        result.or_else(|violation| match self.leads(node, group) == Some(term) {
             true => Err(violation),
             false => Ok(()),
         })
     }
 
-    fn tend_queue(
+    fn maintain_queue(
         &mut self,
         node: usize,
-        (group, term, wall): (GroupId, Term, u64),
+        group: GroupId,
+        term: Term,
+        wall: u64,
         entry: &messaging::catalog::QueueEntry,
     ) -> Check {
         let now = self.now;
         let at = &mut self.nodes[node];
-        let copy = at.up.as_mut().expect("it leads").copies.get_mut(&group).expect("it leads");
-        let Machine::Queue(queue) = &mut copy.machine else { return Ok(()) };
+        let replica = at
+            .up
+            .as_mut()
+            .expect("the node leads the group")
+            .replicas
+            .get_mut(&group)
+            .expect("the node leads the group");
+        let Machine::Queue(queue) = &mut replica.machine else { return Ok(()) };
         let mut commands = Vec::new();
         if queue.version() < entry.version {
             let (version, config) = (entry.version, entry.config.clone());
-            commands.push((QueueCommand::Configure { version, config }, Tag::Nobody));
+            commands.push((QueueCommand::Configure { version, config }, Waiter::Ignore));
         }
         queue.advance(wall);
         let progress = queue.take_progress(1_000);
         if !progress.is_empty() {
-            let tag = Tag::Progress(group, term, Report::Queue(progress.clone()));
+            let tag = Waiter::Progress(group, term, Report::Queue(progress.clone()));
             commands.push((QueueCommand::Delivered { progress }, tag));
         }
-        let led = copy.led.as_mut().expect("it leads");
-        let mut letters = Vec::new();
+        let led = replica.led.as_mut().expect("the node leads the group");
+        let mut dead_letters = Vec::new();
         if led.busy_until < now {
             for (doomed, stored) in queue.doomed(64) {
                 let Some(record) = super::state_machine::stored(&at.disks[&group], &stored) else {
                     return Err(format!("{} lacks message {} of {group}", at.id, doomed.id));
                 };
-                letters.push((doomed, 0, record));
+                dead_letters.push((doomed, 0, record));
             }
-            if !letters.is_empty() {
+            if !dead_letters.is_empty() {
                 led.busy_until = now + 3_000;
             }
         }
         for (command, tag) in commands {
             let payload = frame::encode(wall, &command, &Default::default());
-            self.place_later(node, (group, term), payload, tag);
+            self.propose_later(node, group, term, payload, tag);
         }
-        match letters.is_empty() {
+        match dead_letters.is_empty() {
             true => Ok(()),
-            false => self.dead_letter(node, (group, term), (0, 0), letters),
+            false => self.dead_letter(node, group, term, 0, 0, dead_letters),
         }
     }
 
-    fn tend_partition(
+    fn maintain_partition(
         &mut self,
         node: usize,
-        (group, term, wall): (GroupId, Term, u64),
-        (entry, number): (&messaging::catalog::Topic, u32),
+        group: GroupId,
+        term: Term,
+        wall: u64,
+        entry: &messaging::catalog::Topic,
+        number: u32,
     ) -> Check {
         let now = self.now;
         let at = &mut self.nodes[node];
-        let copy = at.up.as_mut().expect("it leads").copies.get_mut(&group).expect("it leads");
-        let Machine::Partition(partition) = &mut copy.machine else { return Ok(()) };
+        let replica = at
+            .up
+            .as_mut()
+            .expect("the node leads the group")
+            .replicas
+            .get_mut(&group)
+            .expect("the node leads the group");
+        let Machine::Partition(partition) = &mut replica.machine else { return Ok(()) };
         let mut commands = Vec::new();
         if partition.version() < entry.version {
             let (version, retention) = (entry.version, entry.retention);
-            commands.push((PartitionCommand::Configure { version, retention }, Tag::Nobody));
+            commands.push((PartitionCommand::Configure { version, retention }, Waiter::Ignore));
         }
-        let mut letters = None;
+        let mut dead_letters = None;
         for (name, subscription) in &entry.subscriptions {
             let id = subscription.id;
             let has = partition.subscription(id).map(|has| has.version());
@@ -109,7 +127,7 @@ impl World {
                     config: subscription.config.clone(),
                     start: messaging::subscription::Position::Earliest,
                 };
-                commands.push((command, Tag::Nobody));
+                commands.push((command, Waiter::Ignore));
                 continue;
             }
             let Some(mut leading) = partition.subscription_mut(id) else { continue };
@@ -117,10 +135,10 @@ impl World {
             if let Some(delivered) = leading.take_progress(1_000) {
                 let report = Report::Subscription(id, delivered.clone());
                 let command = PartitionCommand::Delivered { id, delivered };
-                commands.push((command, Tag::Progress(group, term, report)));
+                commands.push((command, Waiter::Progress(group, term, report)));
             }
             let (doomed, generation) = (leading.doomed(64), leading.get().generation());
-            let led = copy.led.as_mut().expect("it leads");
+            let led = replica.led.as_mut().expect("the node leads the group");
             if doomed.is_empty() || now <= led.busy_until {
                 continue;
             }
@@ -134,33 +152,35 @@ impl World {
                 };
                 found.push((doomed, id.0, record));
             }
-            letters = Some(((id.0, generation), found));
+            dead_letters = Some(((id.0, generation), found));
         }
         for (command, tag) in commands {
             let payload = frame::encode(wall, &command, &Default::default());
-            self.place_later(node, (group, term), payload, tag);
+            self.propose_later(node, group, term, payload, tag);
         }
-        match letters {
+        match dead_letters {
             None => Ok(()),
-            Some((subscription, letters)) => {
-                self.dead_letter(node, (group, term), subscription, letters)
+            Some(((id, generation), dead_letters)) => {
+                self.dead_letter(node, group, term, id, generation, dead_letters)
             }
         }
     }
 
-    /// Stores messages in the dead-letter queue; they are settled where they come from when that
-    /// is answered.
+    /// Sends messages to the dead-letter queue. They are settled at their source once that send
+    /// succeeds.
     fn dead_letter(
         &mut self,
         node: usize,
-        (group, term): (GroupId, Term),
-        (subscription, generation): (u64, u32),
-        letters: Vec<(messaging::dispatch::Doomed, u64, frame::Record)>,
+        group: GroupId,
+        term: Term,
+        subscription: u64,
+        generation: u32,
+        dead_letters: Vec<(messaging::dispatch::Doomed, u64, frame::Record)>,
     ) -> Check {
         use messaging::queue::{Outgoing, Source, Why};
         let wall = self.wall(node);
         let items: Vec<_> =
-            letters.iter().map(|(doomed, ..)| (doomed.id, doomed.attempts)).collect();
+            dead_letters.iter().map(|(doomed, ..)| (doomed.id, doomed.attempts)).collect();
         let settle = match subscription {
             0 => {
                 let command = QueueCommand::Settle { why: Why::DeadLettered, items };
@@ -174,24 +194,25 @@ impl World {
                 frame::encode(wall, &command, &Default::default())
             }
         };
-        let generation = if self.bug == Bug::LettersOnce { 0 } else { generation };
+        let generation = if self.bug == Bug::DeadLettersOnce { 0 } else { generation };
         let subscription = (messaging::ids::SubscriptionId(subscription), generation);
         let mut records = frame::Records::default();
-        letters.iter().for_each(|(.., record)| records.push(&record.envelope, &record.body));
-        let messages = letters.iter().zip(&records.sizes).map(|((doomed, ..), size)| Outgoing {
-            size: *size,
-            source: Some(Source::of_subscription(group.0, subscription, doomed.id)),
-            dead_lettered: true,
-            ..Outgoing::default()
-        });
+        dead_letters.iter().for_each(|(.., record)| records.push(&record.envelope, &record.body));
+        let messages =
+            dead_letters.iter().zip(&records.sizes).map(|((doomed, ..), size)| Outgoing {
+                size: *size,
+                source: Some(Source::of_subscription(group.0, subscription, doomed.id)),
+                dead_lettered: true,
+                ..Outgoing::default()
+            });
         let command = QueueCommand::Send { idempotency_key: None, messages: messages.collect() };
         let payload = frame::encode(wall, &command, &records);
         if self.bug == Bug::SettlesFirst {
-            self.place_later(node, (group, term), settle, Tag::GivenUp(group));
+            self.propose_later(node, group, term, settle, Waiter::DeadLettersSettled(group));
             return Ok(());
         }
         let dead = self.catalog(node).and_then(|catalog| catalog.queues().get("dead").cloned());
         let Some(dead) = dead else { return Ok(()) };
-        self.propose(node, dead.group, payload, Tag::DeadLetter { group, term, settle })
+        self.propose(node, dead.group, payload, Waiter::DeadLetter { group, term, settle })
     }
 }

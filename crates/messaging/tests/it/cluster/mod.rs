@@ -1,13 +1,14 @@
-//! The whole core of a broker: nodes with their logs and machines, the catalog, queues, partitions
-//! and subscriptions, moves, leaders and those who follow them, under crashes that lose what was
-//! not synced, cuts, slow disks, slow hosts and wrong clocks.
+//! Seeded simulation of a broker cluster: the catalog, queues, partitions, subscriptions and
+//! replica moves, under crashes that lose unsynced writes, partitions, slow disks, pauses and clock
+//! skew.
 //!
-//! Consensus and machines are the real ones, and so are the rules of placement; the host between
-//! them is written here once more, step by step, so that anything may come between two steps.
-//! Every run is a function of its seed: `QUARTET_SIM_SEED=17 cargo test -p messaging --test it
-//! cluster` replays one, `QUARTET_SIM_SEEDS=10000` runs that many. Each planted bug is a rule that
-//! a host could forget. The checks must find it: those that show soon in every run of the tests, the
-//! others in the long form.
+//! Raft, the state machines and the placement rules are the real ones. The host that connects them
+//! is reimplemented here in small steps, so that any event can interleave. `QUARTET_SIM_SEED=17
+//! cargo test -p messaging --test it cluster` replays one seed, and `QUARTET_SIM_SEEDS=10000` runs
+//! that many.
+//!
+//! Each injected [`Bug`] breaks one rule of the host, which the checks must detect. Bugs that need
+//! many seeds are covered by an ignored test.
 
 mod catalog;
 mod checks;
@@ -23,43 +24,43 @@ mod seeks;
 mod state_machine;
 mod world;
 
-use clients::Done;
+use clients::ClientStats;
 use world::{Counts, World};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
     None,
-    /// The log says that it has what only the cache has.
+    /// The log acknowledges writes before they are synced.
     AckBeforeSync,
-    /// A client is answered when its command is placed.
-    EarlyAnswer,
-    /// Commands that follow from what a leader alone knows are passed on to the next one.
+    /// A client gets its response when the command is appended, not committed.
+    EarlyResponse,
+    /// Commands derived from leader-only state are forwarded to the next leader.
     Forwards,
-    /// Messages reach consumers before a majority has confirmed who leads.
+    /// Messages are delivered before a quorum has confirmed the leader.
     NoBarrier,
-    /// Who leads hands out messages before it has applied what was acknowledged before.
-    LeadsAtOnce,
-    /// Who leads no more keeps what it knew alone.
+    /// A new leader delivers messages before it has applied all earlier entries.
+    LeadsBeforeApplied,
+    /// A deposed leader keeps its leader-only state.
     NoFollow,
-    /// Every leader hands out in the same epoch.
+    /// Every leader delivers in the same epoch.
     OneEpoch,
-    /// A snapshot is confirmed before everything is there that its machine reads.
+    /// A snapshot is acknowledged before its retained entries are backfilled.
     TicketBeforeFilled,
-    /// An installed snapshot drops what its machine reads, and says nothing of it.
+    /// Installing a snapshot drops the retained entries without starting a backfill.
     ResetDropsKept,
-    /// A message is settled before the dead-letter queue has it.
+    /// A message is settled before the dead-letter queue has stored it.
     SettlesFirst,
-    /// What fails again after a seek is taken for the dead letter that it was before.
-    LettersOnce,
-    /// A report that did not reach the log is not repeated. It breaks no promise: more comes again
-    /// after a change of leaders.
+    /// A message that fails again after a seek is deduplicated against its earlier dead letter.
+    DeadLettersOnce,
+    /// A lost delivery report is not retried. This breaks no guarantee, and only causes more
+    /// redeliveries after a leader change.
     ReportsOnce,
 }
 
-/// One run. Returns the first violation.
-fn run(seed: u64, bug: Bug) -> Result<(Counts, Done), String> {
+/// Runs one seed, and returns the first violation as an error.
+fn run(seed: u64, bug: Bug) -> Result<(Counts, ClientStats), String> {
     let mut world = World::new(seed, bug);
-    let outcome = world.whole_run();
+    let outcome = world.run_to_end();
     outcome.map_err(|violation| {
         format!("seed {seed}, {} ms: {violation}\n{:?}\n{:?}", world.now, world.plan, world.counts)
     })?;
@@ -67,59 +68,60 @@ fn run(seed: u64, bug: Bug) -> Result<(Counts, Done), String> {
 }
 
 #[test]
-fn nothing_is_lost_and_nothing_promised_is_broken() {
+fn guarantees_hold_under_faults() {
     let seeds = sim::seeds(12);
-    let is_band = seeds.start == 0 && seeds.end >= 12;
-    let (mut sum, mut done) = (Counts::default(), Done::default());
+    let is_full_run = seeds.start == 0 && seeds.end >= 12;
+    let (mut sum, mut done) = (Counts::default(), ClientStats::default());
     for seed in seeds {
-        let (counts, told) = run(seed, Bug::None).unwrap_or_else(|violation| panic!("{violation}"));
+        let (counts, stats) =
+            run(seed, Bug::None).unwrap_or_else(|violation| panic!("{violation}"));
         sum.add(&counts);
-        done.add(&told);
+        done.add(&stats);
     }
     println!("{sum:?}\n{done:?}");
-    if is_band {
-        sum.demand_that_it_happened();
+    if is_full_run {
+        sum.assert_coverage();
     }
 }
 
-/// In these a broker restarts with a catalog older than its leaving of a group, begins a copy of it
-/// once more, and what goes through that copy finds no leader.
+/// With these seeds, a broker restarts with a catalog from before its removal from a group. It
+/// re-creates its replica, and requests routed through that replica find no leader.
 #[test]
-fn a_copy_that_an_old_catalog_has_begun_keeps_nobody_waiting() {
+fn replica_recreated_from_stale_catalog_blocks_no_request() {
     for seed in [52, 61] {
-        // The history in which it showed.
+        // `ReportsOnce` reproduces the event order in which the bug appeared.
         run(seed, Bug::ReportsOnce).unwrap_or_else(|violation| panic!("{violation}"));
     }
 }
 
-/// In this one messages come to a queue before its leader has told it its capacity.
+/// With this seed, messages reach a queue before its leader has configured the capacity.
 #[test]
-fn a_queue_that_is_being_made_holds_no_more_than_it_may() {
+fn unconfigured_queue_does_not_exceed_capacity() {
     run(142, Bug::ReportsOnce).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
 #[test]
-fn a_seed_replays_to_the_same_end() {
+fn same_seed_yields_same_result() {
     let (one, other) = (run(1, Bug::None).unwrap(), run(1, Bug::None).unwrap());
     assert_eq!(format!("{one:?}"), format!("{other:?}"));
 }
 
 #[test]
-fn planted_bugs_are_found() {
-    for bug in [Bug::AckBeforeSync, Bug::EarlyAnswer, Bug::Forwards, Bug::LettersOnce] {
+fn injected_host_bugs_are_detected() {
+    for bug in [Bug::AckBeforeSync, Bug::EarlyResponse, Bug::Forwards, Bug::DeadLettersOnce] {
         find(bug, 60);
     }
 }
 
 #[test]
 #[ignore = "takes an hour"]
-fn bugs_that_take_many_seeds_are_found() {
+fn rare_injected_host_bugs_are_detected() {
     for bug in [
         Bug::ResetDropsKept,
         Bug::SettlesFirst,
         Bug::TicketBeforeFilled,
         Bug::OneEpoch,
-        Bug::LeadsAtOnce,
+        Bug::LeadsBeforeApplied,
         Bug::NoBarrier,
         Bug::NoFollow,
     ] {
@@ -129,41 +131,14 @@ fn bugs_that_take_many_seeds_are_found() {
 
 fn find(bug: Bug, seeds: u64) {
     let found = (0..seeds).find_map(|seed| Some((seed, run(seed, bug).err()?)));
-    let Some((seed, violation)) = found else { panic!("{bug:?} lives through {seeds} seeds") };
+    let Some((seed, violation)) = found else { panic!("{bug:?} survives {seeds} seeds") };
     println!("{bug:?} | seed {seed} | {}", violation.lines().next().unwrap_or_default());
 }
 
-impl Done {
-    fn add(&mut self, other: &Self) {
-        self.sends += other.sends;
-        self.publishes += other.publishes;
-        self.deliveries += other.deliveries;
-        self.again += other.again;
-        self.acks += other.acks;
-        self.refused += other.refused;
-        self.unknown += other.unknown;
-    }
-}
-
 impl Counts {
-    fn add(&mut self, other: &Self) {
-        self.steps += other.steps;
-        self.crashes += other.crashes;
-        self.lost_writes += other.lost_writes;
-        self.cuts += other.cuts;
-        self.leads += other.leads;
-        self.moves += other.moves;
-        self.installs += other.installs;
-        self.refills += other.refills;
-        self.snapshots += other.snapshots;
-        self.forwards += other.forwards;
-        self.deposed_answers += other.deposed_answers;
-        self.seeks += other.seeks;
-    }
-
-    /// Seeds in which nothing happened prove nothing.
-    fn demand_that_it_happened(&self) {
-        for (what, count) in [
+    /// Asserts that the runs exercised every kind of event. Otherwise they would prove nothing.
+    fn assert_coverage(&self) {
+        for (event, count) in [
             ("crash", self.crashes),
             ("lost write", self.lost_writes),
             ("cut", self.cuts),
@@ -172,11 +147,11 @@ impl Counts {
             ("install", self.installs),
             ("fetched body", self.refills),
             ("snapshot", self.snapshots),
-            ("command passed on", self.forwards),
-            ("answer of a deposed leader held back", self.deposed_answers),
+            ("forwarded command", self.forwards),
+            ("suppressed response of a deposed leader", self.deposed_responses),
             ("seek", self.seeks),
         ] {
-            assert!(count > 0, "never a {what}: {self:?}");
+            assert!(count > 0, "no event of kind `{event}`: {self:?}");
         }
     }
 }

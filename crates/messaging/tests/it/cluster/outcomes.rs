@@ -1,26 +1,28 @@
-//! What clients are told, and what they make of it.
+//! The clients' handling of responses.
 
 use consensus::GroupId;
 use messaging::partition::{PartitionReply, Producer};
 use messaging::queue::QueueReply;
 use messaging::subscription::SettleReply;
+use sim::Check;
 
-use super::clients::{Act, Ask, Numbered, Op};
+use super::clients::{Op, ProducerState, Request, Settlement};
 use super::host::Outcome;
 use super::state_machine::Reply;
-use super::world::{Check, World};
+use super::world::World;
 
 impl World {
-    /// A client is told what came of its request.
-    pub(super) fn answer(&mut self, op: u64, outcome: Outcome) -> Check {
-        let Some(Op { ask, .. }) = self.clients.ops.remove(&op) else { return Ok(()) };
+    /// Completes a client's request with its outcome.
+    pub(super) fn respond(&mut self, op: u64, outcome: Outcome) -> Check {
+        let Some(Op { request, .. }) = self.clients.ops.remove(&op) else { return Ok(()) };
         let now = self.now;
         let clients = &mut self.clients;
         if matches!(outcome, Outcome::Unknown) {
             clients.done.unknown += 1;
         }
-        match (ask, outcome) {
-            (Ask::Send { group, body, .. }, Outcome::Reply(Reply::Queue(reply))) => match reply {
+        match (request, outcome) {
+            (Request::Send { group, body, .. }, Outcome::Reply(Reply::Queue(reply))) => match reply
+            {
                 QueueReply::Sent(replies) => {
                     clients.done.sends += 1;
                     self.log.sent(group, body, replies[0].id.0)
@@ -29,18 +31,19 @@ impl World {
                     clients.done.refused += 1;
                     Ok(())
                 }
-                other => Err(format!("a send answers {other:?}")),
+                other => Err(format!("unexpected reply to a send: {other:?}")),
             },
             (
-                Ask::Send { dedup: false, body, .. } | Ask::Publish { producer: None, body, .. },
+                Request::Send { dedup: false, body, .. }
+                | Request::Publish { producer: None, body, .. },
                 Outcome::NotDone,
             ) => self.log.denied(body),
-            (ask @ Ask::Send { dedup: true, .. }, _) => {
-                clients.repeats.push(ask);
+            (request @ Request::Send { dedup: true, .. }, _) => {
+                clients.retries.push(request);
                 Ok(())
             }
             (
-                Ask::Publish { group, body, producer, .. },
+                Request::Publish { group, body, producer, .. },
                 Outcome::Reply(Reply::Partition(reply)),
             ) => {
                 clients.done.publishes += 1;
@@ -50,25 +53,25 @@ impl World {
                         result.map(|published| published.first.0)
                     }
                     PartitionReply::Fenced(_) => return self.fenced(group, producer),
-                    other => return Err(format!("a publish answers {other:?}")),
+                    other => return Err(format!("unexpected reply to a publish: {other:?}")),
                 };
                 if let Some(Producer { epoch, seq, .. }) = producer {
-                    let one = clients.numbered.entry(group).or_default();
+                    let one = clients.producers.entry(group).or_default();
                     if (one.epoch, one.seq) == (epoch, seq) {
-                        *one = Numbered { epoch, seq: seq + 1, open: None };
+                        *one = ProducerState { epoch, seq: seq + 1, open: None };
                     }
                 }
                 first.map_or(Ok(()), |first| self.log.sent(group, body, first))
             }
-            (Ask::Settle { handed, act: Act::Ack }, Outcome::Reply(reply)) => {
+            (Request::Settle { message, act: Settlement::Ack }, Outcome::Reply(reply)) => {
                 let settled = match reply {
                     Reply::Queue(QueueReply::Settled(replies))
                     | Reply::Partition(PartitionReply::Settled(replies)) => replies[0],
-                    other => return Err(format!("an ack answers {other:?}")),
+                    other => return Err(format!("unexpected reply to an ack: {other:?}")),
                 };
                 if settled == SettleReply::Settled {
                     clients.done.acks += 1;
-                    return self.log.acked(&handed, now);
+                    return self.log.acked(&message, now);
                 }
                 Ok(())
             }
@@ -76,22 +79,22 @@ impl World {
         }
     }
 
-    /// Only what belongs to an older instance is kept out.
+    /// Checks that only a producer of an older epoch is fenced.
     fn fenced(&mut self, group: GroupId, producer: Option<Producer>) -> Check {
-        let one = &self.clients.numbered[&group];
+        let one = &self.clients.producers[&group];
         match producer {
             Some(producer) if producer.epoch < one.epoch => Ok(()),
-            other => Err(format!("{other:?} was kept out of {group}, now at {one:?}")),
+            other => Err(format!("{other:?} was fenced from {group}, now at {one:?}")),
         }
     }
 
-    /// A planted bug: a client is told that it is done before anybody knows.
-    pub(super) fn believe(&mut self, op: u64) -> Check {
-        let Some(Op { ask, .. }) = self.clients.ops.remove(&op) else { return Ok(()) };
-        if let Ask::Send { group, body, .. } | Ask::Publish { group, body, .. } = ask {
-            self.log.believed(group, body);
-            if let Some(one) = self.clients.numbered.get_mut(&group)
-                && let Some(Ask::Publish { body: open, .. }) = &one.open
+    /// Implements [`Bug::EarlyResponse`](super::Bug): acknowledges a write before it is committed.
+    pub(super) fn acknowledge_early(&mut self, op: u64) -> Check {
+        let Some(Op { request, .. }) = self.clients.ops.remove(&op) else { return Ok(()) };
+        if let Request::Send { group, body, .. } | Request::Publish { group, body, .. } = request {
+            self.log.acknowledged_early(group, body);
+            if let Some(one) = self.clients.producers.get_mut(&group)
+                && let Some(Request::Publish { body: open, .. }) = &one.open
                 && *open == body
             {
                 one.open = None;

@@ -1,4 +1,4 @@
-//! The machine of a group, whichever it is.
+//! A common wrapper for the catalog, queue and partition state machines.
 
 use std::ops::RangeInclusive;
 
@@ -14,7 +14,7 @@ use super::disk::{Disk, Ranges};
 use super::host::Report;
 
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "there are a few of them")]
+#[expect(clippy::large_enum_variant, reason = "a simulation has few state machines")]
 pub(super) enum Machine {
     Catalog(Catalog),
     Queue(Queue),
@@ -26,12 +26,12 @@ pub(super) enum Reply {
     Catalog(CatalogReply),
     Queue(QueueReply),
     Partition(PartitionReply),
-    /// Not a command.
+    /// The entry was not a command.
     Nothing,
 }
 
 impl Machine {
-    /// An empty one of the same kind.
+    /// Returns an empty state machine of the same kind.
     pub(super) fn fresh(&self) -> Self {
         match self {
             Self::Catalog(_) => Self::Catalog(Catalog::default()),
@@ -68,7 +68,7 @@ impl Machine {
         .expect("a snapshot is what was encoded");
     }
 
-    /// The entries that it reads, up to the last one that it has applied.
+    /// Returns the log entries up to `applied` that the state machine still reads.
     pub(super) fn retained(&self, applied: Index) -> Ranges {
         let all = match self {
             Self::Catalog(_) => Vec::new(),
@@ -87,7 +87,7 @@ impl Machine {
         }
     }
 
-    /// What did not reach the log.
+    /// Queues a report again after it failed to reach the log.
     pub(super) fn report_again(&mut self, report: &Report) {
         match (self, report) {
             (Self::Queue(queue), Report::Queue(progress)) => queue.report_again(progress),
@@ -109,13 +109,13 @@ impl Machine {
     }
 }
 
-/// A queued message, read from the log.
+/// Reads a queued message from the log.
 pub(super) fn stored(disk: &Disk, stored: &Stored) -> Option<Record> {
     let entry = disk.log.get(&stored.index)?;
     frame::record(&entry.payload, stored.at as usize, stored.size)
 }
 
-/// A published message, read from the log.
+/// Reads a published message from the log.
 pub(super) fn published(disk: &Disk, partition: &Partition, offset: u64) -> Option<Record> {
     let span = partition.spans().at(messaging::ids::Offset(offset))?;
     let mut next = span.first.0;
@@ -147,16 +147,16 @@ fn sizes(entry: &Entry) -> Option<(Vec<RecordSize>, usize)> {
     }
 }
 
-/// What is in a message.
+/// Parses the number in a message's body.
 pub(super) fn body_of(record: &Record) -> u64 {
     std::str::from_utf8(&record.body).ok().and_then(|body| body.parse().ok()).unwrap_or(u64::MAX)
 }
 
-/// The bodies that a command carries.
+/// Returns the bodies in a command's payload.
 pub(super) fn bodies(payload: &Bytes, sizes: &[RecordSize], mut at: usize) -> Vec<u64> {
     let read = |size: &RecordSize| {
         let record = frame::record(payload, at, *size);
-        at += usize::try_from(size.total()).expect("it is small");
+        at += usize::try_from(size.total()).expect("the record size fits in usize");
         record.as_ref().map_or(u64::MAX, body_of)
     };
     sizes.iter().map(read).collect()

@@ -1,4 +1,4 @@
-//! What must be true at any moment, and what when everything has come to rest.
+//! The safety invariants of moves, and the checks of the final state.
 
 use consensus::{GroupId, NodeId};
 use messaging::catalog::{COMEBACK_MS, Catalog};
@@ -7,25 +7,25 @@ use messaging::placement::target;
 use super::world::{Outcome, World};
 
 impl World {
-    /// What was committed is on the disks of a majority of those who vote.
+    /// Committed entries must be on a majority of the voters.
     pub(super) fn check(&self) -> Outcome {
-        for (group, toy) in &self.groups {
-            if !self.catalog.groups().contains_key(group) || toy.term == 0 {
+        for (group, raft) in &self.groups {
+            if !self.catalog.groups().contains_key(group) || raft.term == 0 {
                 continue;
             }
             let has = |node: &NodeId| self.nodes[node].copies.get(group).copied();
-            let voters = &toy.members.voters;
-            let whole = voters.iter().filter(|node| Some(toy.commit) <= has(node)).count();
-            if 2 * whole <= voters.len() {
+            let voters = &raft.members.voters;
+            let complete = voters.iter().filter(|node| Some(raft.commit) <= has(node)).count();
+            if 2 * complete <= voters.len() {
                 return Err(format!(
-                    "group {group}: {whole} of {voters:?} have what was committed"
+                    "group {group}: {complete} of {voters:?} have what was committed"
                 ));
             }
         }
         Ok(())
     }
 
-    /// What is kept up with every change is what follows from the state.
+    /// The catalog's incrementally maintained data must match what a restore recomputes.
     pub(super) fn check_counts(&self) -> Outcome {
         let mut restored = Catalog::default();
         restored.restore(&self.catalog.snapshot()()).unwrap();
@@ -43,20 +43,20 @@ impl World {
                 return Err(format!("group {group} is to be kept and to be removed by {node}"));
             }
             if placement.replica(placement.preferred).is_none() {
-                return Err(format!("group {group} should be led by who has no copy"));
+                return Err(format!("group {group} prefers a leader without a replica"));
             }
         }
         Ok(())
     }
 
-    /// Everything heals. Then every group is where the catalog says, and nowhere else.
+    /// Stops all faults, and checks that every group ends up exactly where the catalog places it.
     pub(super) fn heal(&mut self) -> Outcome {
         for _ in 0..150 {
             self.now += 20_000;
             self.round()?;
             let moving = !self.catalog.moving().is_empty() || !self.catalog.leaving().is_empty();
-            if !moving && self.pending.is_empty() && self.is_at_rest() {
-                return self.check_rest();
+            if !moving && self.pending.is_empty() && self.is_quiescent() {
+                return self.check_final_state();
             }
         }
         let moving = self.catalog.moving().iter().map(|group| {
@@ -64,11 +64,11 @@ impl World {
             format!("{group}: {placement:?} {:?}", self.groups.get(group))
         });
         let moving: Vec<_> = moving.collect();
-        Err(format!("no rest: {moving:#?}, leaving {:?}", self.catalog.leaving()))
+        Err(format!("moves did not finish: {moving:#?}, leaving {:?}", self.catalog.leaving()))
     }
 
-    /// Nothing is left to do, and nothing that only waits.
-    fn is_at_rest(&mut self) -> bool {
+    /// Returns true if the planner has nothing to do, even after its delays.
+    fn is_quiescent(&mut self) -> bool {
         self.now += COMEBACK_MS;
         self.plan();
         self.pending.is_empty()
@@ -88,8 +88,8 @@ impl World {
             self.reconcile(*node)?;
         }
         for group in groups {
-            let toy = &self.groups[&group];
-            if toy.leader.is_none_or(|leader| !self.nodes[&leader].copies.contains_key(&group)) {
+            let raft = &self.groups[&group];
+            if raft.leader.is_none_or(|leader| !self.nodes[&leader].copies.contains_key(&group)) {
                 self.elect(group);
             }
             for _ in 0..4 {
@@ -97,7 +97,7 @@ impl World {
                 self.catch_up(group);
             }
             for node in &nodes {
-                (0..3).for_each(|_| self.go_on(*node, group));
+                (0..3).for_each(|_| self.advance_move(*node, group));
             }
         }
         self.plan();
@@ -105,22 +105,23 @@ impl World {
         self.check_counts()
     }
 
-    fn check_rest(&self) -> Outcome {
+    fn check_final_state(&self) -> Outcome {
         for (group, placement) in self.catalog.groups() {
             let placed: Vec<NodeId> = placement.nodes().collect();
             let mut sorted = placed.clone();
             sorted.sort();
             let voters: Vec<_> = self.groups[group].members.voters.iter().copied().collect();
             let learners = &self.groups[group].members.learners;
-            let there = self.nodes.iter().filter(|(_, node)| node.copies.contains_key(group));
-            let there: Vec<NodeId> = there.map(|(id, _)| *id).collect();
-            if sorted != voters || sorted != there || !learners.is_empty() {
+            let hosts = self.nodes.iter().filter(|(_, node)| node.copies.contains_key(group));
+            let hosts: Vec<NodeId> = hosts.map(|(id, _)| *id).collect();
+            if sorted != voters || sorted != hosts || !learners.is_empty() {
                 return Err(format!(
-                    "group {group}: placed on {sorted:?}, voted by {voters:?}, kept by {there:?}"
+                    "group {group}: placed on {sorted:?}, voted by {voters:?}, kept by {hosts:?}"
                 ));
             }
-            let takes = self.catalog.brokers().values().filter(|broker| !broker.draining).count();
-            let least = target(placement.wanted, takes);
+            let eligible =
+                self.catalog.brokers().values().filter(|broker| !broker.draining).count();
+            let least = target(placement.wanted, eligible);
             if !(least..=usize::from(placement.wanted)).contains(&placed.len()) {
                 return Err(format!("group {group} has {} copies", placed.len()));
             }

@@ -1,9 +1,9 @@
-//! Groups that move while nodes crash, leaders change, and proposals are lost, late or doubled.
+//! Seeded simulation of replica moves under crashes, leader changes, and lost, delayed or
+//! duplicated proposals.
 //!
-//! A toy Raft stands for the real one: it knows who votes and who has what, and commits by
-//! majorities. Catalog, plan and step are the real ones. Every run is a function of its seed.
-//! Each planted bug is a rule that whoever carries moves out could forget; the checks must find
-//! every one of them.
+//! The catalog, the planner and the move steps are the real ones. An abstract model replaces Raft:
+//! it tracks voters and replica progress, and commits by majority. Each injected [`Bug`] breaks one
+//! rule of the host, which the checks must detect.
 
 mod checks;
 mod raft_model;
@@ -20,22 +20,22 @@ const QUEUES: u64 = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
     None,
-    /// A node removes what its catalog does not tell it to have.
+    /// A node removes every replica that its possibly stale catalog does not assign to it.
     NoEvidence,
-    /// A node says that it has removed a copy, and then removes it.
+    /// A node reports a replica as removed before it removes it.
     LeftFirst,
-    /// A node removes a copy when a move begins that will remove it.
+    /// A node removes a replica as soon as the move that will remove it starts.
     RemovesEarly,
-    /// A move that was undone is said to be done.
-    SaysDone,
-    /// A move is ended as soon as its change is logged.
+    /// A move that was rolled back is reported as completed.
+    ReportsDone,
+    /// A move is ended when its membership change is appended, not committed.
     EndsEarly,
-    /// The end of one move is taken for that of the next.
+    /// The end of one move is applied to the next one.
     AnyGeneration,
-    /// A cancelled move is taken for undone.
+    /// A cancelled move is treated as rolled back immediately.
     HastyCancel,
-    /// A founder that comes back founds once more.
-    FoundAgain,
+    /// An initial member that rejoins bootstraps the group again.
+    BootstrapsAgain,
 }
 
 impl World {
@@ -47,23 +47,23 @@ impl World {
         match self.rng.range(0..40) {
             0 => self.put_or_delete(),
             1 => self.crash(id),
-            2 => self.tell(id),
+            2 => self.report_liveness(id),
             3 => self.drain(id),
-            4..6 => self.come(id),
+            4..6 => self.restart(id),
             6..9 => self.plan(),
             9..15 => self.deliver(),
             15..20 => self.sync(id),
             20..25 => self.reconcile(id)?,
             25 => self.elect(group),
-            26..29 if self.groups.get(&group).is_some_and(|toy| toy.leader.is_none()) => {
+            26..29 if self.groups.get(&group).is_some_and(|raft| raft.leader.is_none()) => {
                 self.elect(group);
             }
             26..29 => self.commit(group),
             29..32 => self.catch_up(group),
             _ => {
-                let leader = self.groups.get(&group).and_then(|toy| toy.leader);
+                let leader = self.groups.get(&group).and_then(|raft| raft.leader);
                 let id = if self.rng.chance(1, 3) { id } else { leader.unwrap_or(id) };
-                self.go_on(id, group);
+                self.advance_move(id, group);
             }
         }
         self.check()
@@ -80,20 +80,20 @@ impl World {
         }
     }
 
-    fn come(&mut self, id: NodeId) {
+    fn restart(&mut self, id: NodeId) {
         if self.nodes.get(&id).is_none_or(|node| !node.up) {
             self.announce(id);
         }
     }
 
-    /// The catalog is told who is heard.
-    fn tell(&mut self, node: NodeId) {
+    /// Reports a node's liveness to the catalog.
+    fn report_liveness(&mut self, node: NodeId) {
         if let Some(up) = self.nodes.get(&node).map(|node| node.up) {
             let _ = self.apply(CatalogCommand::SetUp { node, up });
         }
     }
 
-    /// At most one is emptied at a time.
+    /// Drains at most one broker at a time.
     fn drain(&mut self, node: NodeId) {
         for (other, broker) in self.catalog.brokers().clone() {
             if broker.draining {
@@ -106,7 +106,7 @@ impl World {
     }
 }
 
-/// How many changes of members there were.
+/// Runs one seed, and returns the number of committed membership changes.
 fn run(seed: u64, bug: Bug) -> Result<u64, String> {
     let mut world = World::new(seed, bug);
     (1..=3).for_each(|node| world.announce(NodeId(node)));
@@ -121,7 +121,7 @@ fn run(seed: u64, bug: Bug) -> Result<u64, String> {
 }
 
 #[test]
-pub(crate) fn every_group_ends_where_it_should_and_nothing_is_lost_on_the_way() {
+pub(crate) fn moves_converge_without_data_loss() {
     let mut moved = 0;
     for seed in sim::seeds(60) {
         moved += run(seed, Bug::None).unwrap_or_else(|violation| panic!("{violation}"));
@@ -130,16 +130,16 @@ pub(crate) fn every_group_ends_where_it_should_and_nothing_is_lost_on_the_way() 
 }
 
 #[test]
-fn every_planted_bug_is_found() {
+fn injected_host_bugs_are_detected() {
     for bug in [
         Bug::NoEvidence,
         Bug::LeftFirst,
         Bug::RemovesEarly,
-        Bug::SaysDone,
+        Bug::ReportsDone,
         Bug::EndsEarly,
         Bug::AnyGeneration,
         Bug::HastyCancel,
-        Bug::FoundAgain,
+        Bug::BootstrapsAgain,
     ] {
         let found = (0..100).find(|seed| run(*seed, bug).is_err());
         assert!(found.is_some(), "{bug:?} was not found in 100 seeds");

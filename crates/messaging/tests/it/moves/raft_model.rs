@@ -1,10 +1,10 @@
-//! A group as Raft would have it, without its messages: who votes, what is committed, who has it.
+//! An abstract Raft group without messages: its members, commit index and match indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::NodeId;
 
-/// Who belongs to a group.
+/// A group's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Members {
     pub(super) voters: BTreeSet<NodeId>,
@@ -30,21 +30,21 @@ impl Members {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Toy {
+pub(super) struct RaftModel {
     pub(super) members: Members,
-    /// Logged by the leader, not committed yet.
+    /// A membership that the leader has appended but not committed.
     pub(super) next: Option<Members>,
     pub(super) commit: u64,
     pub(super) term: u64,
     pub(super) leader: Option<NodeId>,
-    /// What the leader knows of the others.
+    /// The leader's match index for each member.
     pub(super) matched: BTreeMap<NodeId, u64>,
-    /// The learner it sees, and what was committed when it saw it first.
-    pub(super) asked: Option<(NodeId, u64)>,
+    /// The current learner, with the commit index at which the leader first saw it.
+    pub(super) promotion_target: Option<(NodeId, u64)>,
 }
 
-impl Toy {
-    pub(super) fn founded(founders: &[NodeId]) -> Self {
+impl RaftModel {
+    pub(super) fn bootstrapped(founders: &[NodeId]) -> Self {
         let members = Members { voters: founders.iter().copied().collect(), ..Members::default() };
         Self { members, commit: 1, ..Self::default() }
     }
@@ -53,24 +53,24 @@ impl Toy {
         self.leader == Some(node) && self.term == term
     }
 
-    /// Everybody who must have a say now.
+    /// Returns the voter sets whose majorities are required.
     pub(super) fn configurations(&self) -> Vec<&BTreeSet<NodeId>> {
         let next = self.next.iter().map(|next| &next.voters);
         std::iter::once(&self.members.voters).chain(next).collect()
     }
 
-    /// Whether these are a majority of every configuration in force.
-    pub(super) fn decides(&self, nodes: &BTreeSet<NodeId>) -> bool {
+    /// Returns true if `nodes` contains a majority of each voter set.
+    pub(super) fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let mut all = self.configurations().into_iter();
         all.all(|voters| voters.len() < 2 * voters.intersection(nodes).count())
     }
 
-    /// Whether this node gets the log.
+    /// Returns true if `node` is a member of the committed or the pending membership.
     pub(super) fn contains(&self, node: NodeId) -> bool {
         self.members.contains(node) || self.newest().contains(node)
     }
 
-    /// The one that is in force in the end.
+    /// Returns the pending membership, or else the committed one.
     pub(super) fn newest(&self) -> &Members {
         self.next.as_ref().unwrap_or(&self.members)
     }

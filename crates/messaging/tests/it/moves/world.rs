@@ -1,4 +1,4 @@
-//! Nodes with copies of groups, a catalog that they follow, and everything that comes between.
+//! The simulated nodes with their replicas, the catalog, and the proposals in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use messaging::placement::{GroupView, PlanLimits, Seen, Step, plan, step};
 use sim::Rng;
 
 use super::Bug;
-use super::raft_model::{Members, Toy};
+use super::raft_model::{Members, RaftModel};
 
 pub(super) const LIMITS: PlanLimits = PlanLimits {
     moves: 8,
@@ -26,18 +26,18 @@ pub(super) type Outcome = Result<(), String>;
 #[derive(Default)]
 pub(super) struct Node {
     pub(super) up: bool,
-    /// The catalog as it has applied it so far.
-    pub(super) seen: Catalog,
-    /// Its disk: what it has of each group.
+    /// The catalog as applied on this node.
+    pub(super) catalog: Catalog,
+    /// The last index on disk of each local replica.
     pub(super) copies: BTreeMap<GroupId, u64>,
-    /// Groups of which it had a copy once.
+    /// Groups of which the node has ever had a replica.
     had: BTreeSet<GroupId>,
     movers: BTreeMap<GroupId, Mover>,
-    /// Said to be removed; only a planted bug says so before it is true.
-    promised: BTreeSet<GroupId>,
+    /// Replicas reported as removed too early by [`Bug::LeftFirst`].
+    reported_early: BTreeSet<GroupId>,
 }
 
-/// How far a group's leader is in judging its members.
+/// The state of a leader's move task.
 #[derive(Clone)]
 struct Mover {
     term: u64,
@@ -50,12 +50,12 @@ pub(super) struct World {
     pub(super) bug: Bug,
     pub(super) now: u64,
     pub(super) catalog: Catalog,
-    /// Proposals under way.
+    /// Proposals in flight.
     pub(super) pending: Vec<CatalogCommand>,
-    /// Proposals that have arrived, and may do so again.
+    /// Applied proposals, which may be duplicated later.
     delivered: Vec<CatalogCommand>,
     pub(super) nodes: BTreeMap<NodeId, Node>,
-    pub(super) groups: BTreeMap<GroupId, Toy>,
+    pub(super) groups: BTreeMap<GroupId, RaftModel>,
     pub(super) moved: u64,
 }
 
@@ -86,7 +86,7 @@ impl World {
         self.apply(CatalogCommand::Announce { node, announced }).unwrap();
     }
 
-    /// One entry of the catalog's log.
+    /// Applies one command to the catalog.
     pub(super) fn apply(&mut self, mut command: CatalogCommand) -> CatalogReply {
         match &mut command {
             CatalogCommand::EndMove { group, generation, .. }
@@ -108,7 +108,7 @@ impl World {
         reply
     }
 
-    /// A proposal arrives or is lost, or one that came long ago comes again.
+    /// Applies or drops a pending proposal, or duplicates an old one.
     pub(super) fn deliver(&mut self) {
         let again = self.rng.chance(1, 4);
         let from = if again { &mut self.delivered } else { &mut self.pending };
@@ -136,24 +136,24 @@ impl World {
         let _ = self.apply(CatalogCommand::PutQueue { name, config, copies });
     }
 
-    /// What a node does about what it has seen of the catalog.
+    /// Starts and removes a node's replicas to match its view of the catalog.
     pub(super) fn reconcile(&mut self, id: NodeId) -> Outcome {
         let bug = self.bug;
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.up) else { return Ok(()) };
-        let seen = node.seen.clone();
+        let seen = node.catalog.clone();
         for (group, placement) in seen.groups() {
             let Some(mut duty) = placement.duty(id) else { continue };
-            if bug == Bug::FoundAgain && placement.founders.contains(&id) {
+            if bug == Bug::BootstrapsAgain && placement.founders.contains(&id) {
                 duty = Duty::Found;
             }
             if node.copies.contains_key(group) {
                 continue;
             }
             if duty == Duty::Found && node.had.contains(group) {
-                return Err(format!("node {id} founds group {group} a second time"));
+                return Err(format!("node {id} bootstraps group {group} a second time"));
             }
             let founders = &placement.founders;
-            self.groups.entry(*group).or_insert_with(|| Toy::founded(founders));
+            self.groups.entry(*group).or_insert_with(|| RaftModel::bootstrapped(founders));
             node.copies.insert(*group, u64::from(duty == Duty::Found));
             node.had.insert(*group);
         }
@@ -164,17 +164,17 @@ impl World {
             node.copies.retain(|group, _| !unknown(group));
         }
         if bug == Bug::RemovesEarly {
-            let goes = |group: &GroupId| {
+            let is_leaving = |group: &GroupId| {
                 let moving = seen.groups().get(group).and_then(|placement| placement.move_);
                 moving.is_some_and(|moving| moving.remove == Some(id))
             };
-            node.copies.retain(|group, _| !goes(group));
+            node.copies.retain(|group, _| !is_leaving(group));
         }
-        let told = seen.leaving().iter();
-        let told = told.filter_map(|(group, nodes)| Some((*group, *nodes.get(&id)?)));
-        for (group, generation) in told.collect::<Vec<_>>() {
+        let leaving = seen.leaving().iter();
+        let leaving = leaving.filter_map(|(group, nodes)| Some((*group, *nodes.get(&id)?)));
+        for (group, generation) in leaving.collect::<Vec<_>>() {
             let copies = vec![(group, generation)];
-            if bug == Bug::LeftFirst && node.promised.insert(group) {
+            if bug == Bug::LeftFirst && node.reported_early.insert(group) {
                 self.pending.push(CatalogCommand::Left { node: id, copies });
                 continue;
             }
@@ -187,20 +187,20 @@ impl World {
 
     pub(super) fn sync(&mut self, id: NodeId) {
         if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.up) {
-            node.seen = self.catalog.clone();
+            node.catalog = self.catalog.clone();
         }
     }
 
-    /// The process dies; its disk stays. It reads its catalog anew.
+    /// Crashes a node. Its disk survives, and it replays the catalog after the restart.
     pub(super) fn crash(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.up = false;
-        node.seen = Catalog::default();
+        node.catalog = Catalog::default();
         node.movers.clear();
-        node.promised.clear();
+        node.reported_early.clear();
     }
 
-    /// Who can answer for this group.
+    /// Returns the running nodes that have a replica of the group.
     fn present(&self, group: GroupId) -> BTreeSet<NodeId> {
         let up = self.nodes.iter().filter(|(_, node)| node.up);
         up.filter(|(_, node)| node.copies.contains_key(&group)).map(|(id, _)| *id).collect()
@@ -209,74 +209,75 @@ impl World {
     pub(super) fn elect(&mut self, group: GroupId) {
         let present = self.present(group);
         let keeps = self.rng.chance(1, 2);
-        let Some(toy) = self.groups.get_mut(&group) else { return };
+        let Some(raft) = self.groups.get_mut(&group) else { return };
         let nodes = &self.nodes;
-        let able = toy.members.voters.iter().copied().filter(|node| present.contains(node));
-        let able: Vec<_> = able.filter(|node| toy.commit <= nodes[node].copies[&group]).collect();
-        let Some(leader) = self.rng.pick(&able) else { return };
-        if !toy.decides(&present) {
+        let eligible = raft.members.voters.iter().copied().filter(|node| present.contains(node));
+        let eligible: Vec<_> =
+            eligible.filter(|node| raft.commit <= nodes[node].copies[&group]).collect();
+        let Some(leader) = self.rng.pick(&eligible) else { return };
+        if !raft.is_quorum(&present) {
             return;
         }
-        toy.leader = Some(*leader);
-        toy.term += 1;
-        toy.matched.clear();
-        toy.asked = None;
+        raft.leader = Some(*leader);
+        raft.term += 1;
+        raft.matched.clear();
+        raft.promotion_target = None;
         if !keeps {
-            toy.next = None;
+            raft.next = None;
         }
     }
 
-    /// A write, and with it the membership that was logged before, reaches a majority.
+    /// Commits a write, along with any pending membership, on a majority.
     pub(super) fn commit(&mut self, group: GroupId) {
         let mut present: Vec<_> = self.present(group).into_iter().collect();
         self.rng.shuffle(&mut present);
-        let Some(toy) = self.groups.get_mut(&group) else { return };
-        let Some(leader) = toy.leader.filter(|leader| present.contains(leader)) else { return };
+        let Some(raft) = self.groups.get_mut(&group) else { return };
+        let Some(leader) = raft.leader.filter(|leader| present.contains(leader)) else { return };
         let mut acked = BTreeSet::from([leader]);
-        for node in present.into_iter().filter(|node| toy.contains(*node)) {
-            if !toy.decides(&acked) {
+        for node in present.into_iter().filter(|node| raft.contains(*node)) {
+            if !raft.is_quorum(&acked) {
                 acked.insert(node);
             }
         }
-        if !toy.decides(&acked) {
+        if !raft.is_quorum(&acked) {
             return;
         }
-        toy.commit += 1;
+        raft.commit += 1;
         for node in acked {
-            self.nodes.get_mut(&node).unwrap().copies.insert(group, toy.commit);
-            toy.matched.insert(node, toy.commit);
+            self.nodes.get_mut(&node).unwrap().copies.insert(group, raft.commit);
+            raft.matched.insert(node, raft.commit);
         }
-        if let Some(next) = toy.next.take() {
-            toy.members = next;
+        if let Some(next) = raft.next.take() {
+            raft.members = next;
             self.moved += 1;
-            if !toy.members.voters.contains(&leader) {
-                toy.leader = None;
+            if !raft.members.voters.contains(&leader) {
+                raft.leader = None;
             }
         }
     }
 
     pub(super) fn catch_up(&mut self, group: GroupId) {
         let present = self.present(group);
-        let Some(toy) = self.groups.get_mut(&group) else { return };
-        if toy.leader.is_none_or(|leader| !present.contains(&leader)) {
+        let Some(raft) = self.groups.get_mut(&group) else { return };
+        if raft.leader.is_none_or(|leader| !present.contains(&leader)) {
             return;
         }
         for node in present {
-            if toy.contains(node) && self.rng.chance(2, 3) {
-                self.nodes.get_mut(&node).unwrap().copies.insert(group, toy.commit);
-                toy.matched.insert(node, toy.commit);
+            if raft.contains(node) && self.rng.chance(2, 3) {
+                self.nodes.get_mut(&node).unwrap().copies.insert(group, raft.commit);
+                raft.matched.insert(node, raft.commit);
             }
         }
     }
 
-    /// The mover of a group's leader goes on by one of its three moves: look, decide, act.
-    pub(super) fn go_on(&mut self, id: NodeId, group: GroupId) {
+    /// Advances a leader's move task by one of its three phases: observe, decide, act.
+    pub(super) fn advance_move(&mut self, id: NodeId, group: GroupId) {
         let Some(node) = self.nodes.get(&id).filter(|node| node.up) else { return };
         if !node.copies.contains_key(&group) {
             return;
         }
         match node.movers.get(&group).cloned() {
-            None => self.look(id, group),
+            None => self.observe(id, group),
             Some(Mover { decided: None, term, view }) => {
                 let node = self.nodes.get_mut(&id).unwrap();
                 let placement = self.catalog.groups().get(&group);
@@ -288,41 +289,42 @@ impl World {
             }
             Some(Mover { decided: Some((generation, step)), term, .. }) => {
                 self.nodes.get_mut(&id).unwrap().movers.remove(&group);
-                self.act(id, (group, term, generation), step);
+                self.act(id, group, term, generation, step);
             }
         }
     }
 
-    fn look(&mut self, id: NodeId, group: GroupId) {
+    fn observe(&mut self, id: NodeId, group: GroupId) {
         let present = self.present(group);
-        let Some(toy) = self.groups.get_mut(&group) else { return };
-        if toy.leader != Some(id) {
+        let Some(raft) = self.groups.get_mut(&group) else { return };
+        if raft.leader != Some(id) {
             return;
         }
-        let learner = toy.newest().learners.iter().next().copied();
-        if toy.asked.map(|(node, _)| node) != learner {
-            toy.asked = learner.map(|node| (node, toy.commit));
+        let learner = raft.newest().learners.iter().next().copied();
+        if raft.promotion_target.map(|(node, _)| node) != learner {
+            raft.promotion_target = learner.map(|node| (node, raft.commit));
         }
-        let heard = |node: &NodeId| present.contains(node);
-        let matched = toy.matched.iter().map(|(node, has)| (*node, (Index(*has), heard(node))));
-        let Members { voters, learners } = toy.newest().clone();
+        let is_reachable = |node: &NodeId| present.contains(node);
+        let matched =
+            raft.matched.iter().map(|(node, has)| (*node, (Index(*has), is_reachable(node))));
+        let Members { voters, learners } = raft.newest().clone();
         let view = GroupView {
             voters,
             learners,
-            settled: toy.next.is_none(),
-            commit: Index(toy.commit),
-            asked: Index(toy.asked.map_or(toy.commit, |(_, commit)| commit)),
+            settled: raft.next.is_none(),
+            commit: Index(raft.commit),
+            asked: Index(raft.promotion_target.map_or(raft.commit, |(_, commit)| commit)),
             matched: matched.collect(),
             term_age_ms: u64::MAX,
         };
-        let mover = Mover { term: toy.term, view, decided: None };
+        let mover = Mover { term: raft.term, view, decided: None };
         self.nodes.get_mut(&id).unwrap().movers.insert(group, mover);
     }
 
-    fn act(&mut self, id: NodeId, (group, term, generation): (GroupId, u64, u64), step: Step) {
-        let Some(toy) = self.groups.get_mut(&group) else { return };
-        let leads = toy.is_led_by(id, term);
-        let members = toy.members.clone();
+    fn act(&mut self, id: NodeId, group: GroupId, term: u64, generation: u64, step: Step) {
+        let Some(raft) = self.groups.get_mut(&group) else { return };
+        let leads = raft.is_led_by(id, term);
+        let members = raft.members.clone();
         let next = match step {
             Step::AddLearner(node) => {
                 let mut members = members;
@@ -331,20 +333,20 @@ impl World {
             }
             Step::Finish { promote, remove } => Some(members.change(promote, remove)),
             Step::End { done } if leads => {
-                let done = done || self.bug == Bug::SaysDone;
+                let done = done || self.bug == Bug::ReportsDone;
                 self.pending.push(CatalogCommand::EndMove { group, generation, done });
                 None
             }
             Step::Transfer(node) if leads => {
-                (toy.leader, toy.term) = (Some(node), toy.term + 1);
-                toy.matched.clear();
+                (raft.leader, raft.term) = (Some(node), raft.term + 1);
+                raft.matched.clear();
                 None
             }
             Step::End { .. } | Step::Transfer(_) | Step::Wait => None,
         };
         let Some(next) = next else { return };
-        if leads && toy.next.is_none() {
-            toy.next = Some(next);
+        if leads && raft.next.is_none() {
+            raft.next = Some(next);
         }
         if self.bug == Bug::EndsEarly && matches!(step, Step::Finish { .. }) {
             self.pending.push(CatalogCommand::EndMove { group, generation, done: true });

@@ -1,12 +1,12 @@
-//! Connections of replicas to their primary: how they begin, what they carry, and how they end.
+//! Replica connections: the handshake, streaming and disconnects.
 
 use replication::ack::Confirmed;
 use replication::handshake::{Hello, Join, Local, Plan, Step};
 use replication::wire::{FromPrimary, FromReplica, Stamp};
 use replication::{Index, MemberId, Primary};
 
-use super::{Bug, Choice, Cluster, Connection};
-use crate::elections::Trouble;
+use super::{Bug, Cluster, Connection, Failover};
+use crate::elections::Isolation;
 use crate::node::{Core, GROUP, Node};
 
 impl Cluster {
@@ -23,30 +23,30 @@ impl Cluster {
         }
     }
 
-    /// The primary sends a replica what it can read of its log, durable or not, or a heartbeat.
+    /// Sends a replica the next entries of the primary's log, durable or not, or else a heartbeat.
     pub(super) fn pump(&mut self, node: usize) {
         let to = self.connections.get(&node).map_or(self.primary, |connection| connection.to);
         let Some(primary) = self.leading(to) else { return };
         let (epoch, commit, last) = (primary.epoch(), primary.commit(), primary.head().index());
-        let round = primary.question();
+        let round = primary.leadership_round();
         let now_ms = self.time.now_ms;
-        let stamp = Stamp { last, now_ms: self.clocks[to].shows(now_ms) };
-        let most = 1 + self.rng.index(4);
+        let stamp = Stamp { last, now_ms: self.clocks[to].read(now_ms) };
+        let max = 1 + self.rng.index(4);
         let Some(connection) = self.connections.get_mut(&node) else { return };
         let log = &self.nodes[to];
-        if log.trouble == Trouble::Paused {
+        if log.isolation == Isolation::Paused {
             return;
         }
         if connection.next <= log.base {
             return self.disconnect(node);
         }
-        if connection.asked < round {
-            connection.asked = round;
+        if connection.sent_round < round {
+            connection.sent_round = round;
             connection.to_replica.push_back((now_ms, FromPrimary::Question { epoch, round }));
         }
         let entries: Vec<_> = (connection.next.0..)
             .map_while(|index| log.entry(Index(index)).cloned())
-            .take(most)
+            .take(max)
             .collect();
         let message = match entries.last() {
             None => FromPrimary::Heartbeat { epoch, commit, stamp },
@@ -58,7 +58,7 @@ impl Cluster {
         connection.to_replica.push_back((now_ms, message));
     }
 
-    /// Some of what is on its way between a replica and its primary.
+    /// Delivers a few messages between a replica and its primary.
     pub(super) fn deliver(&mut self, node: usize) {
         for _ in 0..1 + self.rng.index(6) {
             self.deliver_one(node);
@@ -74,24 +74,24 @@ impl Cluster {
         let session = connection.session;
         if self.rng.chance(1, 2) {
             let Some((sent_ms, message)) = connection.to_replica.pop_front() else { return };
-            self.clocks[node].hears(&message, (sent_ms, self.time.now_ms));
+            self.clocks[node].record_message(&message, sent_ms, self.time.now_ms);
             if let Some(Core::Replica(replica)) = &mut self.nodes[node].core {
                 replica.handle(message);
                 self.settle(node);
             }
         } else if let Some(message) = connection.to_primary.pop_front() {
-            self.take_report((node, to), session, message);
+            self.handle_report(node, to, session, message);
         }
     }
 
-    fn take_report(&mut self, (from, to): (usize, usize), session: u64, message: FromReplica) {
+    fn handle_report(&mut self, from: usize, to: usize, session: u64, message: FromReplica) {
         let Some(primary) = self.leading(to) else { return };
         let member = MemberId(from as u32);
         match message {
             FromReplica::Report { received, durable, applied } => {
                 let confirmed = Confirmed { received, durable };
-                let truth = primary.report(member, session, confirmed, applied);
-                assert!(truth, "an honest replica is believed");
+                let accepted = primary.report(member, session, confirmed, applied);
+                assert!(accepted, "a valid report is accepted");
             }
             FromReplica::Follows { round } => primary.followed(member, session, round),
             FromReplica::Hello(_) | FromReplica::Compared { .. } | FromReplica::Follow(_) => (),
@@ -101,29 +101,30 @@ impl Cluster {
 
     pub(crate) fn connect(&mut self, node: usize) {
         let other = self.rng.index(self.nodes.len());
-        let to = self.believed(other);
+        let to = self.believed_primary(other);
         let is_connected = node == to || self.connections.contains_key(&node);
-        if is_connected || !self.reach(node, to) || !self.recalls(node) {
+        if is_connected || !self.reach(node, to) || !self.ensure_epoch_recovered(node) {
             return;
         }
         let open = |primary: &&mut Primary| primary.is_open();
         let Some(primary) = self.leading(to).filter(open) else { return };
         let (epoch, head) = (primary.epoch(), primary.head());
-        let base = self.nodes[node].knows_from();
+        let base = self.nodes[node].oldest_known_index();
         let Some(Core::Replica(replica)) = &mut self.nodes[node].core else { return };
         if replica.halted().is_some() {
             return;
         }
-        replica.knows_from(base);
+        replica.set_base(base);
         let hello = replica.hello();
-        if self.choice == Choice::Members && epoch < hello.epoch {
+        if self.failover == Failover::Members && epoch < hello.epoch {
             return self.demote(to);
         }
         let log = &self.nodes[to];
         let birth = log.birth();
-        let local = Local { group: GROUP.to_owned(), epoch, birth, head, base: log.knows_from() };
+        let local =
+            Local { group: GROUP.to_owned(), epoch, birth, head, base: log.oldest_known_index() };
         let mut connection = Connection { to, ..Connection::default() };
-        match self.handshake((node, to), &hello, &local) {
+        match self.handshake(node, to, &hello, &local) {
             Err(refusal) => {
                 connection.to_replica.push_back((self.time.now_ms, FromPrimary::Refused(refusal)));
             }
@@ -149,7 +150,8 @@ impl Cluster {
 
     fn handshake(
         &self,
-        (node, to): (usize, usize),
+        node: usize,
+        to: usize,
         hello: &Hello,
         local: &Local,
     ) -> Result<Plan, replication::handshake::Refusal> {
@@ -173,8 +175,8 @@ impl Cluster {
         }
     }
 
-    /// Ends every connection of this node, whichever side it is.
-    pub(crate) fn leave_all(&mut self, node: usize) {
+    /// Closes all of a node's connections, as primary and as replica.
+    pub(crate) fn disconnect_all(&mut self, node: usize) {
         self.disconnect(node);
         self.connections.retain(|_, connection| connection.to != node);
     }

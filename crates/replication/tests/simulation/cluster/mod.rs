@@ -1,4 +1,4 @@
-//! The nodes, what is on its way between them, and what may happen next.
+//! The simulated group: its nodes, connections and random steps.
 
 mod links;
 
@@ -11,29 +11,29 @@ use replication::{AckLevel, Effect, Epoch, Head, Index, MemberId, Primary, Ticke
 use sim::Rng;
 
 use crate::clocks::{Clock, Time};
-use crate::elections::{Ballots, Trouble};
+use crate::elections::{Elections, Isolation};
 use crate::node::{Core, Engine, Node, Op};
 use crate::reads::Reader;
 
-/// Who says who the primary is.
+/// The way in which the primary is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Choice {
-    /// An operator. A primary that restarts goes on by itself.
+pub(crate) enum Failover {
+    /// An operator appoints it. A restarted primary resumes its role.
     Operator,
-    /// The members. Everybody starts as a replica.
+    /// The members elect it. Every node starts as a replica.
     Members,
 }
 
-/// Mistakes to be caught.
+/// A bug injected into the simulated host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
-    /// A disk that says it is done when it is not.
+    /// The disk reports unsynced writes as durable.
     LyingDisk,
-    /// A replica that counts as durable what it has only received.
+    /// A replica reports received entries as durable.
     EarlyReport,
-    /// An engine that is fed what is not committed.
+    /// The engine applies uncommitted entries.
     EagerEngine,
-    /// A node that is promoted without a look at the others.
+    /// A node is promoted without comparing logs with the others.
     BlindPromotion,
 }
 
@@ -42,16 +42,16 @@ impl Bug {
         [Self::LyingDisk, Self::EarlyReport, Self::EagerEngine, Self::BlindPromotion];
 }
 
-/// A replica's connection, first in, first out.
+/// A replica's FIFO connection to a primary.
 #[derive(Default)]
 struct Connection {
     /// The primary.
     to: usize,
     session: u64,
     next: Index,
-    /// The newest question that was passed on.
-    asked: u64,
-    /// With the times at which they were sent.
+    /// The newest leadership check sent.
+    sent_round: u64,
+    /// Messages with their send times.
     to_replica: VecDeque<(u64, FromPrimary)>,
     to_primary: VecDeque<FromReplica>,
     snapshot: Option<Engine>,
@@ -60,77 +60,77 @@ struct Connection {
 pub(crate) struct Cluster {
     pub(crate) rng: Rng,
     pub(crate) bug: Option<Bug>,
-    choice: Choice,
-    pub(crate) ballots: Ballots,
+    failover: Failover,
+    pub(crate) elections: Elections,
     pub(crate) nodes: Vec<Node>,
     pub(crate) time: Time,
-    /// By node.
+    /// One clock per node.
     pub(crate) clocks: Vec<Clock>,
-    /// The primary; where members choose, the one of the highest epoch.
+    /// The primary. With elections, the one with the highest epoch.
     pub(crate) primary: usize,
-    /// The highest epoch of any primary. An operator tells whomever they promote. A primary that
-    /// has begun relies on its own disk from then on.
+    /// The highest epoch of any primary. The operator passes it to a newly appointed primary, which
+    /// relies on its own disk once its epoch is durable.
     pub(crate) highest: Epoch,
-    begun: bool,
-    /// By replica.
+    epoch_started: bool,
+    /// Connections by replica.
     connections: BTreeMap<usize, Connection>,
     tickets: BTreeMap<Ticket, (Head, AckLevel)>,
-    /// A write that may be repeated.
-    repeated: Option<Head>,
+    /// A write that a client may retry.
+    retryable: Option<Head>,
     ticket: u64,
-    /// Every write that was answered at quorum or better.
+    /// Writes acknowledged at level `quorum` or `all`.
     pub(crate) acked: Vec<Head>,
-    /// Every other write that was answered.
-    pub(crate) answered: Vec<Head>,
+    /// Writes acknowledged at a weaker level.
+    pub(crate) weakly_acked: Vec<Head>,
     pub(crate) readers: BTreeMap<Ticket, Reader>,
-    /// How many strong reads were answered.
+    /// The number of strong reads served.
     pub(crate) strong_reads: u32,
-    /// The first of them that missed something.
+    /// The first strong read that missed a write.
     pub(crate) stale_read: Option<String>,
 }
 
 impl Cluster {
-    pub(crate) fn new(count: usize, choice: Choice, seed: u64, bug: Option<Bug>) -> Self {
+    pub(crate) fn new(count: usize, failover: Failover, seed: u64, bug: Option<Bug>) -> Self {
         let mut rng = Rng::new(seed);
         let clocks = (0..count).map(|_| Clock::new(&mut rng)).collect();
         let mut cluster = Self {
             rng,
             bug,
-            choice,
-            ballots: Ballots::default(),
+            failover,
+            elections: Elections::default(),
             nodes: (0..count).map(|_| Node::new()).collect(),
             time: Time::new(),
             clocks,
             primary: 0,
             highest: Epoch(0),
-            begun: false,
+            epoch_started: false,
             connections: BTreeMap::new(),
             tickets: BTreeMap::new(),
-            repeated: None,
+            retryable: None,
             ticket: 0,
             acked: Vec::new(),
-            answered: Vec::new(),
+            weakly_acked: Vec::new(),
             readers: BTreeMap::new(),
             strong_reads: 0,
             stale_read: None,
         };
         (0..count).for_each(|node| cluster.start(node));
-        // It takes all members to found a group, and most of what can go wrong begins after that.
-        if choice == Choice::Members && cluster.rng.chance(7, 8) {
-            cluster.calm(40);
+        // Bootstrap needs all members, and most bugs show only after it.
+        if failover == Failover::Members && cluster.rng.chance(7, 8) {
+            cluster.run_without_faults(40);
         }
         cluster
     }
 
-    /// Anything may happen next.
+    /// Runs one random step.
     pub(crate) fn step(&mut self) {
-        self.happens();
-        self.time_passes();
+        self.random_action();
+        self.advance_time();
     }
 
-    fn time_passes(&mut self) {
+    fn advance_time(&mut self) {
         let passed = self.rng.range(0..4);
-        self.time.passes(passed);
+        self.time.advance(passed);
         for (node, clock) in self.nodes.iter().zip(&mut self.clocks) {
             match &node.core {
                 Some(Core::Primary(primary)) => {
@@ -142,20 +142,20 @@ impl Cluster {
         }
     }
 
-    fn happens(&mut self) {
-        if self.choice == Choice::Members && self.step_of_ballots() {
+    fn random_action(&mut self) {
+        if self.failover == Failover::Members && self.election_step() {
             return;
         }
         let node = self.rng.index(self.nodes.len());
-        if self.nodes[node].trouble == Trouble::Paused {
+        if self.nodes[node].isolation == Isolation::Paused {
             return;
         }
         match self.rng.index(100) {
             0..12 => {
                 self.write(node);
-                self.ask(node);
+                self.start_read(node);
             }
-            12..15 => self.repeat(node),
+            12..15 => self.retry_write(node),
             15..35 => self.sync(node),
             35..57 => self.pump(node),
             57..82 => self.deliver(node),
@@ -165,26 +165,26 @@ impl Cluster {
             95 if self.rng.chance(1, 3) => self.crash(node),
             96 | 97 => self.start(node),
             98 => self.compact(node),
-            _ if self.choice == Choice::Operator => self.promote(),
+            _ if self.failover == Failover::Operator => self.promote(),
             _ => (),
         }
     }
 
-    /// No more faults: everything runs, connects and settles.
+    /// Runs without faults until the group has converged.
     pub(crate) fn heal(&mut self) {
-        self.calm(400);
+        self.run_without_faults(400);
     }
 
-    pub(crate) fn calm(&mut self, rounds: usize) {
+    pub(crate) fn run_without_faults(&mut self, rounds: usize) {
         for round in 0..rounds {
-            if self.choice == Choice::Members {
-                self.heal_ballots(round);
+            if self.failover == Failover::Members {
+                self.heal_elections(round);
             }
             self.work();
         }
     }
 
-    /// Every node does what it can.
+    /// Gives every node one turn at each of its tasks.
     pub(crate) fn work(&mut self) {
         for node in 0..self.nodes.len() {
             self.start(node);
@@ -195,7 +195,7 @@ impl Cluster {
             (0..2).for_each(|_| self.sync(node));
             self.apply(node);
         }
-        self.time_passes();
+        self.advance_time();
     }
 
     pub(crate) fn is_primary(&self, node: usize) -> bool {
@@ -209,10 +209,10 @@ impl Cluster {
         }
     }
 
-    /// The primary that `node` would write to or connect to.
-    pub(crate) fn believed(&mut self, node: usize) -> usize {
-        // Not everybody has heard of the newest.
-        let mistaken = self.choice == Choice::Members && self.rng.chance(1, 3);
+    /// Returns the node that a client or replica believes to be the primary.
+    pub(crate) fn believed_primary(&mut self, node: usize) -> usize {
+        // Its knowledge may be stale.
+        let mistaken = self.failover == Failover::Members && self.rng.chance(1, 3);
         if mistaken { node } else { self.primary }
     }
 
@@ -222,7 +222,7 @@ impl Cluster {
     }
 
     pub(crate) fn write(&mut self, node: usize) {
-        let node = self.believed(node);
+        let node = self.believed_primary(node);
         let key = Space::User.key(&[self.rng.index(8) as u8]);
         let change = match self.rng.chance(1, 4) {
             true => Change::Delete { key },
@@ -236,7 +236,7 @@ impl Cluster {
         let command = Command::Write { changes: vec![change] }.encode();
         let level = AckLevel::ALL[self.rng.index(4)];
         let ticket = self.next_ticket();
-        if self.nodes[node].trouble == Trouble::Paused {
+        if self.nodes[node].isolation == Isolation::Paused {
             return;
         }
         let Some(primary) = self.leading(node).filter(|primary| primary.is_open()) else { return };
@@ -245,18 +245,18 @@ impl Cluster {
         primary.wait(ticket, position.index, level);
         self.tickets.insert(ticket, (head, level));
         if self.rng.chance(1, 2) {
-            self.repeated = Some(head);
+            self.retryable = Some(head);
         }
         self.settle(node);
     }
 
-    /// Somebody who was not answered asks again, maybe another primary: what is in its log is not
-    /// written twice, but answered when it is as safe as asked.
-    fn repeat(&mut self, node: usize) {
-        let node = self.believed(node);
-        let Some(head) = self.repeated else { return };
-        let is_there = self.nodes[node].head_at(head.index()) == Some(head);
-        if !is_there || self.nodes[node].trouble == Trouble::Paused {
+    /// Retries a write, possibly on another primary. An entry that is already in the log is not
+    /// appended again, but acknowledged once it reaches the requested level.
+    fn retry_write(&mut self, node: usize) {
+        let node = self.believed_primary(node);
+        let Some(head) = self.retryable else { return };
+        let is_logged = self.nodes[node].head_at(head.index()) == Some(head);
+        if !is_logged || self.nodes[node].isolation == Isolation::Paused {
             return;
         }
         let level = AckLevel::ALL[self.rng.index(4)];
@@ -267,7 +267,7 @@ impl Cluster {
         self.settle(node);
     }
 
-    /// Carries out what a core asks for.
+    /// Executes a node's effects until there are none left.
     pub(crate) fn settle(&mut self, node: usize) {
         loop {
             let effects = self.nodes[node].take_effects();
@@ -292,10 +292,10 @@ impl Cluster {
             Effect::Commit { .. } => (),
             Effect::Acked { ticket, .. } => match self.tickets.remove(&ticket) {
                 Some((head, AckLevel::Quorum | AckLevel::All)) => self.acked.push(head),
-                Some((head, AckLevel::Async | AckLevel::Semi)) => self.answered.push(head),
+                Some((head, AckLevel::Async | AckLevel::Semi)) => self.weakly_acked.push(head),
                 None => (),
             },
-            Effect::Promised { epoch, word } => self.promised(node, epoch, word),
+            Effect::Promised { epoch, word: reply } => self.promised(node, epoch, reply),
             Effect::Filled => self.nodes[node].is_filling = false,
             Effect::Lost { ticket } => {
                 self.tickets.remove(&ticket);
@@ -333,16 +333,17 @@ impl Cluster {
                 return self.settle(node);
             }
         }
-        // Mostly everything that waits, as one sync does; sometimes the power fails before the end.
-        let most = if self.rng.chance(2, 3) { usize::MAX } else { 1 + self.rng.index(3) };
+        // Usually sync all pending writes. Sometimes sync only a prefix, as before a power failure.
+        let max = if self.rng.chance(2, 3) { usize::MAX } else { 1 + self.rng.index(3) };
         let mut synced = None;
-        for _ in 0..most {
+        for _ in 0..max {
             let Some(token) = self.nodes[node].sync() else { break };
             synced = Some(token);
         }
         if let Some(token) = synced {
             self.nodes[node].persisted(token);
-            self.begun |= self.leading(self.primary).is_some_and(|primary| primary.is_open());
+            self.epoch_started |=
+                self.leading(self.primary).is_some_and(|primary| primary.is_open());
             self.settle(node);
         }
     }
@@ -355,7 +356,7 @@ impl Cluster {
         while node.engine.applied.index() < through {
             let next = node.engine.applied.index().next();
             let Some(entry) = node.entry(next).cloned() else { return };
-            // With the planted bug the engine may hold what the history has dropped.
+            // With `Bug::EagerEngine`, the engine may hold entries that the log has dropped.
             if !entry.follows(&node.engine.applied) {
                 return;
             }
@@ -364,8 +365,8 @@ impl Cluster {
     }
 
     pub(crate) fn crash(&mut self, node: usize) {
-        self.leave_all(node);
-        self.ballots.crashed(node);
+        self.disconnect_all(node);
+        self.elections.crashed(node);
         self.clocks[node].follows(Epoch::default());
         self.nodes[node].crash();
     }
@@ -375,12 +376,12 @@ impl Cluster {
             return;
         }
         self.nodes[node].is_slow = self.rng.chance(1, 3);
-        self.nodes[node].has_forgotten =
-            self.choice == Choice::Members && self.nodes[node].is_filling;
-        if self.choice == Choice::Operator && node == self.primary {
+        self.nodes[node].needs_epoch_recovery =
+            self.failover == Failover::Members && self.nodes[node].is_filling;
+        if self.failover == Failover::Operator && node == self.primary {
             let nonce = u128::from(self.rng.next_u64());
             let mut recovered = self.nodes[node].recovered();
-            if !self.begun {
+            if !self.epoch_started {
                 recovered.epoch = recovered.epoch.max(self.highest);
             }
             let replicas: Vec<_> = (0..self.nodes.len()).filter(|other| *other != node).collect();
@@ -402,28 +403,28 @@ impl Cluster {
         self.nodes[node].compact(through);
     }
 
-    /// An operator makes another node the primary: stops the old one, looks at a majority, takes
-    /// the one whose log goes furthest.
+    /// Manual failover: stops the old primary, compares the logs of a majority, and promotes the
+    /// most advanced node.
     fn promote(&mut self) {
         let count = self.nodes.len();
         if count == 1 {
             return;
         }
         self.crash(self.primary);
-        let mut seen: Vec<_> = (0..count).collect();
-        self.rng.shuffle(&mut seen);
+        let mut compared: Vec<_> = (0..count).collect();
+        self.rng.shuffle(&mut compared);
         let majority = count / 2 + 1;
-        seen.truncate(if self.bug == Some(Bug::BlindPromotion) { 1 } else { majority });
+        compared.truncate(if self.bug == Some(Bug::BlindPromotion) { 1 } else { majority });
         for node in 0..count {
             self.crash(node);
         }
-        let best = seen.into_iter().max_by_key(|node| self.nodes[*node].head().position);
+        let best = compared.into_iter().max_by_key(|node| self.nodes[*node].head().position);
         self.primary = best.expect("a majority is not empty");
-        self.begun = false;
+        self.epoch_started = false;
         (0..count).for_each(|node| self.start(node));
     }
 
-    /// Everything that a run leads to.
+    /// Returns the final state, to compare two runs.
     pub(crate) fn fingerprint(&self) -> Vec<(Head, u128, bool)> {
         let one = |node: usize| {
             let state = &self.nodes[node];

@@ -1,5 +1,5 @@
-//! A write answered at quorum or better is committed, and still there after any minority of the
-//! nodes was lost. One answered at less may be given up, but then somebody has kept it.
+//! Durability: a write acknowledged at `quorum` or `all` is committed and survives the loss of any
+//! minority. A weaker write may be discarded, but some node must have saved it.
 
 use crate::cluster::Cluster;
 use crate::invariants::commit::Commit;
@@ -16,10 +16,10 @@ pub(crate) fn check(cluster: &Cluster, commit: &Commit) -> Result<(), String> {
 pub(crate) fn check_survived(cluster: &Cluster) -> Result<(), String> {
     let primary = &cluster.nodes[cluster.primary];
     for head in &cluster.acked {
-        let there = primary.head_at(head.index());
+        let stored = primary.head_at(head.index());
         let compacted =
             head.index() <= primary.base && head.index() <= primary.engine.applied.index();
-        let survived = there.map_or(compacted, |there| there == *head);
+        let survived = stored.map_or(compacted, |stored| stored == *head);
         if !survived {
             return Err(format!("{} was acknowledged and is gone", head.position));
         }
@@ -27,15 +27,18 @@ pub(crate) fn check_survived(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
-/// Whatever was answered is in the history, or among the discarded writes of a node.
+/// Every weakly acknowledged write is in the history or among a node's discarded writes.
 pub(crate) fn check_reported(cluster: &Cluster) -> Result<(), String> {
     let history = cluster.nodes[cluster.primary].recovered();
-    for head in &cluster.answered {
+    for head in &cluster.weakly_acked {
         let carried_over = head.index() <= history.head.index()
             && history.epochs.at(head.index()) == Some(head.position.epoch);
-        let kept = cluster.nodes.iter().any(|node| node.discarded.contains(&head.position));
-        if !carried_over && !kept {
-            return Err(format!("{} was answered, and nobody knows what it was", head.position));
+        let saved = cluster.nodes.iter().any(|node| node.discarded.contains(&head.position));
+        if !carried_over && !saved {
+            return Err(format!(
+                "{} was acknowledged, then dropped without a record",
+                head.position
+            ));
         }
     }
     Ok(())

@@ -1,5 +1,4 @@
-//! What one node knows to be committed, every node that knows as much agrees with. A running
-//! node's commit index never goes back.
+//! All nodes agree on committed entries, and a running node's commit index never decreases.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +9,7 @@ use crate::cluster::Cluster;
 #[derive(Default)]
 pub(crate) struct Commit {
     committed: BTreeMap<Index, Hash>,
-    /// By node, with how often it crashed: a restart may know less.
+    /// Each node's crash count and commit index. A restart may lower the index.
     last: BTreeMap<usize, (u32, Index)>,
 }
 
@@ -35,7 +34,7 @@ impl Commit {
                 let Some(head) = state.head_at(index) else { continue };
                 let first = *self.committed.entry(index).or_insert(head.hash);
                 if first != head.hash {
-                    return Err(format!("node {node} takes another entry {index} for committed"));
+                    return Err(format!("node {node} committed a different entry at {index}"));
                 }
             }
         }

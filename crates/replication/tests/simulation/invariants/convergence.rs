@@ -1,4 +1,4 @@
-//! Without faults, every node comes to the primary's history and state.
+//! Once faults stop, every node converges on the primary's history and state.
 
 use crate::cluster::Cluster;
 

@@ -1,4 +1,4 @@
-//! Equal index, equal digest, always; and it is that of the records.
+//! Nodes at the same applied index have the same digest, and it matches their records.
 
 use std::collections::BTreeMap;
 
@@ -26,9 +26,9 @@ impl EqualDigests {
     }
 }
 
-/// What is kept up to date change by change is what a look at all records gives.
+/// The incremental digest equals the one recomputed from all records.
 pub(crate) fn check_records(cluster: &Cluster) -> Result<(), String> {
-    match cluster.nodes.iter().position(|node| !node.engine.is_sound()) {
+    match cluster.nodes.iter().position(|node| !node.engine.digest_matches_records()) {
         Some(node) => Err(format!("the digest of node {node} is not that of its records")),
         None => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! What must hold after every step. A property a file; each remembers the whole run.
+//! The invariants that are checked after every step, one per file.
 
 mod acknowledged;
 mod commit;

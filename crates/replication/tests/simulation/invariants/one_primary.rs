@@ -1,4 +1,4 @@
-//! An epoch has one primary, for ever: two could both acknowledge.
+//! Each epoch has at most one primary. Two could both acknowledge writes.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ impl OnePrimary {
     pub(crate) fn check(&mut self, cluster: &Cluster) -> Result<(), String> {
         for (node, state) in cluster.nodes.iter().enumerate() {
             let Some(Core::Primary(primary)) = &state.core else { continue };
-            // Before that nobody hears of it, and a crash may undo it.
+            // An epoch is not exposed before it is open, so a crash may still undo it.
             if !primary.is_open() {
                 continue;
             }

@@ -1,4 +1,5 @@
-//! Whoever has written something reads it, or is told that it is lost.
+//! Read-your-writes: a session token is satisfied only if its write is present, and lost only if it
+//! is absent.
 
 use replication::Position;
 use replication::consistency::{Session, session};
@@ -12,18 +13,21 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), String> {
         let commit = state.commit().unwrap_or_default();
         let epoch = epochs.at(visible).unwrap_or_default();
         let visible = Position { epoch, index: visible };
-        for head in cluster.answered.iter().chain(&cluster.acked).rev().take(8) {
-            // What is compacted is committed, this write or another in its place.
+        for head in cluster.weakly_acked.iter().chain(&cluster.acked).rev().take(8) {
+            // A compacted entry can no longer be compared.
             if head.index() <= state.base {
                 continue;
             }
-            let is_there = state.head_at(head.index()) == Some(*head);
-            let said = session(&epochs, visible, commit, head.position);
-            if said == Session::Satisfied && !is_there {
-                return Err(format!("node {node} takes the token {} for met", head.position));
+            let is_present = state.head_at(head.index()) == Some(*head);
+            let result = session(&epochs, visible, commit, head.position);
+            if result == Session::Satisfied && !is_present {
+                return Err(format!(
+                    "node {node} wrongly reports token {} as satisfied",
+                    head.position
+                ));
             }
-            if said == Session::Lost && is_there {
-                return Err(format!("node {node} takes the token {} for lost", head.position));
+            if result == Session::Lost && is_present {
+                return Err(format!("node {node} wrongly reports token {} as lost", head.position));
             }
         }
     }

@@ -1,9 +1,9 @@
-//! A replica is never further behind than it says, whatever the clocks show.
+//! Bounded staleness: a replica never understates its lag, regardless of clock offset and drift.
 
 use crate::cluster::Cluster;
 use crate::node::Core;
 
-/// Clocks show whole milliseconds, and so much are they forgiven.
+/// Tolerance for rounding to whole milliseconds.
 const SLACK_MS: u64 = 3;
 
 pub(crate) fn check(cluster: &Cluster) -> Result<(), String> {
@@ -16,12 +16,12 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), String> {
         else {
             continue;
         };
-        let says_ms = freshness.lag_ms(clock.shows(now_ms));
-        let at_ms = now_ms.saturating_sub(says_ms + clock.shortest_way_ms + SLACK_MS);
+        let reported_lag_ms = freshness.lag_ms(clock.read(now_ms));
+        let at_ms = now_ms.saturating_sub(reported_lag_ms + clock.min_delay_ms + SLACK_MS);
         let (had, has) = (cluster.time.length(clock.epoch, at_ms), replica.durable());
         if has < had {
             return Err(format!(
-                "node {node} says that it is {says_ms} ms behind and has {has}; the primary had {had} then"
+                "node {node} reports a lag of {reported_lag_ms} ms and has {has}; the primary had {had} then"
             ));
         }
     }

@@ -1,4 +1,4 @@
-//! A strong read shows every write that a quorum had acknowledged before it was asked for.
+//! A strong read reflects every write that a quorum acknowledged before the read started.
 
 use crate::cluster::Cluster;
 

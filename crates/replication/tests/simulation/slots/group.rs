@@ -1,20 +1,20 @@
-//! One group: what its primary has logged, and what of it is committed.
+//! Model of one group: its primary's log and the committed prefix.
 
 use std::collections::BTreeMap;
 
 use replication::Epoch;
 use replication::slots::{Fences, Migration, Refused, SlotSet, Table};
 
-use super::{Flight, slot};
+use super::{Message, slot};
 
-/// Movers of former primaries that are remembered.
+/// Maximum number of movers kept from former primaries.
 const FORMER_MAX: usize = 2;
 
 pub(crate) enum Op {
     Barrier,
     Table(Box<Table>),
     Put(usize, u64),
-    /// Records of a move, read from the source's log up to `through`.
+    /// Migrated records, read from the source's log up to `through`.
     Copy {
         id: u64,
         changes: Vec<(usize, u64)>,
@@ -47,14 +47,15 @@ impl State {
     }
 }
 
-/// Who waits until an entry is committed.
+/// A party that waits for an entry to be committed.
 pub(crate) enum Wait {
     Writer {
         key: usize,
         value: u64,
     },
-    Asker(Flight),
-    /// `copied`: how far, and whether that is enough; none: the move has ended.
+    Requester(Message),
+    /// `copied` is the source position reached, and whether the copy has caught up. `None` ends the
+    /// migration.
     Mover {
         id: u64,
         copied: Option<(usize, bool)>,
@@ -66,22 +67,23 @@ pub(crate) struct Copying {
     pub(crate) read: usize,
 }
 
-/// A primary's work on a move to its group.
+/// A primary's task that runs one migration to its group.
 pub(crate) struct Mover {
     pub(crate) id: u64,
-    pub(crate) course: Migration,
+    pub(crate) migration: Migration,
     pub(crate) copying: Option<Copying>,
     pub(crate) token: u64,
-    /// It waits for an answer.
-    pub(crate) asked: Option<u64>,
-    /// Another primary has begun. It can ask, but nothing that it logs is ever committed.
+    /// The ID of the request whose reply it awaits.
+    pub(crate) request_id: Option<u64>,
+    /// True once its primary is deposed. It can still send requests, but its entries are never
+    /// committed.
     pub(crate) is_former: bool,
 }
 
 impl Mover {
     pub(crate) fn fail(&mut self) {
-        (self.asked, self.copying) = (None, None);
-        self.course.failed();
+        (self.request_id, self.copying) = (None, None);
+        self.migration.failed();
     }
 }
 
@@ -93,7 +95,7 @@ pub(crate) struct Group {
     pub(crate) newest: State,
     pub(crate) stable: State,
     pub(crate) fences: Fences,
-    /// Those of the node that led before, and may lead again.
+    /// The fences of the previous primary's node, which may become the primary again.
     others_fences: Fences,
     pub(crate) movers: Vec<Mover>,
     pub(crate) waiting: Vec<(usize, Wait)>,
@@ -104,14 +106,14 @@ impl Group {
         self.log.len() - self.committed
     }
 
-    /// Returns the length of the log with it.
+    /// Appends an entry and returns its index.
     pub(crate) fn append(&mut self, op: Op) -> usize {
         self.newest.apply(&op);
         self.log.push(op);
         self.log.len()
     }
 
-    /// Returns who has waited for that.
+    /// Commits entries and returns their waiters.
     pub(crate) fn commit(&mut self, through: usize) -> Vec<(usize, Wait)> {
         self.log[self.committed..through].iter().for_each(|op| self.stable.apply(op));
         self.committed = through;
@@ -133,48 +135,54 @@ impl Group {
         self.movers.drain(..forgotten);
     }
 
-    /// The present primary takes up the first move that its table expects.
-    pub(crate) fn hire(&mut self, id: u64, name: String) {
+    /// Starts a mover for the first queued migration, unless the current primary has one.
+    pub(crate) fn spawn_mover(&mut self, id: u64, name: String) {
         let expected = self.newest.table.arrivals().first();
-        let is_at_work = self.movers.iter().any(|mover| !mover.is_former);
-        if let Some(arrival) = expected.filter(|_| !is_at_work) {
-            let course = Migration::new(name, arrival.clone());
-            let (copying, token, asked) = (None, 0, None);
-            self.movers.push(Mover { id, course, copying, token, asked, is_former: false });
+        let has_mover = self.movers.iter().any(|mover| !mover.is_former);
+        if let Some(arrival) = expected.filter(|_| !has_mover) {
+            let migration = Migration::new(name, arrival.clone());
+            let (copying, token, request_id) = (None, 0, None);
+            self.movers.push(Mover { id, migration, copying, token, request_id, is_former: false });
         }
     }
 
-    pub(crate) fn append_for(&mut self, which: usize, op: Op) {
-        if !self.movers[which].is_former {
+    pub(crate) fn append_for(&mut self, mover_index: usize, op: Op) {
+        if !self.movers[mover_index].is_former {
             self.append(op);
         }
     }
 
-    pub(crate) fn append_and_wait(&mut self, which: usize, op: Op, copied: Option<(usize, bool)>) {
-        let id = self.movers[which].id;
-        self.movers[which].asked = Some(0);
-        if !self.movers[which].is_former {
+    pub(crate) fn append_and_wait(
+        &mut self,
+        mover_index: usize,
+        op: Op,
+        copied: Option<(usize, bool)>,
+    ) {
+        let id = self.movers[mover_index].id;
+        self.movers[mover_index].request_id = Some(0);
+        if !self.movers[mover_index].is_former {
             let index = self.append(op);
             self.waiting.push((index, Wait::Mover { id, copied }));
         }
     }
 
-    pub(crate) fn change(&mut self, which: usize, table: Result<Table, Refused>) {
+    pub(crate) fn change(&mut self, mover_index: usize, table: Result<Table, Refused>) {
         match table {
-            Ok(table) => self.append_and_wait(which, Op::Table(Box::new(table)), None),
-            // Somebody else has ended it.
-            Err(_) => drop(self.movers.remove(which)),
+            Ok(table) => self.append_and_wait(mover_index, Op::Table(Box::new(table)), None),
+            // Another mover has already ended the migration.
+            Err(_) => drop(self.movers.remove(mover_index)),
         }
     }
 
-    /// All committed records of these slots.
+    /// Returns all committed records of these slots.
     pub(crate) fn export(&self, slots: &SlotSet) -> Option<(Vec<(usize, u64)>, usize)> {
         let records = self.stable.data.iter().map(|(key, value)| (*key, *value));
         let records = records.filter(|(key, _)| slots.contains(slot(*key))).collect();
         self.stable.table.mine().has_all(slots).then_some((records, self.committed))
     }
 
-    /// What was written between; nothing if the slots were not always this group's.
+    /// Returns the writes between two log positions, or `None` if the group did not own the slots
+    /// throughout.
     pub(crate) fn follow(
         &self,
         slots: &SlotSet,

@@ -1,8 +1,8 @@
-//! Several groups that give each other slots while clients write: primaries change, and what the groups
-//! say to each other is late, lost or answered to nobody.
+//! Simulation of slot migrations under client writes, failovers, and delayed or lost messages
+//! between groups.
 //!
-//! Each group is its log, of which a primary may lose what is not committed: how it comes to that is what
-//! the rest of this simulation is about.
+//! Each group is modeled as one log, whose uncommitted tail a failover may drop. The rest of this
+//! test crate covers replication within a group.
 
 mod group;
 
@@ -17,38 +17,38 @@ use group::{Copying, Group, Op, Wait};
 const GROUPS: usize = 3;
 const KEYS: usize = 8;
 const STEPS: usize = 3000;
-/// How long a fence stands. A step takes up to 2 ms.
+/// Lifetime of a fence. A step takes up to 2 ms.
 const FENCE_MS: u64 = 300;
 
-/// A question to a source's primary, or its answer.
+/// A request to a source's primary, or its reply.
 #[derive(Clone)]
-struct Flight {
+struct Message {
     to: usize,
-    /// The answer goes to whoever waits for this number, if somebody still does.
-    asked: u64,
-    /// Who asks.
+    /// The request ID, which matches the reply to a waiting mover.
+    request_id: u64,
+    /// The sending group.
     from: usize,
-    says: Says,
+    payload: Payload,
 }
 
 #[derive(Clone)]
-enum Says {
+enum Payload {
     Settle,
     Fence { token: u64, slots: SlotSet },
     Give { token: u64 },
     Settled(Box<Table>, Position),
     Fenced(Position),
     Given(Box<Table>, Position),
-    No,
+    Rejected,
 }
 
 struct World {
     rng: Rng,
     now_ms: u64,
     groups: Vec<Group>,
-    flights: Vec<Flight>,
+    in_flight: Vec<Message>,
     numbers: u64,
-    /// By key: the last value that was acknowledged. Values only grow.
+    /// The last acknowledged value of each key. Values only increase.
     acked: BTreeMap<usize, u64>,
     moved: u32,
 }
@@ -68,13 +68,13 @@ fn at(length: usize) -> Position {
 impl World {
     fn new(seed: u64) -> Self {
         let mut groups: Vec<_> = (0..GROUPS).map(|_| Group::default()).collect();
-        groups[0].append(Op::Table(Box::new(Table::found(&name(0), &[]))));
+        groups[0].append(Op::Table(Box::new(Table::bootstrap(&name(0), &[]))));
         groups[0].commit(1);
         Self {
             rng: Rng::new(seed),
             now_ms: 0,
             groups,
-            flights: Vec::new(),
+            in_flight: Vec::new(),
             numbers: 0,
             acked: BTreeMap::new(),
             moved: 0,
@@ -92,18 +92,18 @@ impl World {
         match self.rng.index(100) {
             0..20 => self.write(group),
             20..45 => self.commit(group),
-            45..70 => self.move_on(group),
+            45..70 => self.advance_migration(group),
             70..92 => self.deliver(),
-            92..94 => self.begin(group),
+            92..94 => self.start_migration(group),
             94 if self.rng.chance(1, 4) => {
-                let table = self.groups[group].newest.table.refuse();
+                let table = self.groups[group].newest.table.cancel_arrivals();
                 self.groups[group].append(Op::Table(Box::new(table)));
             }
             95 | 96 => self.sweep(group),
             97 | 98 if self.rng.chance(1, 2) => self.change_primary(group),
-            99 if !self.flights.is_empty() => {
-                let lost = self.rng.index(self.flights.len());
-                self.flights.swap_remove(lost);
+            99 if !self.in_flight.is_empty() => {
+                let lost = self.rng.index(self.in_flight.len());
+                self.in_flight.swap_remove(lost);
             }
             _ => (),
         }
@@ -134,25 +134,25 @@ impl World {
                     let acked = self.acked.entry(key).or_default();
                     *acked = value.max(*acked);
                 }
-                Wait::Asker(mut flight) => {
-                    flight.says = match flight.says {
-                        Says::Settle => Says::Settled(table(), at(index)),
-                        Says::Give { .. } => Says::Given(table(), at(index)),
-                        _ => Says::Fenced(at(index)),
+                Wait::Requester(mut message) => {
+                    message.payload = match message.payload {
+                        Payload::Settle => Payload::Settled(table(), at(index)),
+                        Payload::Give { .. } => Payload::Given(table(), at(index)),
+                        _ => Payload::Fenced(at(index)),
                     };
-                    std::mem::swap(&mut flight.to, &mut flight.from);
-                    self.flights.push(flight);
+                    std::mem::swap(&mut message.to, &mut message.from);
+                    self.in_flight.push(message);
                 }
                 Wait::Mover { id, copied } => {
                     let group = &mut self.groups[at_group];
                     let Some(mover) = group.movers.iter_mut().find(|mover| mover.id == id) else {
                         continue;
                     };
-                    mover.asked = None;
+                    mover.request_id = None;
                     match copied {
-                        Some((read, true)) => mover.course.copied(at(read)),
+                        Some((read, true)) => mover.migration.copied(at(read)),
                         Some((_, false)) => (),
-                        // The table is changed: this move has ended.
+                        // The table change is committed, which ends the migration.
                         None => {
                             self.moved += 1;
                             group.movers.retain(|mover| mover.id != id);
@@ -169,10 +169,10 @@ impl World {
         self.groups[group].change_primary(kept);
     }
 
-    fn begin(&mut self, to: usize) {
+    fn start_migration(&mut self, to: usize) {
         let from = self.rng.index(GROUPS);
         let keys = (0..KEYS).map(slot).filter(|_| self.rng.chance(1, 2));
-        let slots = keys.collect::<SlotSet>().common(self.groups[from].stable.table.mine());
+        let slots = keys.collect::<SlotSet>().intersection(self.groups[from].stable.table.mine());
         let arrival = Arrival { id: self.number(), from: name(from), slots, unwanted: false };
         if let Ok(table) = self.groups[to].newest.table.expect(vec![arrival]) {
             self.groups[to].append(Op::Table(Box::new(table)));
@@ -189,61 +189,62 @@ impl World {
         }
     }
 
-    /// One of a group's primaries, the present one or one that does not know better, goes on with its move.
-    fn move_on(&mut self, group: usize) {
+    /// Advances a migration on the group's current primary, or on a deposed one that is unaware of
+    /// it.
+    fn advance_migration(&mut self, group: usize) {
         let id = self.number();
-        self.groups[group].hire(id, name(group));
+        self.groups[group].spawn_mover(id, name(group));
         if self.groups[group].movers.is_empty() {
             return;
         }
-        let which = self.rng.index(self.groups[group].movers.len());
-        if self.groups[group].movers[which].asked.is_some() {
-            // Nobody waits for ever.
+        let mover_index = self.rng.index(self.groups[group].movers.len());
+        if self.groups[group].movers[mover_index].request_id.is_some() {
+            // The request times out.
             if self.rng.chance(1, 40) {
-                self.groups[group].movers[which].fail();
+                self.groups[group].movers[mover_index].fail();
             }
             return;
         }
-        let mover = &self.groups[group].movers[which];
-        let slots = mover.course.arrival().slots;
-        let token = if *mover.course.next() == MigrationStep::Fence { id } else { mover.token };
-        match mover.course.next().clone() {
-            MigrationStep::Settle => self.ask(group, which, Says::Settle),
+        let mover = &self.groups[group].movers[mover_index];
+        let slots = mover.migration.arrival().slots;
+        let token = if *mover.migration.next() == MigrationStep::Fence { id } else { mover.token };
+        match mover.migration.next().clone() {
+            MigrationStep::Settle => self.send_request(group, mover_index, Payload::Settle),
             MigrationStep::Fence => {
-                self.groups[group].movers[which].token = token;
-                self.ask(group, which, Says::Fence { token, slots });
+                self.groups[group].movers[mover_index].token = token;
+                self.send_request(group, mover_index, Payload::Fence { token, slots });
             }
-            MigrationStep::Give => self.ask(group, which, Says::Give { token }),
-            MigrationStep::Copy { through } => self.copy(group, which, through),
+            MigrationStep::Give => self.send_request(group, mover_index, Payload::Give { token }),
+            MigrationStep::Copy { through } => self.copy(group, mover_index, through),
             MigrationStep::Claim { table, at } => {
-                let id = mover.course.arrival().id;
+                let id = mover.migration.arrival().id;
                 let claimed = self.groups[group].newest.table.claim(id, &table, at);
-                self.groups[group].change(which, claimed);
+                self.groups[group].change(mover_index, claimed);
             }
             MigrationStep::Abandon => {
-                let id = mover.course.arrival().id;
+                let id = mover.migration.arrival().id;
                 let abandoned = self.groups[group].newest.table.abandon(id);
-                self.groups[group].change(which, abandoned);
+                self.groups[group].change(mover_index, abandoned);
             }
         }
     }
 
-    fn ask(&mut self, from: usize, which: usize, says: Says) {
-        let asked = self.number();
-        let mover = &mut self.groups[from].movers[which];
-        mover.asked = Some(asked);
-        let to = (0..GROUPS).find(|group| name(*group) == mover.course.arrival().from);
+    fn send_request(&mut self, from: usize, mover_index: usize, payload: Payload) {
+        let request_id = self.number();
+        let mover = &mut self.groups[from].movers[mover_index];
+        mover.request_id = Some(request_id);
+        let to = (0..GROUPS).find(|group| name(*group) == mover.migration.arrival().from);
         let to = to.expect("moves are between these groups");
-        self.flights.push(Flight { to, asked, from, says });
+        self.in_flight.push(Message { to, request_id, from, payload });
     }
 
-    /// Copies what is committed at the source by now, or a part of it.
-    fn copy(&mut self, to: usize, which: usize, through: Option<Position>) {
-        let arrival = self.groups[to].movers[which].course.arrival().clone();
+    /// Copies some or all of the source's committed records.
+    fn copy(&mut self, to: usize, mover_index: usize, through: Option<Position>) {
+        let arrival = self.groups[to].movers[mover_index].migration.arrival().clone();
         let from = (0..GROUPS).find(|group| name(*group) == arrival.from).unwrap_or_default();
         let (source, slots) = (&self.groups[from], arrival.slots);
         let progress = self.groups[to].newest.progress.filter(|(id, _)| *id == arrival.id);
-        let copying = self.groups[to].movers[which].copying;
+        let copying = self.groups[to].movers[mover_index].copying;
         let resumes = progress.filter(|_| self.rng.chance(1, 2)).map(|(_, read)| read);
         let read = copying.map(|copying| copying.read).or(resumes);
         let copied = match read {
@@ -253,64 +254,66 @@ impl World {
                 source.follow(&slots, read, end)
             }
         };
-        let Some((changes, end)) = copied else { return self.groups[to].movers[which].fail() };
-        let is_far = match through {
+        let Some((changes, end)) = copied else {
+            return self.groups[to].movers[mover_index].fail();
+        };
+        let caught_up = match through {
             Some(through) => through.index.0 as usize <= end,
             None => end + 3 >= source.committed,
         };
         let group = &mut self.groups[to];
-        group.movers[which].copying = Some(Copying { read: end });
+        group.movers[mover_index].copying = Some(Copying { read: end });
         if read.is_none() {
-            group.append_for(which, Op::Purge(slots));
+            group.append_for(mover_index, Op::Purge(slots));
         }
         let op = Op::Copy { id: arrival.id, changes, through: end };
-        group.append_and_wait(which, op, Some((end, is_far)));
+        group.append_and_wait(mover_index, op, Some((end, caught_up)));
     }
 
     fn deliver(&mut self) {
-        if self.flights.is_empty() {
+        if self.in_flight.is_empty() {
             return;
         }
-        let next = self.rng.index(self.flights.len());
-        let flight = self.flights.swap_remove(next);
-        let asked = flight.asked;
-        let group = &mut self.groups[flight.to];
-        let position = match &flight.says {
-            Says::Settle | Says::Fence { .. } | Says::Give { .. } => {
-                return self.answer(flight);
+        let next = self.rng.index(self.in_flight.len());
+        let message = self.in_flight.swap_remove(next);
+        let request_id = message.request_id;
+        let group = &mut self.groups[message.to];
+        let position = match &message.payload {
+            Payload::Settle | Payload::Fence { .. } | Payload::Give { .. } => {
+                return self.handle_request(message);
             }
-            Says::Settled(_, at) | Says::Given(_, at) | Says::Fenced(at) => *at,
-            Says::No => Position::default(),
+            Payload::Settled(_, at) | Payload::Given(_, at) | Payload::Fenced(at) => *at,
+            Payload::Rejected => Position::default(),
         };
         let ours = group.newest.table.clone();
-        let mover = group.movers.iter_mut().find(|mover| mover.asked == Some(asked));
+        let mover = group.movers.iter_mut().find(|mover| mover.request_id == Some(request_id));
         let Some(mover) = mover else { return };
-        mover.asked = None;
-        match flight.says {
-            Says::Settled(table, _) => mover.course.settled(*table, &ours, position),
-            Says::Given(table, _) => mover.course.given(*table, position),
-            Says::Fenced(_) => mover.course.fenced(position),
+        mover.request_id = None;
+        match message.payload {
+            Payload::Settled(table, _) => mover.migration.settled(*table, &ours, position),
+            Payload::Given(table, _) => mover.migration.given(*table, position),
+            Payload::Fenced(_) => mover.migration.fenced(position),
             _ => mover.fail(),
         }
     }
 
-    /// What a source's primary does.
-    fn answer(&mut self, mut flight: Flight) {
-        let (group, now_ms) = (&mut self.groups[flight.to], self.now_ms);
-        let to = name(flight.from);
+    /// Handles a request on the source's primary.
+    fn handle_request(&mut self, mut message: Message) {
+        let (group, now_ms) = (&mut self.groups[message.to], self.now_ms);
+        let to = name(message.from);
         let epoch = group.epoch;
-        let done = match &flight.says {
-            Says::Settle => {
+        let done = match &message.payload {
+            Payload::Settle => {
                 group.fences.lift(&to);
                 Ok(group.append(Op::Barrier))
             }
-            Says::Fence { token, slots } if group.newest.table.mine().has_all(slots) => {
+            Payload::Fence { token, slots } if group.newest.table.mine().has_all(slots) => {
                 let (token, slots, until_ms) = (*token, *slots, now_ms + FENCE_MS);
                 let raised =
                     group.fences.raise(Fence { token, to, slots, until_ms, epoch }, now_ms);
                 raised.map(|()| group.log.len())
             }
-            Says::Give { token } => {
+            Payload::Give { token } => {
                 let fence = group.fences.take(*token, epoch, now_ms);
                 let table = fence.and_then(|it| group.newest.table.give(&it.to, &it.slots));
                 table.map(|table| group.append(Op::Table(Box::new(table))))
@@ -318,22 +321,22 @@ impl World {
             _ => Err(replication::slots::Refused::NotMine),
         };
         if let Ok(index) = done {
-            return group.waiting.push((index, Wait::Asker(flight)));
+            return group.waiting.push((index, Wait::Requester(message)));
         }
-        flight.says = Says::No;
-        std::mem::swap(&mut flight.to, &mut flight.from);
-        self.flights.push(flight);
+        message.payload = Payload::Rejected;
+        std::mem::swap(&mut message.to, &mut message.from);
+        self.in_flight.push(message);
     }
 
-    /// Everything arrives and nobody fails.
+    /// Runs without faults until all migrations have finished.
     fn heal(&mut self) {
         for group in &mut self.groups {
             group.movers.retain(|mover| !mover.is_former);
         }
-        // Longer than a fence stands that nobody needs any more.
+        // Long enough for any abandoned fence to expire.
         for _ in 0..4 * FENCE_MS {
             for group in 0..GROUPS {
-                self.move_on(group);
+                self.advance_migration(group);
                 let end = self.groups[group].log.len();
                 self.commit_to(group, end);
             }
@@ -345,7 +348,7 @@ impl World {
     fn check(&self) -> Result<(), String> {
         for (i, group) in self.groups.iter().enumerate() {
             for other in &self.groups[..i] {
-                let both = group.newest.table.mine().common(other.newest.table.mine());
+                let both = group.newest.table.mine().intersection(other.newest.table.mine());
                 if !both.is_empty() {
                     return Err(format!("{both} have two owners"));
                 }
@@ -372,12 +375,12 @@ impl World {
         let all = self
             .groups
             .iter()
-            .fold(SlotSet::default(), |all, group| all.and(group.stable.table.mine()));
+            .fold(SlotSet::default(), |all, group| all.union(group.stable.table.mine()));
         if all == SlotSet::ALL { Ok(()) } else { Err(format!("{all} is all that is left")) }
     }
 }
 
-/// One run. Returns how many moves ended in it.
+/// Runs one seed, and returns the number of migrations that ended.
 pub(crate) fn run(seed: u64) -> Result<u32, String> {
     let mut world = World::new(seed);
     for step in 0..STEPS {
@@ -391,10 +394,10 @@ pub(crate) fn run(seed: u64) -> Result<u32, String> {
 }
 
 #[test]
-fn a_slot_has_one_owner_at_most_who_has_every_acknowledged_write() {
+fn slot_has_at_most_one_owner_with_all_acknowledged_writes() {
     let mut moved = 0;
     for seed in sim::seeds(150) {
         moved += run(seed).unwrap_or_else(|violation| panic!("seed {seed}, {violation}"));
     }
-    assert!(moved > 0, "something has to move for this to say anything");
+    assert!(moved > 0, "the runs must include migrations");
 }
