@@ -15,7 +15,7 @@ use crate::commands::kv::KvArgs;
 use crate::commands::lease::LeaseCommand;
 use crate::commands::lock::LockArgs;
 use crate::commands::queue::QueueCommand;
-use crate::commands::raw::ApiArgs;
+use crate::commands::raw_request::ApiArgs;
 use crate::commands::replica::ReplicaCommand;
 use crate::commands::service::ServiceCommand;
 use crate::commands::sub::SubCommand;

@@ -10,7 +10,7 @@ pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod queue;
-pub(crate) mod raw;
+pub(crate) mod raw_request;
 pub(crate) mod replica;
 pub(crate) mod rpc;
 pub(crate) mod service;
@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Rpc(args) => rpc::run(&session()?, args).await,
         Command::Method(command) => gateway::method(&session()?, command).await,
         Command::Route(command) => gateway::route(&session()?, command).await,
-        Command::Api(args) => raw::run(&session()?, args).await,
+        Command::Api(args) => raw_request::run(&session()?, args).await,
         Command::Availability => gateway::availability(&session()?).await,
         Command::Top(args) => top::run(&session()?, args).await,
         Command::Doctor => doctor::run(&session()?, token.as_deref(), ca_file.as_deref()).await,

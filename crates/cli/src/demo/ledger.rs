@@ -12,7 +12,7 @@ use client::replica::ReplicaRequests;
 use client::request::{Opaque, Request, Response};
 use serde::{Deserialize, Serialize};
 
-use super::patience::{is_status, persist};
+use super::retry::{is_status, persist};
 
 /// Compare-and-set attempts on one key. Only a handful of workers ever meet there.
 const MAX_CONFLICTS: u32 = 1_000;

@@ -19,9 +19,9 @@ mod expected;
 mod flights;
 mod ledger;
 mod outage;
-mod patience;
 mod publish;
 mod report;
+mod retry;
 mod verify;
 mod workers;
 
@@ -45,7 +45,7 @@ use crate::cluster::banner::{JAEGER_OTLP, JAEGER_UI};
 use crate::cluster::{Cluster, Node, Service, down, up};
 use crate::http::{Http, Request};
 use crate::output::{count, note};
-use patience::persist;
+use retry::persist;
 
 const TOPIC: &str = "flights";
 const SUBSCRIPTION: &str = "totals";

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::flights::Flight;
-use super::patience::persist;
+use super::retry::persist;
 use super::{Demo, TOPIC};
 
 /// Limits the number of connections if the input has many carriers.

@@ -7,7 +7,7 @@ use client::replica::Replica;
 
 use super::expected::Totals;
 use super::ledger::Account;
-use super::patience::{is_status, persist};
+use super::retry::{is_status, persist};
 use super::{Demo, REPLICA, TOPIC, key};
 
 /// Reads the totals of every carrier through a replica that has seen the last write.

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::flights::{Flight, LATE_MINUTES};
 use super::ledger::Item;
-use super::patience::persist;
+use super::retry::persist;
 use super::{Demo, QUEUE, SUBSCRIPTION, TOPIC, key};
 
 const SUBSCRIPTION_WORKERS: usize = 3;

@@ -1,17 +1,17 @@
 //! `quartet queue`: work queues.
 
-mod ask;
 mod create;
 mod redrives;
+mod request_reply;
 
 use api::broker::{Peeked, QueueList, QueueView, RedriveRequest};
 use clap::Subcommand;
 use client::broker::{SendOptions, Source};
 use client::request::{Request, Response};
 
-use self::ask::{AskArgs, ReplyArgs};
 use self::create::CreateArgs;
 use self::redrives::RedrivesCommand;
+use self::request_reply::{AskArgs, ReplyArgs};
 use super::broker::places;
 use super::deliveries::{self, ExtendArgs, NackArgs, TakeArgs};
 use super::{Session, input, or_dash};
@@ -157,8 +157,8 @@ pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Res
         QueueCommand::Extend { queue, extend } => {
             deliveries::extend(session, Source::Queue(&queue), extend).await
         }
-        QueueCommand::Request(args) => ask::ask(session, args).await,
-        QueueCommand::Reply(args) => ask::reply(session, args).await,
+        QueueCommand::Request(args) => request_reply::ask(session, args).await,
+        QueueCommand::Reply(args) => request_reply::reply(session, args).await,
         QueueCommand::Peek { queue, limit, correlation_id } => {
             peek(session, broker.peek(&queue, Some(limit), correlation_id.as_deref())).await
         }

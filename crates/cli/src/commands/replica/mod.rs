@@ -1,9 +1,9 @@
 //! `quartet replica`: the replicated store besides its single keys, which `quartet kv --store replica` has.
 
 mod batch;
+mod snapshot;
 mod status;
 mod verifier;
-mod whole;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -149,10 +149,10 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
                     groups.join(", ")
                 );
             }
-            whole::snapshot(session, &file, groups.into_iter().next(), stale).await
+            snapshot::snapshot(session, &file, groups.into_iter().next(), stale).await
         }
         ReplicaCommand::Restore { file, data_dir } => {
-            whole::restore(session, &file, &data_dir).await
+            snapshot::restore(session, &file, &data_dir).await
         }
         ReplicaCommand::Promote { node } => {
             promoted(session, replica.promote(&PromoteRequest { node })).await
