@@ -5,7 +5,7 @@
 //! load ([`load`]: registers, transactions, watches, leases, locks and elections, over `/v1` and
 //! `/v3`) and faults, one after the other ([`nemesis`]) or by name in a scenario; what befalls the
 //! cluster may be a change of its members as well ([`membership`]). When everything has healed, [`run`] reads the whole
-//! history of the store from each member and [`verdict`] compares it with what the clients were told
+//! history of the store from each member and [`checker`] compares it with what the clients were told
 //! ([`record`]).
 //!
 //! [`mistakes`] adds operator mistakes, such as a wrong configuration or an old data directory, to
